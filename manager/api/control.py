@@ -25,7 +25,7 @@ from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.cluster import ClusterMethods, require_cluster
 from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.events import stream_events
-from pyswarm.manager.api.explain import explain, explanation_message
+from pyswarm.manager.api.explain import AutoscaleStatusOf, explain, explanation_message, no_autoscale_status
 from pyswarm.manager.api.listing import ServiceListEncoder, with_reachability
 from pyswarm.manager.api.registry_logins import RegistryLoginMethods
 from pyswarm.manager.api.secrets_and_configs import PayloadMethods
@@ -84,6 +84,7 @@ class ControlServicer(
         clock: Clock,
         entropy: Entropy,
         runtime_socket: Path | None = None,
+        autoscale_status: AutoscaleStatusOf = no_autoscale_status,
     ) -> None:
         """`runtime_socket` is that of this node's runtime, which queries registries."""
         self._store = store
@@ -95,6 +96,7 @@ class ControlServicer(
         self._nodes_of_tasks = EncodingCache(pb.ListTasksResponse, "nodes", types_pb2.Node)
         self._entropy = entropy
         self._runtime_socket = runtime_socket
+        self._autoscale_status = autoscale_status
 
     async def _read(self) -> Snapshot:
         await self._consensus.read_barrier()
@@ -235,7 +237,9 @@ class ControlServicer(
         snapshot = await self._read()
         commits = [(commit.version, commit.events) for commit in self._store.history()]
         # This scans all nodes and tasks, which is too slow for the event loop.
-        explanation = await asyncio.to_thread(explain, snapshot, request.name, commits, caller_rights())
+        explanation = await asyncio.to_thread(
+            explain, snapshot, request.name, commits, caller_rights(), self._autoscale_status
+        )
         return explanation_message(explanation, snapshot.version)
 
     async def Backup(self, request: pb.BackupRequest, context: Any) -> AsyncIterator[pb.BackupMessage]:

@@ -1,5 +1,7 @@
 """Control.Explain: resolve a name to a service, node or task, explain it, and encode the result."""
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from pyswarm.manager.access.rights import UNRESTRICTED, Rights
@@ -12,12 +14,26 @@ from pyswarm.manager.explain.explanation import (
     explain_task,
 )
 from pyswarm.manager.explain.history import Commits
+from pyswarm.manager.orchestrator.autoscale import AutoscaleStatus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import control_pb2 as pb
 
+AutoscaleStatusOf = Callable[[str], AutoscaleStatus | None]
+"""Returns the autoscaler's last decision on the service with this id."""
 
-def explain(snapshot: Snapshot, name: str, commits: Commits, rights: Rights = UNRESTRICTED) -> Explanation:
+
+def no_autoscale_status(_service_id: str) -> None:
+    """Stands in where no autoscaler runs."""
+
+
+def explain(
+    snapshot: Snapshot,
+    name: str,
+    commits: Commits,
+    rights: Rights = UNRESTRICTED,
+    autoscale_status: AutoscaleStatusOf = no_autoscale_status,
+) -> Explanation:
     """Explain the service, node or task with this name, tried in that order; then try the name as an id prefix.
 
     Raises NotFound, InvalidArgument.
@@ -25,15 +41,17 @@ def explain(snapshot: Snapshot, name: str, commits: Commits, rights: Rights = UN
     if not name:
         raise InvalidArgument("nothing to explain", remedy="Name a task, a service or a node.")
     if rights.scope is None:
-        return _explain(snapshot, snapshot, name, commits)
-    return _masked(_explain(view_of(snapshot, rights), snapshot, name, commits), rights)
+        return _explain(snapshot, snapshot, name, commits, autoscale_status)
+    return _masked(_explain(view_of(snapshot, rights), snapshot, name, commits, autoscale_status), rights)
 
 
-def _explain(view: Snapshot, snapshot: Snapshot, name: str, commits: Commits) -> Explanation:
+def _explain(
+    view: Snapshot, snapshot: Snapshot, name: str, commits: Commits, autoscale_status: AutoscaleStatusOf
+) -> Explanation:
     """Look the name up in the caller's `view`. Where a task fits depends on all stacks in the `snapshot`."""
     service = view.service(name) or view.service_by_name(name)
     if service is not None:
-        return explain_service(snapshot, service, commits)
+        return explain_service(snapshot, service, commits, autoscale_status(service.id))
     task = None if nodes_named(view, name) else resolve_task(view, name)
     if task is not None:
         return explain_task(snapshot, task, commits)
@@ -42,7 +60,8 @@ def _explain(view: Snapshot, snapshot: Snapshot, name: str, commits: Commits) ->
     except NotFound:
         pass
     try:
-        return explain_service(snapshot, one_service(view, name), commits)
+        service = one_service(view, name)
+        return explain_service(snapshot, service, commits, autoscale_status(service.id))
     except NotFound:
         is_stack = any(service.stack == name for service in view.services())
         remedy = "`pyswarm service ps SERVICE`, `service ls` and `node ls` list them."

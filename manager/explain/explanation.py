@@ -13,6 +13,7 @@ from pyswarm.common.rules.image_retention import IMAGE_REMARK
 from pyswarm.common.rules.task_waits import update_wait_reason, wait_reason
 from pyswarm.common.values.cron import next_run_time
 from pyswarm.manager.allocator.addresses import lacks_address
+from pyswarm.manager.explain.autoscaling import autoscaling_of_service
 from pyswarm.manager.explain.conditions import conditions_of_node, conditions_of_tasks
 from pyswarm.manager.explain.history import Commits, HistoryStep, histories_of, history_of
 from pyswarm.manager.explain.networks import networks_of_node, networks_of_service, networks_of_task
@@ -20,6 +21,7 @@ from pyswarm.manager.explain.restarts import EmptySlot, empty_slots, restart_lim
 from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, node_name, remedies, verdicts_on
 from pyswarm.manager.explain.volume_waits import awaited_volume_nodes, data_remedies, volume_node_groups
 from pyswarm.manager.operations.services import service_counts
+from pyswarm.manager.orchestrator.autoscale import AutoscaleStatus
 from pyswarm.manager.orchestrator.drain import disruption_budget, drained_by, starts_first
 from pyswarm.manager.orchestrator.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.orchestrator.slots import slot_key, slots_of
@@ -99,7 +101,9 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
     )
 
 
-def explain_service(snapshot: Snapshot, service: Service, commits: Commits) -> Explanation:
+def explain_service(
+    snapshot: Snapshot, service: Service, commits: Commits, autoscale_status: AutoscaleStatus | None = None
+) -> Explanation:
     """Return why a service has the tasks that it has, and lacks others."""
     counts = service_counts(snapshot, service)
     tasks = snapshot.tasks_of_service(service.id)
@@ -111,7 +115,8 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits) -> E
         run = service.job_status
         summary = f"run {run.iteration} {_word(run.state)}{': ' + run.message if run.message else ''}"
         facts.append(summary if run.iteration else "has not run yet")
-    facts += [*_schedule_facts(service), *_move_facts(snapshot, service, tasks)]
+    autoscaling = autoscaling_of_service(snapshot, service, autoscale_status)
+    facts += [*autoscaling.facts, *_schedule_facts(service), *_move_facts(snapshot, service, tasks)]
     waiting = [t for t in tasks if _waits(t)]
     facts += [
         f"{count} waiting: {reason}"
@@ -156,7 +161,7 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits) -> E
     advice += [remedy for remedy in conditions.remedies if remedy not in advice]
     networks = networks_of_service(snapshot, service, tasks)
     facts += networks.facts
-    advice += networks.remedies
+    advice += (*networks.remedies, *autoscaling.remedies)
     names = _node_names(snapshot)
     steps = list(history_of(service, commits, names))
     stories = histories_of(tasks, commits, names)

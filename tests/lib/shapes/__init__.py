@@ -1,6 +1,7 @@
 """Cluster shapes on which the complexity of each decision function is measured (parts.py explains how to add one)."""
 
 from lib.shapes import (
+    autoscaling,
     azure,
     boot,
     buildkit,
@@ -25,6 +26,7 @@ from lib.shapes.parts import ALL, Shape
 __all__ = [
     "ALL",
     "Shape",
+    "autoscaling",
     "azure",
     "boot",
     "buildkit",

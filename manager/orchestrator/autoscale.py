@@ -1,0 +1,216 @@
+"""Decide an autoscaled service's replica count from its tasks' usage (pure).
+
+autoscale_metrics.py says how many replicas each metric needs. This module takes the largest number and applies the
+rules that keep the count steady: the step limit, the scale-down window, and the reasons to wait. leader/autoscaler.py
+calls it every `PERIOD_SECONDS` and keeps its state.
+"""
+
+from collections.abc import Mapping
+from operator import attrgetter
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.values.units import format_duration
+from pyswarm.manager.orchestrator.autoscale_metrics import (
+    STARTUP_SECONDS,
+    Need,
+    ServiceLoad,
+    cpu_need,
+    load_of,
+    memory_need,
+    pressure_need,
+    without_outdated,
+)
+from pyswarm.manager.orchestrator.replica_count import change_text, desired_replicas
+from pyswarm.manager.store.changes import Expect, Plan, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.usage.port import MeanUsage
+from pyswarm.proto.model.objects import Scale, Service, StepHistory
+from pyswarm.proto.model.states import UpdateState
+
+PERIOD_SECONDS: Final = 15.0
+
+MEAN_SECONDS: Final = 30.0
+"""Usage is the mean over this time, so it takes as long to reflect a change of the load or of the count."""
+
+STEP_REPLICAS: Final = 4
+"""One step at most doubles the count, or adds this many if that is more."""
+
+_SETTLE_SECONDS: Final = MEAN_SECONDS + PERIOD_SECONDS / 2
+"""Until the mean covers only the time after a change, allowing for tasks to start or stop and for samples to arrive."""
+
+_UPDATE_STATES: Final = frozenset(
+    {UpdateState.UPDATING, UpdateState.PAUSED, UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED}
+)
+
+
+class Recommendation(Struct, frozen=True):
+    at: float
+    replicas: int
+    arithmetic: str = ""
+
+
+class AutoscaleState(Struct, frozen=True):
+    """What the leader remembers of a service between two decisions. Times are on its monotonic clock.
+
+    `recommendations` are those of the scale-down window that no later one has reached, so the first is the highest.
+    `changed_at` is when the count last changed, or else when this leader first saw the service. `rising_since` is when
+    a step up was first put off because usage was still rising.
+    """
+
+    recommendations: tuple[Recommendation, ...]
+    changed_at: float
+    history: StepHistory
+    rising_since: float | None = None
+
+
+class AutoscaleStatus(Struct, frozen=True):
+    """A decision as `why` shows it."""
+
+    facts: tuple[str, ...] = ()
+    remedies: tuple[str, ...] = ()
+
+
+class AutoscaleDecision(Struct, frozen=True):
+    """`state` replaces the earlier one once `plan` is committed."""
+
+    plan: Plan
+    state: AutoscaleState
+    status: AutoscaleStatus
+
+
+def decide_scale(
+    snapshot: Snapshot,
+    service: Service,
+    usage: Mapping[str, MeanUsage],
+    state: AutoscaleState | None,
+    *,
+    now: float,
+    monotonic: float,
+) -> AutoscaleDecision:
+    """Return the next count of an autoscaled service. `usage` is by task id; `state` is None for a new leader."""
+    autoscale, scale = service.spec.autoscale, snapshot.find(Scale, service.id)
+    assert autoscale is not None
+    assert scale is not None, "a Scale exists exactly while its service is autoscaled"
+    current = desired_replicas(snapshot, service)
+    load = load_of(snapshot.tasks_of_service(service.id), usage, replicas=current, now=now)
+    # A new leader does not know what was needed before, so it assumes that all replicas were.
+    state = state or AutoscaleState((Recommendation(monotonic, current),), monotonic, scale.history)
+    state = replace(state, history=without_outdated(state.history, service.spec, load))
+    needs = _needs(service, load, state.history, seconds_since_change=monotonic - state.changed_at)
+    largest = max(needs, key=attrgetter("replicas"), default=Need(current, ""))
+    newest = Recommendation(monotonic, autoscale.clamp(largest.replicas), largest.arithmetic)
+    state = replace(state, recommendations=_with(state.recommendations, newest, autoscale.scale_down_after_seconds))
+
+    if not needs:
+        step = _Step(current, "no change without recent usage samples")
+    elif largest.replicas > current:
+        step = _step_up(service, load, largest, state, monotonic)
+    else:
+        step = _step_down(service, load, state, monotonic)
+
+    facts = [f"{need.arithmetic}: needs {_replicas(need.replicas)}" for need in needs]
+    facts += _unmeasured_facts(load)
+    if autoscale.cpu_pressure_percent and load.tasks and all(task.cpu_pressure is None for task in load.tasks):
+        facts.append("CPU pressure is not measured: the kernels of its nodes lack PSI")
+    remedies = tuple(filter(None, (*(need.remedy for need in needs), step.remedy)))
+    if step.replicas == current:
+        status = AutoscaleStatus((*facts, *filter(None, [step.reason])), remedies)
+        return AutoscaleDecision(Plan(), replace(state, rising_since=step.rising_since), status)
+    history = largest.history if step.replicas > current and largest.history is not None else state.history
+    changed = replace(scale, replicas=step.replicas, previous_replicas=current, reason=step.reason, history=history)
+    plan = Plan(
+        (Expect("service", service.id, service.version), Update(changed)),
+        why=f"service {service.spec.name} is autoscaled {change_text(changed)}",
+    )
+    state = AutoscaleState(state.recommendations, monotonic, history)
+    return AutoscaleDecision(plan, state, AutoscaleStatus(tuple(facts), remedies))
+
+
+class _Step(Struct, frozen=True):
+    """The next count. `reason` is the arithmetic of a change, or why there is none although one is needed."""
+
+    replicas: int
+    reason: str = ""
+    remedy: str = ""
+    rising_since: float | None = None
+
+
+def _needs(service: Service, load: ServiceLoad, history: StepHistory, *, seconds_since_change: float) -> list[Need]:
+    """Return the need of each metric that has a target and samples."""
+    if not load.tasks:
+        return []
+    # New tasks take load at once, but what they do to memory shows only when they are no longer starting.
+    has_matured = not history.memory_bytes_per_replica or seconds_since_change >= STARTUP_SECONDS + MEAN_SECONDS
+    needs = (
+        cpu_need(service.spec, load),
+        memory_need(service.spec, load, history, may_step=has_matured),
+        pressure_need(service.spec, load, history, may_step=seconds_since_change >= _SETTLE_SECONDS),
+    )
+    return [need for need in needs if need is not None]
+
+
+def _with(
+    earlier: tuple[Recommendation, ...], newest: Recommendation, window_seconds: float
+) -> tuple[Recommendation, ...]:
+    kept = (each for each in earlier if newest.at - each.at < window_seconds and each.replicas > newest.replicas)
+    return (*kept, newest)
+
+
+def _step_up(service: Service, load: ServiceLoad, need: Need, state: AutoscaleState, monotonic: float) -> _Step:
+    assert service.spec.autoscale is not None
+    current, most = load.replicas, service.spec.autoscale.max_replicas
+    if current >= most:
+        remedy = f"Allow more replicas: `pyswarm service update --autoscale max=N {service.spec.name}`."
+        return _Step(current, f"not scaling up: {most} is the maximum", remedy)
+    if load.waiting:
+        return _Step(current, "not scaling up while tasks wait for a node")
+    limit = min(most, max(2 * current, current + STEP_REPLICAS))
+    if need.replicas > limit:
+        return _Step(limit, f"{need.arithmetic}; {'the maximum is' if limit == most else 'one step allows'} {limit}")
+    # A step on a mean that has not caught up falls short, and its tasks then hide the rest of the load while they count
+    # as idle. Waiting for the mean reaches the right count sooner.
+    since = monotonic if state.rising_since is None else state.rising_since
+    if need.replicas < limit and need.is_rising and monotonic - since < MEAN_SECONDS - PERIOD_SECONDS / 2:
+        return _Step(current, "scaling up once the mean has caught up with the rising usage", rising_since=since)
+    return _Step(need.replicas, need.arithmetic)
+
+
+def _step_down(service: Service, load: ServiceLoad, state: AutoscaleState, monotonic: float) -> _Step:
+    assert service.spec.autoscale is not None
+    current, highest, newest = load.replicas, state.recommendations[0], state.recommendations[-1]
+    if newest.replicas >= current:
+        return _Step(current)
+    if service.update_status.state in _UPDATE_STATES:
+        return _Step(current, "not scaling down until the update has finished")
+    window_seconds = service.spec.autoscale.scale_down_after_seconds
+    needed_until = [each.at + window_seconds for each in state.recommendations if each.replicas >= current]
+    wait_seconds = max([*needed_until, state.changed_at + _SETTLE_SECONDS]) - monotonic
+    if wait_seconds > 0:
+        return _Step(
+            current, f"scaling down in about {format_duration(max(1, round(wait_seconds)))} if usage stays low"
+        )
+    reason = highest.arithmetic or newest.arithmetic
+    if highest.replicas > newest.replicas:
+        reason += f"; the peak of the last {format_duration(window_seconds)}"
+    elif highest.replicas == service.spec.autoscale.min_replicas:
+        reason += f"; the minimum is {highest.replicas}"
+    return _Step(service.spec.autoscale.clamp(highest.replicas), reason)
+
+
+def _unmeasured_facts(load: ServiceLoad) -> list[str]:
+    counts = {
+        f"in the first {STARTUP_SECONDS:g}s": load.starting,
+        "without a recent sample": load.unmeasured - load.starting,
+    }
+    return [
+        f"{_replicas(count)} {what}, counted as idle to scale up and as on target to scale down"
+        for what, count in counts.items()
+        if count
+    ]
+
+
+def _replicas(count: int) -> str:
+    return "1 replica" if count == 1 else f"{count} replicas"

@@ -1,0 +1,177 @@
+"""How many replicas a service's CPU usage, memory usage and CPU pressure each need (pure).
+
+CPU and memory need ceil(total usage / target per replica). The total does not depend on how many tasks share the load,
+so extra or missing tasks during an update do not distort it. autoscale.py turns the needs into a count.
+"""
+
+import math
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.specs.autoscale import TOLERANCE, target_memory_bytes, target_nano_cpus
+from pyswarm.common.values.units import NANO_CPUS_PER_CPU, format_bytes
+from pyswarm.manager.orchestrator.timestamps import past_timestamp
+from pyswarm.manager.usage.port import MeanUsage
+from pyswarm.proto.model.objects import StepHistory, Task
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.states import TaskState
+
+STARTUP_SECONDS: Final = 60.0
+"""For this long a task's usage is that of its start, and says nothing about the load."""
+
+FUTILE_MEMORY_STEPS_MAX: Final = 2
+
+_MEMORY_DROP_MIN: Final = TOLERANCE / 2
+"""A step adds more than the tolerance, so memory that follows the load falls by about twice this much, or more."""
+
+
+class ServiceLoad(Struct, frozen=True):
+    """The usage of the tasks that are past their start and have a recent sample.
+
+    Of the `replicas` that the service should have, `unmeasured` have no such task; `starting` of those have a new one.
+    `waiting` counts the tasks that have no node.
+    """
+
+    replicas: int
+    tasks: tuple[MeanUsage, ...]
+    unmeasured: int
+    starting: int
+    waiting: int
+
+    @property
+    def cpu_cores(self) -> float:
+        return sum([task.cpu_cores for task in self.tasks])
+
+    @property
+    def memory_bytes(self) -> int:
+        return sum([task.memory_bytes for task in self.tasks])
+
+
+class Need(Struct, frozen=True):
+    """The replicas that one metric needs. `history` is to be stored if the service is scaled up for it."""
+
+    replicas: int
+    arithmetic: str
+    remedy: str = ""
+    is_rising: bool = False
+    history: StepHistory | None = None
+
+
+def load_of(tasks: Iterable[Task], usage: Mapping[str, MeanUsage], *, replicas: int, now: float) -> ServiceLoad:
+    """Sort a service's tasks by whether their `usage`, which is by task id, counts."""
+    measured: list[MeanUsage] = []
+    measured_slots, starting_slots, waiting = set[int](), set[int](), 0
+    for task in tasks:
+        if not task.is_live:
+            continue
+        status = task.status
+        waiting += status.state < TaskState.ASSIGNED
+        running_at = past_timestamp(status.running_at or status.timestamp, now=now)
+        if status.state is not TaskState.RUNNING or now - running_at < STARTUP_SECONDS:
+            if status.state >= TaskState.ASSIGNED:
+                starting_slots.add(task.slot)
+        elif task.id in usage:
+            measured.append(usage[task.id])
+            measured_slots.add(task.slot)
+    unmeasured = max(0, replicas - len(measured_slots))
+    starting = min(unmeasured, len(starting_slots - measured_slots))
+    return ServiceLoad(replicas, tuple(measured), unmeasured, starting, waiting)
+
+
+def cpu_need(spec: ServiceSpec, load: ServiceLoad) -> Need | None:
+    """Return None without a CPU target."""
+    assert spec.autoscale is not None
+    target = target_nano_cpus(spec.autoscale, spec.task_template.resources) / NANO_CPUS_PER_CPU
+    if not target:
+        return None
+    total = load.cpu_cores
+    latest = sum([task.cpu_cores if task.latest_cpu_cores is None else task.latest_cpu_cores for task in load.tasks])
+    arithmetic = f"CPU {_cores(total)} cores, target {_cores(target)} each"
+    return Need(_replicas_for(total / target, load), arithmetic, is_rising=latest > total * (1 + TOLERANCE))
+
+
+def memory_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, may_step: bool) -> Need | None:
+    """Return None without a memory target. Unless `may_step`, the effect of the last step is not known yet."""
+    assert spec.autoscale is not None
+    target = target_memory_bytes(spec.autoscale, spec.task_template.resources)
+    if not target:
+        return None
+    total = load.memory_bytes
+    replicas = _replicas_for(total / target, load)
+    arithmetic = f"memory {format_bytes(total)}, target {format_bytes(round(target))} each"
+    if replicas <= load.replicas:
+        return Need(replicas, arithmetic)
+    if not may_step:
+        return Need(load.replicas, f"{arithmetic}, waiting for the effect of the last step")
+    each, before = total // len(load.tasks), history.memory_bytes_per_replica
+    futile = history.futile_memory_steps + 1 if before and each > before * (1 - _MEMORY_DROP_MIN) else 0
+    if futile >= FUTILE_MEMORY_STEPS_MAX:
+        return Need(
+            load.replicas,
+            f"{arithmetic}, but the last {futile} steps did not lower it from {format_bytes(each)} per replica",
+            remedy="More replicas do not lower this service's memory. Look for a leak, or raise or remove the target: "
+            f"`pyswarm service update --autoscale memory=SIZE {spec.name}`.",
+        )
+    stepped = replace(history, memory_bytes_per_replica=each, futile_memory_steps=futile)
+    return Need(replicas, arithmetic, history=stepped)
+
+
+def pressure_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, may_step: bool) -> Need | None:
+    """Return None without a pressure target or samples. Unless `may_step`, the mean still predates the last step."""
+    assert spec.autoscale is not None
+    autoscale, current = spec.autoscale, load.replicas
+    target = autoscale.cpu_pressure_percent / 100
+    pressures = [task.cpu_pressure for task in load.tasks if task.cpu_pressure is not None]
+    if not target or not pressures:
+        return None
+    total, count = sum(pressures), len(pressures) + load.unmeasured
+    arithmetic = f"CPU pressure {total / len(pressures):.0%}, target {autoscale.cpu_pressure_percent:g}%"
+    if may_step and total / count > target * (1 + TOLERANCE):
+        nano_cpus = round(load.cpu_cores * NANO_CPUS_PER_CPU)
+        stepped = replace(history, pressure_replicas=current, pressure_nano_cpus=nano_cpus)
+        return Need(current + 1, arithmetic, history=stepped)
+    if (total + target * load.unmeasured) / count >= target * (1 - TOLERANCE):
+        return Need(current, arithmetic)
+    # Pressure is not proportional to the load, so it cannot say how many replicas are enough.
+    has_other_target = (
+        autoscale.nano_cpus or autoscale.cpu_percent or autoscale.memory_bytes or autoscale.memory_percent
+    )
+    replicas = 1 if has_other_target else max(1, current - 1)
+    if history.pressure_replicas >= replicas:
+        too_few = history.pressure_replicas
+        return Need(min(current, too_few + 1), f"{arithmetic}, but it was too high with {too_few} at this load")
+    return Need(replicas, arithmetic)
+
+
+def without_outdated(history: StepHistory, spec: ServiceSpec, load: ServiceLoad) -> StepHistory:
+    """Forget the memory steps once memory is back at its target, and the pressure once the load has fallen."""
+    assert spec.autoscale is not None
+    if not load.tasks or load.unmeasured:
+        return history
+    target = target_memory_bytes(spec.autoscale, spec.task_template.resources)
+    if not target or load.memory_bytes / len(load.tasks) <= target * (1 + TOLERANCE):
+        history = replace(history, memory_bytes_per_replica=0, futile_memory_steps=0)
+    if load.cpu_cores * NANO_CPUS_PER_CPU < history.pressure_nano_cpus * (1 - TOLERANCE):
+        history = replace(history, pressure_replicas=0, pressure_nano_cpus=0)
+    return history
+
+
+def _replicas_for(shares: float, load: ServiceLoad) -> int:
+    """Return the replicas for a total usage of `shares` times the target.
+
+    An unmeasured replica counts as idle to scale up, and as on target to scale down.
+    """
+    # Rounded, because 2.1 / 0.35 is a little more than 6 in binary.
+    shares = round(shares, 6)
+    if shares > round(load.replicas * (1 + TOLERANCE), 6):
+        return math.ceil(shares)
+    if shares + load.unmeasured < round(load.replicas * (1 - TOLERANCE), 6):
+        return max(1, math.ceil(shares) + load.unmeasured)
+    return load.replicas
+
+
+def _cores(cores: float) -> str:
+    return f"{cores:.{2 if cores >= 0.1 else 3}f}".rstrip("0").rstrip(".")
