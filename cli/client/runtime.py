@@ -15,7 +15,7 @@ from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.images import StoredImage, split_reference
-from pyswarm.cli.view.volumes import StoredVolume
+from pyswarm.cli.view.volumes import StoredVolume, stored_volume
 from pyswarm.common.docker_api import image_list
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason, Unavailable
@@ -123,7 +123,7 @@ class RuntimeClient:
     async def volumes(self, filters: Filters | None = None) -> list[StoredVolume]:
         from pyswarm.common.docker_api.volume_json import filter_volumes
 
-        return [_volume(message) for message in filter_volumes(await self.volume_details(), filters or Filters())]
+        return [stored_volume(message) for message in filter_volumes(await self.volume_details(), filters or Filters())]
 
     async def volume_details(self) -> list[pb.Volume]:
         return list((await self._stub.ListVolumes(pb.ListVolumesRequest(), timeout=CALL_TIMEOUT_SECONDS)).volumes)
@@ -201,18 +201,4 @@ def _image(message: pb.Image) -> StoredImage:
         message.created_at,
         platform.architecture,
         platform.os,
-    )
-
-
-def _volume(message: pb.Volume) -> StoredVolume:
-    return StoredVolume(
-        message.name,
-        message.created_at,
-        dict(message.labels),
-        message.directory,
-        tuple(message.containers),
-        message.target,
-        dict(message.options),
-        message.driver,
-        message.anonymous,
     )

@@ -1,5 +1,7 @@
 """`pyswarm system df`: disk usage of images, containers, volumes and the build cache."""
 
+from collections.abc import Sequence
+
 import click
 
 from pyswarm.cli.client.containers import connect_containers
@@ -9,7 +11,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.images.build_cache import cache_records
 from pyswarm.cli.commands.shared import echo_list, echo_objects, format_option
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.build_cache import CACHE_COLUMNS, cache_row, cache_rows
+from pyswarm.cli.view.build_cache import CACHE_COLUMNS, cache_rows
 from pyswarm.cli.view.containers import container_rows
 from pyswarm.cli.view.disk_usage import (
     CONTAINER_COLUMNS,
@@ -19,21 +21,40 @@ from pyswarm.cli.view.disk_usage import (
     Usage,
     image_usage_rows,
     kind_rows,
+    totals_row,
     volume_usage_rows,
 )
 from pyswarm.cli.view.image_gc import GC_COLUMNS, GcPlan, gc_note, gc_rows
 from pyswarm.cli.view.table import render_list
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.rules.disk_totals import cache_totals
+from pyswarm.proto.errors import InvalidArgument
 
 
 @click.command("df", cls=Command, help="Show this node's disk usage: images, containers, volumes and build cache.")
 @click.option("-v", "--verbose", is_flag=True, help="Show detailed information on space usage")
+@click.option("--nodes", "all_nodes", is_flag=True, help="Show the totals of every node of the cluster")
+@click.option(
+    "--filter", "filters", multiple=True, metavar="KEY=VALUE", help="With --nodes, select rows: node=NODE, type=TYPE"
+)
 @format_option
 @pass_settings
-def disk_usage(settings: Settings, verbose: bool, format_: str) -> None:
+def disk_usage(settings: Settings, verbose: bool, all_nodes: bool, filters: Sequence[str], format_: str) -> None:
+    if all_nodes:
+        if verbose:
+            raise InvalidArgument(
+                "--verbose cannot be combined with --nodes",
+                remedy="Run `pyswarm volume ls --nodes` for all volumes, or `pyswarm system df -v` on one node.",
+            )
+        from pyswarm.cli.commands.node_storage import show_disk_usage_of_nodes
+
+        show_disk_usage_of_nodes(settings, filters, format_=format_)
+        return
+    if filters:
+        raise InvalidArgument("--filter applies only to --nodes", remedy="Add --nodes, or leave the filter out.")
     (usage, gc_plan), cache = run(_usage(settings)), run(cache_records(settings))
     if not verbose:
-        echo_list([*kind_rows(usage), cache_row(cache)], KIND_COLUMNS, format_=format_, quiet=False)
+        echo_list([*kind_rows(usage), totals_row(cache_totals(cache))], KIND_COLUMNS, format_=format_, quiet=False)
         if gc_plan is not None and not format_:
             click.echo(f"\n{gc_note(gc_plan)}", err=True)
         return

@@ -1,4 +1,4 @@
-"""`pyswarm volume …`: the volumes on this node."""
+"""`pyswarm volume …`: the volumes on this node. `ls --nodes` is in node_storage.py."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -38,11 +38,19 @@ def volume() -> None:
 
 
 @volume.command("ls", help="List volumes.")
+@click.option(
+    "--nodes", "all_nodes", is_flag=True, help="List the volumes of every node of the cluster, with size and services"
+)
 @filter_option
 @format_option
 @quiet_option
 @pass_settings
-def list_volumes(settings: Settings, filters: Sequence[str], format_: str, quiet: bool) -> None:
+def list_volumes(settings: Settings, all_nodes: bool, filters: Sequence[str], format_: str, quiet: bool) -> None:
+    if all_nodes:
+        from pyswarm.cli.commands.node_storage import list_volumes_of_nodes
+
+        list_volumes_of_nodes(settings, filters, format_=format_, quiet=quiet)
+        return
     volumes = run_query(_all(settings, parse_filters(filters, FILTERS)))
     echo_list(volume_rows(volumes), VOLUME_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
 

@@ -1,6 +1,6 @@
 """The records of the build cache as rows (pure)."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from pyswarm.cli.view.table import Row, column
 from pyswarm.common.values.human import ago, size
@@ -31,19 +31,3 @@ def cache_rows(records: Iterable[pb.BuildCacheRecord], *, now: float, no_trunc: 
         }
         for each in records
     ]
-
-
-def cache_row(records: Sequence[pb.BuildCacheRecord]) -> Row:
-    """Return its row of `system df`."""
-    return {
-        "Type": "Build Cache",
-        "TotalCount": str(len(records)),
-        "Active": str(sum(each.is_in_use for each in records)),
-        "Size": size(sum(each.size_bytes for each in records), 4),
-        "Reclaimable": size(unshared_bytes(each for each in records if not each.is_in_use), 4),
-    }
-
-
-def unshared_bytes(records: Iterable[pb.BuildCacheRecord]) -> int:
-    """Return the bytes that removing these records frees, which excludes layers shared with images."""
-    return sum(each.size_bytes for each in records if not each.is_shared)

@@ -1,7 +1,7 @@
 """Rows for `system df`: a node's disk usage, and how much of it is reclaimable (pure)."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
@@ -9,6 +9,7 @@ from pyswarm.cli.view.containers import StoredContainer
 from pyswarm.cli.view.images import IMAGE_COLUMNS, StoredImage, image_rows
 from pyswarm.cli.view.table import Row, column
 from pyswarm.cli.view.volumes import StoredVolume
+from pyswarm.common.rules.disk_totals import BUILD_CACHE, Totals, container_totals, image_totals, volume_totals
 from pyswarm.common.values.human import size
 
 _DIGITS = 4
@@ -57,30 +58,24 @@ class Usage(Struct, frozen=True):
 
 def kind_rows(usage: Usage) -> list[Row]:
     """Return a row for each kind of thing: how many there are, how many are in use, their size."""
-    used = {container.image_id for container in usage.containers} & set(usage.layers_of)
-    held = {layer for image in used for layer in usage.layers_of[image]}
-    alive = [one.id for one in usage.containers if one.state in ("running", "paused")]
-    mounted = [volume.name for volume in usage.volumes if volume.containers]
-    return [
-        _kind("Images", usage.layers_of, used, sum(usage.layer_bytes.values()), usage.bytes_of(held)),
-        _kind("Containers", usage.containers, alive, *_totals(usage.container_bytes, alive)),
-        _kind("Local Volumes", usage.volumes, mounted, *_totals(usage.volume_bytes, mounted)),
-    ]
+    totals = (
+        image_totals(usage.layers_of, usage.layer_bytes, (container.image_id for container in usage.containers)),
+        container_totals({container.id: container.state for container in usage.containers}, usage.container_bytes),
+        volume_totals({volume.name: volume.containers for volume in usage.volumes}, usage.volume_bytes),
+    )
+    return [totals_row(each) for each in totals]
 
 
-def _totals(sizes: Mapping[str, int], used: Collection[str]) -> tuple[int, int]:
-    return sum(sizes.values()), sum(sizes.get(name, 0) for name in used)
-
-
-def _kind(name: str, objects: Collection[object], used: Collection[object], total: int, needed: int) -> Row:
-    free = total - needed
-    share = f" ({100 * free // total}%)" if total else ""
+def totals_row(totals: Totals) -> Row:
+    # Docker shows no percentage for the build cache.
+    has_share = totals.size_bytes and totals.kind != BUILD_CACHE
+    share = f" ({100 * totals.reclaimable_bytes // totals.size_bytes}%)" if has_share else ""
     return {
-        "Type": name,
-        "TotalCount": str(len(objects)),
-        "Active": str(len(used)),
-        "Size": size(total, _DIGITS),
-        "Reclaimable": f"{size(free, _DIGITS)}{share}",
+        "Type": totals.kind,
+        "TotalCount": str(totals.objects),
+        "Active": str(totals.active),
+        "Size": size(totals.size_bytes, _DIGITS),
+        "Reclaimable": f"{size(totals.reclaimable_bytes, _DIGITS)}{share}",
     }
 
 

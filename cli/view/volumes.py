@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Row, column
+from pyswarm.proto.v1 import runtime_pb2 as pb
 
 VOLUME_COLUMNS = (column("DRIVER", "Driver"), column("VOLUME NAME", "Name"))
 
@@ -28,17 +29,32 @@ class StoredVolume(Struct, frozen=True):
     is_anonymous: bool = False
 
 
+def stored_volume(message: pb.Volume) -> StoredVolume:
+    return StoredVolume(
+        message.name,
+        message.created_at,
+        dict(message.labels),
+        message.directory,
+        tuple(message.containers),
+        message.target,
+        dict(message.options),
+        message.driver,
+        message.anonymous,
+    )
+
+
 def volume_rows(volumes: Sequence[StoredVolume]) -> list[Row]:
-    return [
-        {
-            "Driver": volume.driver or "local",
-            "Name": volume.name,
-            "Scope": "local",
-            "Mountpoint": volume.directory,
-            "Labels": ",".join(f"{key}={value}" for key, value in sorted(volume.labels.items())),
-        }
-        for volume in volumes
-    ]
+    return [volume_row(volume) for volume in volumes]
+
+
+def volume_row(volume: StoredVolume) -> Row:
+    return {
+        "Driver": volume.driver or "local",
+        "Name": volume.name,
+        "Scope": "local",
+        "Mountpoint": volume.directory,
+        "Labels": ",".join(f"{key}={value}" for key, value in sorted(volume.labels.items())),
+    }
 
 
 def volume_json(volume: StoredVolume) -> dict[str, Any]:

@@ -119,7 +119,7 @@ def assignments_of(
             assigned_tasks[task.id] = assigned
             if task.is_live:
                 needs |= _dependencies_of(snapshot, assigned.revision.task_template.container_spec)
-    for volume, service in _service_volumes_on(snapshot, node_id):
+    for volume, service in service_volumes_on(snapshot, node_id):
         needs["volume", volume] = Dependency("volume", volume, service)
     for logins in _logins_of(snapshot, assigned_tasks.values()):
         needs[logins.kind, logins.id] = logins
@@ -146,7 +146,7 @@ def changes_logins(event: Event) -> bool:
     return isinstance(old, Service | Cluster) and isinstance(new, Service | Cluster) and old.logins != new.logins
 
 
-def _service_volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, str]]:
+def service_volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, str]]:
     """Yield the name of each volume that holds service data, and of that service, even while it has no task there.
 
     The list is sent to the node, so that pruning there does not treat these volumes as unused.

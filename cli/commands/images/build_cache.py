@@ -11,12 +11,13 @@ from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option, parse_filters
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.build_cache import CACHE_COLUMNS, cache_rows, unshared_bytes
+from pyswarm.cli.view.build_cache import CACHE_COLUMNS, cache_rows
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.prune import (
     BUILD_CACHE_FILTERS,
     build_cache_request,
 )
+from pyswarm.common.rules.disk_totals import unshared_bytes
 from pyswarm.common.values.human import size
 from pyswarm.common.values.units import parse_bytes
 from pyswarm.proto.v1 import build_pb2 as pb

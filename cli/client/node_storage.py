@@ -1,0 +1,54 @@
+"""Client for the NodeStorage service: query many nodes through one manager, a few at a time."""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.proto.errors import FailedPrecondition, NoLeader, PermissionDenied, Reason, SwarmError, Unreachable
+from pyswarm.proto.v1 import node_storage_pb2 as pb
+
+CONCURRENT_QUERIES: Final = 16
+"""A quarter of the relay's limit for one user, whose other streams count too."""
+
+QUERY_TIMEOUT_SECONDS: Final = 70.0
+"""Longer than the leader waits for a node, so that the error comes from the leader and names the cause."""
+
+
+class StorageReports(NamedTuple):
+    """Both are by node id."""
+
+    reports: dict[str, pb.NodeStorageReport]
+    failures: dict[str, SwarmError]
+
+
+async def query_nodes(
+    channel: Any, node_ids: Sequence[str], *, totals: bool = False, volume_sizes: bool = False
+) -> StorageReports:
+    """Query each node. An error that is not one node's, such as a refusal or a lost quorum, is raised instead."""
+    stub, results = service_stub(channel, pb, "NodeStorage"), StorageReports({}, {})
+
+    async def query_each(pending: Iterator[str]) -> None:
+        for node_id in pending:
+            request = pb.GetNodeStorageRequest(node_id=node_id, totals=totals, volume_sizes=volume_sizes)
+            try:
+                results.reports[node_id] = await stub.GetNodeStorage(request, timeout=QUERY_TIMEOUT_SECONDS)
+            except (PermissionDenied, NoLeader, Unreachable):
+                raise
+            except SwarmError as error:
+                results.failures[node_id] = error
+
+    pending = iter(node_ids)
+    try:
+        async with asyncio.TaskGroup() as group:
+            for _ in range(CONCURRENT_QUERIES):
+                group.create_task(query_each(pending))
+    except ExceptionGroup as errors:
+        error = errors.exceptions[0]
+        if isinstance(error, PermissionDenied) and error.reason == Reason.UNKNOWN_METHOD:
+            raise FailedPrecondition(
+                "a manager runs an older version, which cannot query the storage of other nodes",
+                remedy="Upgrade all managers (`pyswarm node ls` shows versions), or run the command on each node.",
+            ) from error
+        raise error from error.__cause__
+    return results

@@ -1,0 +1,84 @@
+"""`volume ls --nodes` and `system df --nodes`: the storage of all nodes, through any manager.
+
+The rows of the nodes that answered are printed first. If any node did not, the command then names it and fails.
+"""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.node_storage import query_nodes
+from pyswarm.cli.client.run import run
+from pyswarm.cli.commands.shared import echo_each_failure, echo_list, parse_filters
+from pyswarm.cli.settings import Settings
+from pyswarm.cli.view.node_storage import (
+    NODE_TOTALS_COLUMNS,
+    NODE_VOLUME_COLUMNS,
+    TYPES,
+    node_name,
+    node_totals_rows,
+    node_volume_rows,
+)
+from pyswarm.cli.view.table import natural, render_list
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.volume_json import FILTERS
+from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.v1 import node_storage_pb2 as pb
+
+_CAUSES_SHOWN: Final = 10
+
+
+class _Answers(NamedTuple):
+    """Both are in the order of the nodes' names."""
+
+    reports: list[tuple[Node, pb.NodeStorageReport]]
+    failures: list[tuple[Node, SwarmError]]
+
+
+def list_volumes_of_nodes(settings: Settings, filter_texts: Sequence[str], *, format_: str, quiet: bool) -> None:
+    filters = parse_filters(filter_texts, (*FILTERS, "node", "service"))
+    # Reject a bad filter or template before all nodes measure their volumes.
+    filters.flag("dangling")
+    render_list([], NODE_VOLUME_COLUMNS, format_=format_)
+    only_names = quiet and format_ in ("", "table")
+    answers = run(_query(settings, filters, volume_sizes=not only_names))
+    rows = node_volume_rows(answers.reports, filters)
+    echo_list(rows, NODE_VOLUME_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
+    _fail_if_incomplete(answers)
+
+
+def show_disk_usage_of_nodes(settings: Settings, filter_texts: Sequence[str], *, format_: str) -> None:
+    filters = parse_filters(filter_texts, ("node", "type"), choices={"type": TYPES})
+    render_list([], NODE_TOTALS_COLUMNS, format_=format_)
+    answers = run(_query(settings, filters, totals=True))
+    echo_list(node_totals_rows(answers.reports, filters), NODE_TOTALS_COLUMNS, format_=format_, quiet=False)
+    _fail_if_incomplete(answers)
+
+
+async def _query(settings: Settings, filters: Filters, *, totals: bool = False, volume_sizes: bool = False) -> _Answers:
+    async with connect(settings) as client:
+        selected = [await client.node(name) for name in filters.values("node")] or await client.nodes()
+        nodes = {node.id: node for node in sorted(selected, key=lambda node: natural(node_name(node)))}
+        reports, failures = await query_nodes(client.channel, list(nodes), totals=totals, volume_sizes=volume_sizes)
+    return _Answers(
+        [(node, reports[id]) for id, node in nodes.items() if id in reports],
+        [(node, failures[id]) for id, node in nodes.items() if id in failures],
+    )
+
+
+def _fail_if_incomplete(answers: _Answers) -> None:
+    """Print the first few causes, then raise an error that names every node without an answer."""
+    if not answers.failures:
+        return
+    causes = [
+        SwarmError(f"cannot query {node_name(node)}: {error.message}", remedy=error.remedy)
+        for node, error in answers.failures[:_CAUSES_SHOWN]
+    ]
+    failed, total = len(answers.failures), len(answers.failures) + len(answers.reports)
+    names = ", ".join(node_name(node) for node, _ in answers.failures)
+    summary = Unavailable(
+        f"the list is incomplete: it lacks {failed} of {total} nodes ({names})",
+        remedy="`pyswarm node ls` shows their status and version. `--filter node=NODE` selects nodes.",
+    )
+    echo_each_failure([*causes, summary])

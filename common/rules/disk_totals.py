@@ -1,0 +1,55 @@
+"""The totals of `system df`: how many objects of a kind there are, their size, and how much is reclaimable (pure).
+
+The CLI computes them for its own node, and agents for `system df --nodes`.
+"""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from pyswarm.proto.v1 import build_pb2
+
+BUILD_CACHE: Final = "Build Cache"
+
+
+class Totals(NamedTuple):
+    kind: str
+    objects: int
+    active: int
+    size_bytes: int
+    reclaimable_bytes: int
+
+
+def image_totals(
+    layers_of: Mapping[str, Sequence[str]], layer_bytes: Mapping[str, int], used_image_ids: Iterable[str]
+) -> Totals:
+    """`layers_of` is by image id. A layer that several images share counts once."""
+    used = layers_of.keys() & used_image_ids
+    used_layers = {layer for image_id in used for layer in layers_of[image_id]}
+    return Totals("Images", len(layers_of), len(used), *_size_and_reclaimable(layer_bytes, used_layers))
+
+
+def container_totals(states: Mapping[str, str], sizes: Mapping[str, int]) -> Totals:
+    """Both mappings are by container id. The states are Docker's."""
+    running = {id for id, state in states.items() if state in ("running", "paused")}
+    return Totals("Containers", len(states), len(running), *_size_and_reclaimable(sizes, running))
+
+
+def volume_totals(containers_of: Mapping[str, Collection[str]], sizes: Mapping[str, int]) -> Totals:
+    """Both mappings are by volume name."""
+    mounted = {name for name, containers in containers_of.items() if containers}
+    return Totals("Local Volumes", len(containers_of), len(mounted), *_size_and_reclaimable(sizes, mounted))
+
+
+def cache_totals(records: Sequence[build_pb2.BuildCacheRecord]) -> Totals:
+    unused = [each for each in records if not each.is_in_use]
+    size_bytes = sum(each.size_bytes for each in records)
+    return Totals(BUILD_CACHE, len(records), len(records) - len(unused), size_bytes, unshared_bytes(unused))
+
+
+def unshared_bytes(records: Iterable[build_pb2.BuildCacheRecord]) -> int:
+    """Return the bytes that removing these records frees, which excludes layers shared with images."""
+    return sum(each.size_bytes for each in records if not each.is_shared)
+
+
+def _size_and_reclaimable(sizes: Mapping[str, int], used: Collection[str]) -> tuple[int, int]:
+    return sum(sizes.values()), sum(size for name, size in sizes.items() if name not in used)

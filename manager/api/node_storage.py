@@ -1,0 +1,70 @@
+"""The NodeStorage service: relay a query to one node, name the services of its volumes, and apply the caller's scope.
+
+Runs on the leader and stores nothing. The node's side is worker/agent/node_storage.py.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from pyswarm.manager.access.redaction import HIDDEN
+from pyswarm.manager.access.rights import Rights
+from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.dispatcher.assignments import service_volumes_on
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.proto.errors import PermissionDenied
+from pyswarm.proto.v1 import node_storage_pb2 as pb
+from pyswarm.proto.v1 import node_storage_pb2_grpc
+
+
+class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
+    def __init__(self, store: Store, query_node: Callable[[str, bytes], Awaitable[bytes]]) -> None:
+        """`query_node` sends a serialized request to the agent of the node with that id, and returns its answer."""
+        self._store = store
+        self._query_node = query_node
+
+    def add_to_server(self, server: Any) -> None:
+        node_storage_pb2_grpc.add_NodeStorageServicer_to_server(self, server)
+
+    async def GetNodeStorage(self, request: pb.GetNodeStorageRequest, context: Any) -> pb.NodeStorageReport:
+        rights = caller_rights()
+        if request.totals and rights.scope is not None:
+            raise PermissionDenied(
+                "a user who is limited to stacks may not see the disk usage of whole nodes",
+                remedy="`pyswarm volume ls --nodes` shows the sizes of your stacks' volumes.",
+            )
+        with rights.masking_errors():
+            report = pb.NodeStorageReport.FromString(
+                await self._query_node(request.node_id, request.SerializeToString())
+            )
+        if request.totals:
+            return pb.NodeStorageReport(totals=report.totals)
+        # A node can have thousands of volumes, which is too slow for the event loop.
+        return await asyncio.to_thread(visible_volumes, self._store.view, rights, request.node_id, report)
+
+
+def visible_volumes(
+    snapshot: Snapshot, rights: Rights, node_id: str, report: pb.NodeStorageReport
+) -> pb.NodeStorageReport:
+    """Return the volumes that the caller may see, with the names of their services (pure).
+
+    A scope has the volumes whose names it owns, and those that its services use, such as anonymous ones.
+    """
+    data_owners: dict[str, set[str]] = {}
+    for volume_name, service_name in service_volumes_on(snapshot, node_id):
+        data_owners.setdefault(volume_name, set()).add(service_name)
+    visible = pb.NodeStorageReport()
+    for entry in report.volumes:
+        name = entry.volume.name
+        services = (
+            *map(snapshot.service, entry.service_ids),
+            *map(snapshot.service_by_name, data_owners.get(name, ())),
+        )
+        names = sorted({service.spec.name for service in services if service is not None and rights.shows(service)})
+        if rights.scope is None or names or rights.scope.has_name(name):
+            size_bytes = entry.size_bytes if entry.HasField("size_bytes") else None
+            shown = visible.volumes.add(volume=entry.volume, size_bytes=size_bytes, services=names)
+            if rights.scope is not None:
+                shown.volume.containers[:] = [HIDDEN] * len(entry.volume.containers)
+    return visible

@@ -1,0 +1,57 @@
+"""Answer the leader's queries about this node's volumes and disk usage. The relay carries them, and sets the deadline.
+
+The leader decides what the caller may see of an answer: manager/api/node_storage.py.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+from pyswarm.common.docker_api.container_state import ContainerView
+from pyswarm.common.rules.disk_totals import cache_totals, container_totals, image_totals, volume_totals
+from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2, runtime_pb2_grpc
+from pyswarm.proto.v1 import node_storage_pb2 as pb
+
+_SERVICE_LABEL = "pyswarm.service"
+
+
+async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
+    """Turn a `GetNodeStorageRequest` into a `NodeStorageReport`. `runtime` is a channel to the runtime's socket."""
+    request = pb.GetNodeStorageRequest.FromString(query)
+    stub: runtime_pb2_grpc.RuntimeAsyncStub = runtime_pb2_grpc.RuntimeStub(runtime)
+    volumes = (await stub.ListVolumes(runtime_pb2.ListVolumesRequest())).volumes
+    containers = (await stub.ListContainers(runtime_pb2.ListContainersRequest())).containers
+    usage = runtime_pb2.DiskUsage()
+    if request.totals or (request.volume_sizes and volumes):
+        usage = await stub.GetDiskUsage(runtime_pb2.GetDiskUsageRequest())
+    if not request.totals:
+        return pb.NodeStorageReport(volumes=describe_volumes(volumes, containers, usage.volumes)).SerializeToString()
+    builder: build_pb2_grpc.BuilderAsyncStub = build_pb2_grpc.BuilderStub(runtime)
+    cache = (await builder.ListBuildCache(build_pb2.ListBuildCacheRequest())).records
+    return pb.NodeStorageReport(totals=storage_totals(volumes, containers, cache, usage)).SerializeToString()
+
+
+def describe_volumes(
+    volumes: Iterable[runtime_pb2.Volume], containers: Iterable[runtime_pb2.Container], sizes: Mapping[str, int]
+) -> Iterator[pb.NodeVolume]:
+    service_of = {each.id: each.config.labels.get(_SERVICE_LABEL, "") for each in containers}
+    for volume in volumes:
+        service_ids = {service_of.get(id, "") for id in volume.containers} - {""}
+        described = pb.NodeVolume(volume=volume, size_bytes=sizes.get(volume.name), service_ids=sorted(service_ids))
+        described.volume.ClearField("options")
+        yield described
+
+
+def storage_totals(
+    volumes: Iterable[runtime_pb2.Volume],
+    containers: Sequence[runtime_pb2.Container],
+    cache: Sequence[build_pb2.BuildCacheRecord],
+    usage: runtime_pb2.DiskUsage,
+) -> list[pb.StorageTotals]:
+    layers_of = {image.id: image.layers for image in usage.images}
+    totals = (
+        image_totals(layers_of, usage.layers, (each.image_id for each in containers)),
+        container_totals({each.id: ContainerView(each).state for each in containers}, usage.containers),
+        volume_totals({each.name: each.containers for each in volumes}, usage.volumes),
+        cache_totals(cache),
+    )
+    return [pb.StorageTotals(**each._asdict()) for each in totals]
