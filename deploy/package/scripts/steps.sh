@@ -4,7 +4,7 @@ home=/opt/pyswarm
 state=/var/lib/pyswarm
 config=/etc/pyswarm/config.toml
 backups=/var/backups/pyswarm
-units='pyswarmd.service pyswarm-containers.service pyswarm-cgroup.service'
+units='pyswarmd.service pyswarm-containers.service pyswarm-cgroup.service pyswarm-metrics.service'
 # These scripts are for the machine's own node, whichever one the caller's shell is set to.
 unset PYSWARM_ROOT PYSWARM_HOST PYSWARM_CREDENTIALS PYTHONPATH PYTHONHOME
 export PYSWARM_CONTEXT=default
@@ -75,7 +75,7 @@ stop_everything() {
 # Call this after the unit files are deleted: until then, two of the units refuse to be stopped.
 unload_units() {
   # Before the reload: systemd goes on listing a unit that a link asks for.
-  rm -f /etc/systemd/system/*.wants/pyswarmd.service
+  rm -f /etc/systemd/system/*.wants/pyswarmd.service /etc/systemd/system/*.wants/pyswarm-metrics.service
   if systemd_runs; then
     systemctl daemon-reload
     for unit in $units; do
