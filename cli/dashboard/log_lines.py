@@ -21,6 +21,7 @@ _ESCAPE: Final = re.compile(
     r"|[\]PX^_][^\x07\x1b]*\x07?"  # a string; ESC \ after it matches the next alternative
     r"|[ -/]*[0-~]?)"
 )
+_PRIVATE: Final = ("<", "=", ">", "?")
 _STYLES: Final = {1: "bold", 2: "dim", 3: "italic", 4: "underline"}
 _RESETS: Final = {22: ("bold", "dim"), 23: ("italic",), 24: ("underline",), 39: ("fg",), 49: ("bg",)}
 _COLOURS: Final = {
@@ -62,7 +63,7 @@ def _styled_parts(text: str) -> Iterator[Segment]:
     for match in _ESCAPE.finditer(text):
         yield text[start : match.start()], " ".join(sorted(style.values()))
         start = match.end()
-        if match["final"] == "m":
+        if match["final"] == "m" and not match["parameters"].startswith(_PRIVATE):
             _apply(match["parameters"], style)
     yield text[start:], " ".join(sorted(style.values()))
 

@@ -34,6 +34,10 @@ def select(snapshot: Snapshot, events: Sequence[Event] | None, rights: Rights, *
     counted_node_ids = node_ids | {task.node_id for task in tasks}
     counted_service_ids = service_ids | {task.service_id for task in tasks}
     counted_service_ids |= {each.id for each in subjects if isinstance(each, Scale)}
+    # A node that is lost changes which tasks count as stopping, and a service that is removed which ones are visible.
+    counted_service_ids |= {task.service_id for id in node_ids for task in snapshot.tasks_of_node(id)}
+    if rights.scope is not None:
+        counted_node_ids |= {task.node_id for id in service_ids for task in snapshot.tasks_of_service(id)}
     if all_counts:
         counted_node_ids = {node.id for node in snapshot.nodes()}
         counted_service_ids = {service.id for service in snapshot.services()}
