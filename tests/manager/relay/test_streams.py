@@ -282,6 +282,8 @@ async def test_a_scoped_operator_enters_only_ordinary_tasks_of_the_stack_and_is_
         for target in ("blog_web", "blog_web.1", worker.running("blog_web")[0].id):
             with pytest.raises(NotFound, match=f"^no such service or task: {target}"):
                 await run(alice, target, "true")
+            with pytest.raises(NotFound):
+                await relay_pb2_grpc.RelayStub(alice).ListProcesses(pb.TopTaskRequest(target=target))
         with pytest.raises(PermissionDenied, match=r"task\.exec in service shop_agent needs an admin"):
             await run(alice, "shop_agent", "true")
     records = await audit_records(root, "alice")
@@ -296,6 +298,9 @@ async def test_a_viewer_cannot_exec(worker: RelayWorker) -> None:
     async with as_user(worker, "victor", UserRole.VIEWER) as viewer:
         with pytest.raises(PermissionDenied, match="needs the role operator"):
             await run(viewer, "shop_db", "true")
+        request = pb.AuthorizeRelayRequest(stream_id="x", request={"target": "shop_db", "attach": {}})
+        with pytest.raises(PermissionDenied, match="needs the role operator"):
+            await relay_pb2_grpc.RelayStub(viewer).Authorize(request)
 
 
 async def test_the_nodes_policy_refuses_a_privileged_exec_even_to_root(root: Channel) -> None:
