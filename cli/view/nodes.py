@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from pyswarm.cli.view.pretty import render_fields, rfc3339
+from pyswarm.cli.view.pretty import Field, render_fields, rfc3339
 from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
 from pyswarm.common.specs.generic_resources import as_text
@@ -56,47 +56,49 @@ def manager_status(node: Node) -> str:
 
 def node_pretty(node: Node) -> str:
     """Render one node as human-readable text."""
+    return render_fields(node_fields(node))
+
+
+def node_fields(node: Node) -> list[Field]:
     description, status = node.description, node.status
     manager = node.manager_status
-    return render_fields(
-        [
-            ("ID", node.id),
-            ("Labels", dict(sorted(node.spec.labels.items()))),
-            ("Hostname", description.hostname),
-            ("Joined at", rfc3339(node.created_at)),
-            ("Role", node.role.name.title()),
-            (
-                "Status",
-                {
-                    "State": status.state.name.title(),
-                    "Message": status.message,
-                    "Availability": node.spec.availability.name.title(),
-                    "Address": status.addr,
-                },
-            ),
-            ("Conditions", [f"{each.with_remedy} (since {rfc3339(each.since)})" for each in status.conditions]),
-            (
-                "Manager Status",
-                {
-                    "Address": manager.addr,
-                    "Raft Status": manager.reachability.name.title(),
-                    "Leader": "Yes" if manager.leader else "No",
-                }
-                if manager is not None
-                else {},
-            ),
-            (
-                "Platform",
-                {"Operating System": description.platform.os, "Architecture": description.platform.architecture},
-            ),
-            ("Resources", _resources(description.resources)),
-            ("Allocatable", {} if description.allocatable is None else _resources(description.allocatable)),
-            ("Data Path", _data_path(description.data_path)),
-            ("Network Troubles", network_problems(node)),
-            ("Engine Version", description.engine_version),
-            ("Engine Labels", dict(sorted(description.engine_labels.items()))),
-        ]
-    )
+    return [
+        ("ID", node.id),
+        ("Labels", dict(sorted(node.spec.labels.items()))),
+        ("Hostname", description.hostname),
+        ("Joined at", rfc3339(node.created_at)),
+        ("Role", node.role.name.title()),
+        (
+            "Status",
+            {
+                "State": status.state.name.title(),
+                "Message": status.message,
+                "Availability": node.spec.availability.name.title(),
+                "Address": status.addr,
+            },
+        ),
+        ("Conditions", [f"{each.with_remedy} (since {rfc3339(each.since)})" for each in status.conditions]),
+        (
+            "Manager Status",
+            {
+                "Address": manager.addr,
+                "Raft Status": manager.reachability.name.title(),
+                "Leader": "Yes" if manager.leader else "No",
+            }
+            if manager is not None
+            else {},
+        ),
+        (
+            "Platform",
+            {"Operating System": description.platform.os, "Architecture": description.platform.architecture},
+        ),
+        ("Resources", _resources(description.resources)),
+        ("Allocatable", {} if description.allocatable is None else _resources(description.allocatable)),
+        ("Data Path", _data_path(description.data_path)),
+        ("Network Troubles", network_problems(node)),
+        ("Engine Version", description.engine_version),
+        ("Engine Labels", dict(sorted(description.engine_labels.items()))),
+    ]
 
 
 def node_warnings(nodes: Sequence[Node]) -> list[str]:

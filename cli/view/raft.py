@@ -78,7 +78,7 @@ def _election_seconds(report: pb.RaftMemberReport) -> list[float] | None:
 
 def raft_text(status: Mapping[str, Any]) -> str:
     """Render the status as human-readable text."""
-    lines = [f"Quorum: {_quorum_text(status)}", f"Leader: {_leader_text(status)}", ""]
+    lines = [f"Quorum: {quorum_text(status)}", f"Leader: {_leader_text(status)}", ""]
     lines.append(render_list(status["Members"], RAFT_COLUMNS))
     failures = [f"{_name(row)}: {row['Error']}" for row in status["Members"] if row["Error"]]
     return "\n".join([*lines, *([""] if failures else []), *failures])
@@ -103,7 +103,7 @@ def why_no_quorum(status: Mapping[str, Any]) -> tuple[str, str] | None:
     )
 
 
-def _quorum_text(status: Mapping[str, Any]) -> str:
+def quorum_text(status: Mapping[str, Any]) -> str:
     reach = f"{status['Reached']} of {status['Voters']} managers in reach, {status['Needed']} needed"
     if status["Quorum"] != HELD:
         return f"{status['Quorum']} ({reach})"

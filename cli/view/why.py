@@ -33,10 +33,10 @@ def _groups(groups: Sequence[pb.NodeGroup]) -> str:
     for group in groups:
         results = {v.filter: v.refusal or "ok" for v in group.verdicts}
         is_fit = all(not v.refusal for v in group.verdicts)
-        rows.append([_nodes(group.nodes), "yes" if is_fit else "no", *(results[name] for name in shown)])
+        rows.append([group_nodes_text(group.nodes), "yes" if is_fit else "no", *(results[name] for name in shown)])
     return render_table(["NODES", "FITS", *(name.upper() for name in shown)], rows)
 
 
-def _nodes(nodes: Sequence[str]) -> str:
+def group_nodes_text(nodes: Sequence[str]) -> str:
     more = f" and {len(nodes) - NODES_SHOWN} more" if len(nodes) > NODES_SHOWN else ""
     return ", ".join(nodes[:NODES_SHOWN]) + more
