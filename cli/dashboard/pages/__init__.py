@@ -1,0 +1,10 @@
+"""The dashboard's pages: pure functions from a view of the cluster and a request to HTML.
+
+Nothing here reads a clock or calls a manager. The style sheet is static/dashboard.css; the Content Security Policy
+forbids inline styles, so sizes that depend on data are attributes of SVG elements.
+"""
+
+from pyswarm.cli.dashboard.pages.router import Page, needs, render
+from pyswarm.cli.dashboard.pages.urls import Request, parse_url
+
+__all__ = ["Page", "Request", "needs", "parse_url", "render"]

@@ -1,0 +1,112 @@
+"""The list of nodes, with what each uses and has reserved, and the managers' Raft status."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import htpy as h
+
+from pyswarm.cli.dashboard.pages import components as ui
+from pyswarm.cli.dashboard.pages.components import Column, Content
+from pyswarm.cli.dashboard.pages.status import Status, node_name, node_role, node_status
+from pyswarm.cli.dashboard.pages.urls import Request, node_url
+from pyswarm.cli.dashboard.pages.usage import gauge_bar, latest, node_gauges, usage_failure
+from pyswarm.cli.dashboard.records import ClusterView, Query, RaftQuery, Usage, UsageQuery
+from pyswarm.cli.view.raft import HELD, RAFT_COLUMNS, quorum_text, why_no_quorum
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.states import Role
+
+_USAGE: Final = UsageQuery(with_nodes=True)
+_COLUMNS: Final = (
+    Column("Node", "name"),
+    Column("Status", "state"),
+    Column("Role"),
+    Column("Address", "muted"),
+    Column("Tasks", "number"),
+    Column("CPU", "usage"),
+    Column("Memory", "usage"),
+    Column("Disk", "usage"),
+)
+_FILTERS: Final = {"": "All", "problems": "Problems", "managers": "Managers", "workers": "Workers"}
+_RAFT_FIGURES: Final = ("TERM", "COMMIT", "LAG", "LAST CONTACT", "JOURNAL")
+_RAFT_COLUMNS: Final = (
+    Column("Manager", "name"),
+    Column("Role", "state"),
+    *(Column(heading.capitalize(), "number") for heading in _RAFT_FIGURES),
+)
+
+
+def needs(_view: ClusterView, _request: Request) -> list[Query[Any]]:
+    return [_USAGE, RaftQuery()]
+
+
+def content(view: ClusterView, request: Request) -> Content:
+    nodes = [node for node in view.nodes.values() if _is_selected(view, node, request)]
+    usage = latest(view.result(_USAGE))
+    rows = [_row(view, node, usage) for node in ui.page_of(nodes, request)]
+    body = [ui.table(_COLUMNS, rows), ui.pager(request, len(nodes))] if nodes else ui.no_matches(request, "nodes")
+    tools = [ui.choices(request, _FILTERS), ui.text_filter(request, "Filter by name or label")]
+    legend = h.p(".footnote")["Bars show what is used. ", h.i(".tick"), " marks what tasks have reserved."]
+    sections = {
+        "heading": ui.heading("Nodes", h.span(".count")[f"{len(nodes):,}"], tools=tools),
+        "list": [usage_failure(view.result(_USAGE)), ui.card(None, body), legend if nodes else None],
+        "raft": raft_card(view),
+    }
+    return Content("Nodes", sections)
+
+
+def node_matches(query: str, node: Node) -> bool:
+    if not query or (len(query) >= 4 and node.id.startswith(query)):
+        return True
+    labels = (f"{key}={value}" for key, value in node.spec.labels.items())
+    return ui.matches(query, node.spec.name, node.description.hostname, node.status.addr, *labels)
+
+
+def raft_card(view: ClusterView) -> h.Node:
+    result = view.result(RaftQuery())
+    quorum = None
+    if result.value is not None and not result.error:
+        tone = "ok" if result.value["Quorum"] == HELD else "bad"
+        quorum = h.span(class_=f"status {tone}")[f"Quorum {quorum_text(result.value)}"]
+    return ui.card("Raft", ui.loaded(result, "the Raft status", _raft_table), aside=quorum)
+
+
+def _is_selected(view: ClusterView, node: Node, request: Request) -> bool:
+    if request.show == "problems" and not node_status(node, view.tasks_of_node(node.id)).is_problem:
+        return False
+    role = {"managers": Role.MANAGER, "workers": Role.WORKER}.get(request.show, node.role)
+    return node.role is role and node_matches(request.query, node)
+
+
+def _row(view: ClusterView, node: Node, usage: Usage) -> h.Node:
+    tasks = view.tasks_of_node(node.id)
+    status, gauges = node_status(node, tasks), node_gauges(node, tasks, usage)
+    cells: list[h.Node] = [
+        [h.a(href=node_url(node.id))[node_name(node)], ui.shortcut("w", node_url(node.id, "why"))],
+        [ui.badge(status), h.p(".detail")[status.detail] if status.detail else None],
+        node_role(node),
+        node.status.addr,
+        f"{tasks.running:,}",
+        *(gauge_bar(gauge, gauges.missing_reason) for gauge in (gauges.cpu, gauges.memory, gauges.disk)),
+    ]
+    return ui.table_row(_COLUMNS, node.id, cells)
+
+
+def _raft_table(status: Mapping[str, Any]) -> h.Node:
+    cause, remedy = why_no_quorum(status) or ("", "")
+    figures = [column for column in RAFT_COLUMNS if column.header in _RAFT_FIGURES]
+    rows = [
+        ui.table_row(
+            _RAFT_COLUMNS,
+            member["RaftID"],
+            [
+                h.a(href=node_url(member["NodeID"]))[member["Hostname"] or member["NodeID"]],
+                [
+                    ui.badge(Status("bad" if member["Role"] == "Unreachable" else "ok", member["Role"])),
+                    h.p(".detail")[member["Error"]] if member["Error"] else None,
+                ],
+                *(column.cell(member) for column in figures),
+            ],
+        )
+        for member in status["Members"]
+    ]
+    return [ui.failure(f"No quorum: {cause}.", remedy), ui.table(_RAFT_COLUMNS, rows)]

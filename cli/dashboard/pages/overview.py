@@ -1,0 +1,124 @@
+"""The overview: what needs attention, the cluster's totals, and its nodes."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+import htpy as h
+from msgspec import Struct
+
+from pyswarm.cli.dashboard.pages import figures, node_map
+from pyswarm.cli.dashboard.pages.charts import meter
+from pyswarm.cli.dashboard.pages.components import Content, badge, card, heading, no_sample, stack_filter, with_code
+from pyswarm.cli.dashboard.pages.services import no_services
+from pyswarm.cli.dashboard.pages.status import Status, node_name, node_status, service_status
+from pyswarm.cli.dashboard.pages.urls import Request, node_url, service_url
+from pyswarm.cli.dashboard.pages.usage import Gauge, latest, tile, usage_failure
+from pyswarm.cli.dashboard.records import ClusterView, Query, Usage, UsageQuery
+from pyswarm.cli.records import ServiceRow
+from pyswarm.proto.model.states import NodeState
+
+_USAGE: Final = UsageQuery(with_nodes=True)
+_PROBLEMS_PER_KIND: Final = 4
+
+
+class _Problem(Struct, frozen=True):
+    status: Status
+    name: str
+    note: str
+    url: str
+    why_url: str
+
+
+def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
+    return [_USAGE, *node_map.needs(view, request)]
+
+
+def content(view: ClusterView, request: Request) -> Content:
+    rows = [row for row in view.services.values() if request.stack in ("", row.service.stack)]
+    service_problems, node_problems = list(_service_problems(view, rows)), list(_node_problems(view))
+    usage = latest(view.result(_USAGE))
+    nodes, parts = node_map.node_map(view, request, usage)
+    is_healthy = not (service_problems or node_problems or view.warnings or view.outage)
+    all_clear = h.span(".status.done.all-clear")["Nothing needs attention"] if is_healthy else None
+    sections = {
+        "heading": heading("Overview", all_clear, tools=stack_filter(view, request)),
+        "problems": _attention(view, request, service_problems, node_problems),
+        "totals": [usage_failure(view.result(_USAGE)), _totals(view, request, rows, len(service_problems), usage)],
+        "first-steps": None if view.services else card(None, no_services(view)),
+        "node-map": nodes,
+    }
+    return Content("Overview", sections, parts)
+
+
+def _service_problems(view: ClusterView, rows: Sequence[ServiceRow]) -> Iterator[_Problem]:
+    for row in rows:
+        status, name = service_status(row, view.tasks_of_service(row.service.id)), row.service.spec.name
+        if status.is_problem:
+            note = "job" if row.service.spec.mode.is_job else f"{row.running}/{row.desired}"
+            yield _Problem(status, name, note, service_url(name), service_url(name, "why"))
+
+
+def _node_problems(view: ClusterView) -> Iterator[_Problem]:
+    for node in view.nodes.values():
+        status = node_status(node, view.tasks_of_node(node.id))
+        if status.is_problem:
+            is_ready = node.status.state is NodeState.READY
+            note = "node" if is_ready else figures.age(node.status.changed_at, view.now)
+            yield _Problem(status, node_name(node), note, node_url(node.id), node_url(node.id, "why"))
+
+
+def _attention(view: ClusterView, request: Request, services: list[_Problem], nodes: list[_Problem]) -> h.Node:
+    total = len(services) + len(nodes) + len(view.warnings)
+    if not total:
+        return None
+    warnings = [
+        h.li[badge(Status("warn", "Warning")), h.span(".subject")["Cluster"], h.span(".detail")[with_code(warning)]]
+        for warning in view.warnings[: 2 * _PROBLEMS_PER_KIND]
+    ]
+    items = [
+        _problem_items(nodes, "node", Request("nodes", show="problems")),
+        _problem_items(services, "service", Request("services", stack=request.stack, show="problems")),
+        warnings,
+    ]
+    return card(["Needs attention ", h.span(".count")[f"{total:,}"]], h.ul(".problems")[items])
+
+
+def _problem_items(problems: list[_Problem], noun: str, all_of_them: Request) -> Iterator[h.Node]:
+    for problem in sorted(problems, key=lambda each: each.status.tone != "bad")[:_PROBLEMS_PER_KIND]:
+        yield h.li(data_row=True, data_key=problem.url)[
+            badge(problem.status),
+            h.span(".subject")[h.a(href=problem.url)[problem.name], " ", h.span(".muted")[problem.note]],
+            h.span(".detail")[with_code(problem.status.detail)],
+            h.a(".button.small", href=problem.why_url, data_shortcut="w")["Why"],
+        ]
+    if len(problems) > _PROBLEMS_PER_KIND:
+        yield h.li(".more")[h.a(href=all_of_them.url)[f"All {figures.count(len(problems), noun)} with problems"]]
+
+
+def _totals(view: ClusterView, request: Request, rows: Sequence[ServiceRow], troubled: int, usage: Usage) -> h.Node:
+    ready = sum(node.status.state is NodeState.READY for node in view.nodes.values())
+    long_running = [row for row in rows if not row.service.spec.mode.is_job]
+    running, desired = sum(row.running for row in long_running), sum(row.desired for row in long_running)
+    # Only nodes with a sample count, also in the totals: a node without one is not an idle node.
+    samples = [sample for sample in usage.nodes.values() if sample.HasField("usage")]
+    cpu = Gauge(sum(each.usage.cpu_cores for each in samples), sum(each.cpu_total_cores for each in samples))
+    memory = Gauge(sum(each.usage.memory_bytes for each in samples), sum(each.memory_total_bytes for each in samples))
+    services_url = Request("services", stack=request.stack).url
+    return h.div(".tiles.totals")[
+        _count_tile("Nodes", ready, len(view.nodes), "ready", Request("nodes").url),
+        _count_tile("Services", len(rows) - troubled, len(rows), "healthy", services_url),
+        _count_tile("Tasks", running, desired, "running", services_url),
+        _usage_tile("CPU", cpu, f"of {cpu.total:,g} cores"),
+        _usage_tile("Memory", memory, f"of {figures.memory(memory.total)}"),
+    ]
+
+
+def _count_tile(label: str, good: int, total: int, adjective: str, url: str) -> h.Node:
+    bar = meter(good / total if total else None, kind="short" if good < total else "complete")
+    return tile(label, f"{good:,}", f"of {total:,} {adjective}", bar, url=url)
+
+
+def _usage_tile(label: str, gauge: Gauge, note: str) -> h.Node:
+    if gauge.ratio is None:
+        return tile(label, no_sample(), "no samples", meter(None), url=Request("nodes").url)
+    return tile(label, figures.percent(gauge.ratio), note, meter(gauge.ratio), url=Request("nodes").url)

@@ -1,0 +1,156 @@
+"""The list of services, grouped by stack, and the cells that a service's own page shares with it."""
+
+import ipaddress
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import Any, Final
+
+import htpy as h
+
+from pyswarm.cli.dashboard.pages import components as ui
+from pyswarm.cli.dashboard.pages.charts import meter
+from pyswarm.cli.dashboard.pages.components import Column, Content
+from pyswarm.cli.dashboard.pages.figures import count
+from pyswarm.cli.dashboard.pages.status import is_updating, service_status
+from pyswarm.cli.dashboard.pages.urls import Request, service_url
+from pyswarm.cli.dashboard.pages.usage import latest, usage_cells, usage_failure
+from pyswarm.cli.dashboard.records import ClusterView, Query, Usage, UsageQuery
+from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.view.services import job_total, ports_of
+from pyswarm.common.values.image_reference import without_digest
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.spec import PortConfig
+from pyswarm.proto.model.states import NodeState, PublishMode
+
+_USAGE: Final = UsageQuery(with_services=True)
+_COLUMNS: Final = (
+    Column("Service", "name"),
+    Column("Status", "state"),
+    Column("Replicas", "labeled"),
+    Column("Image", "image"),
+    Column("Ports"),
+    Column("CPU cores", "number"),
+    Column("Memory", "number"),
+)
+_WEB_SCHEMES: Final = {80: "http", 3000: "http", 8000: "http", 8080: "http", 443: "https", 8443: "https"}
+"""A spec does not name the protocol above TCP, so only these container ports are shown as links."""
+
+
+def needs(_view: ClusterView, _request: Request) -> list[Query[Any]]:
+    return [_USAGE]
+
+
+def content(view: ClusterView, request: Request) -> Content:
+    rows = [row for row in view.services.values() if _is_selected(view, row, request)]
+    rows.sort(key=lambda row: (not row.service.stack, row.service.stack))
+    if rows:
+        grouped = _grouped_rows(view, ui.page_of(rows, request), latest(view.result(_USAGE)))
+        body: h.Node = [ui.table(_COLUMNS, grouped), ui.pager(request, len(rows))]
+    else:
+        body = ui.no_matches(request, "services") if view.services else no_services(view)
+    tools = [
+        ui.choices(request, {"": "All", "problems": "Problems"}),
+        ui.stack_filter(view, request),
+        ui.text_filter(request, "Filter by name or image"),
+    ]
+    sections = {
+        "heading": ui.heading("Services", h.span(".count")[f"{len(rows):,}"], tools=tools),
+        "list": [usage_failure(view.result(_USAGE)), ui.card(None, body)],
+    }
+    return Content("Services", sections)
+
+
+def no_services(view: ClusterView) -> h.Node:
+    return ui.empty("No services yet", ["Deploy a stack: ", h.code[f"{view.command} stack deploy -c stack.yaml NAME"]])
+
+
+def service_matches(query: str, service: Service) -> bool:
+    labels = (f"{key}={value}" for key, value in service.spec.labels.items() if "=" in query)
+    is_id = len(query) >= 4 and service.id.startswith(query)
+    return is_id or ui.matches(query, service.spec.name, service.stack, image_name(service), *labels)
+
+
+def image_name(service: Service) -> str:
+    return without_digest(service.spec.task_template.container_spec.image)
+
+
+def replicas(row: ServiceRow) -> h.Node:
+    spec = row.service.spec
+    if spec.mode.is_job:
+        total = job_total(spec) or row.completed + row.desired
+        return [f"{row.completed:,}/{total:,} ", h.span(".muted")["completed"]]
+    note = "global" if spec.mode.is_per_node else ""
+    if spec.autoscale is not None:
+        note = f"auto {spec.autoscale.min_replicas}-{spec.autoscale.max_replicas}"
+        note += ", at its maximum" if row.is_at_autoscale_max else ""
+    return [f"{row.running:,}/{row.desired:,} ", h.span(".muted")[note] if note else None]
+
+
+def update_progress(view: ClusterView, row: ServiceRow) -> h.Node:
+    if not is_updating(row.service) or not row.desired:
+        return None
+    updated = min(view.tasks_of_service(row.service.id).up_to_date, row.desired)
+    return h.span(".progress")[meter(updated / row.desired, kind="update"), f"{updated:,} of {row.desired:,}"]
+
+
+def port_links(service: Service, host: str, limit: int) -> h.Node:
+    """Return the published ports. `host` is what `web_host` returns."""
+    ports = [port for port in ports_of(service) if port.published_port]
+    if not ports:
+        return None
+    more = h.span(".muted")[f"+{len(ports) - limit}"] if len(ports) > limit else None
+    return h.span(".ports")[[_port_link(port, host) for port in ports[:limit]], more]
+
+
+def web_host(view: ClusterView) -> str:
+    """Return a ready node's address as the host of a URL, or "". The routing mesh serves published ports there."""
+    node = next((node for node in view.nodes.values() if node.status.state is NodeState.READY), None)
+    try:
+        address = ipaddress.ip_address(node.status.addr if node else "")
+    except ValueError:
+        return ""
+    return f"[{address}]" if address.version == 6 else str(address)
+
+
+def _port_link(port: PortConfig, host: str) -> h.Node:
+    text = f"{port.published_port} → {port.target_port}" + ("" if port.protocol == "tcp" else f"/{port.protocol}")
+    scheme = _WEB_SCHEMES.get(port.target_port)
+    if not (scheme and host and port.protocol == "tcp" and port.publish_mode is PublishMode.INGRESS):
+        return h.span[text]
+    url = f"{scheme}://{host}:{port.published_port}/"
+    return h.a(".external", href=url, title=url, target="_blank", rel="noopener noreferrer")[text]
+
+
+def _is_selected(view: ClusterView, row: ServiceRow, request: Request) -> bool:
+    if request.show == "problems" and not service_status(row, view.tasks_of_service(row.service.id)).is_problem:
+        return False
+    return request.stack in ("", row.service.stack) and service_matches(request.query, row.service)
+
+
+def _grouped_rows(view: ClusterView, rows: Sequence[ServiceRow], usage: Usage) -> Iterator[h.Node]:
+    host = web_host(view)
+    has_stacks = any(row.service.stack for row in rows)
+    for stack, group in groupby(rows, key=lambda row: row.service.stack):
+        members = list(group)
+        if has_stacks:
+            yield h.tr(".group", data_key=f"stack:{stack}")[
+                h.th(colspan=len(_COLUMNS), scope="rowgroup", data_note=count(len(members), "service"))[
+                    stack or "Not in a stack"
+                ]
+            ]
+        yield from (_row(view, row, usage, host) for row in members)
+
+
+def _row(view: ClusterView, row: ServiceRow, usage: Usage, host: str) -> h.Node:
+    service, name = row.service, row.service.spec.name
+    status = service_status(row, view.tasks_of_service(service.id))
+    keys = [ui.shortcut("l", service_url(name, "logs")), ui.shortcut("w", service_url(name, "why"))]
+    cells: list[h.Node] = [
+        [h.a(href=service_url(name))[name], keys],
+        [ui.badge(status), update_progress(view, row), h.p(".detail")[status.detail] if status.detail else None],
+        replicas(row),
+        image_name(service),
+        port_links(service, host, limit=2),
+        *(usage_cells(usage.services.get(service.id)) if row.running else [None, None]),
+    ]
+    return ui.table_row(_COLUMNS, service.id, cells)

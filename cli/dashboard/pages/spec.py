@@ -1,0 +1,88 @@
+"""A service's Spec tab: the fields of `service inspect --pretty`, and the difference from the previous spec."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import htpy as h
+from msgspec.structs import replace
+
+from pyswarm.cli.dashboard.pages.components import card, empty, facts
+from pyswarm.cli.dashboard.records import ClusterView
+from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.view.pretty import Field
+from pyswarm.cli.view.service_pretty import service_fields
+from pyswarm.common.specs.differences import differences
+from pyswarm.common.specs.log_settings import SECRET_OPTIONS
+from pyswarm.proto.model.objects import Service
+
+_ENTRIES_MAX: Final = 100
+_HIDDEN: Final = "•••"
+
+
+def spec_panel(view: ClusterView, row: ServiceRow) -> h.Node:
+    service = row.service
+    fields = service_fields(_without_secret_values(service), now=view.now, replicas=row.desired)
+    command = h.code[f"{view.command} service inspect {service.spec.name}"]
+    return [
+        card("Changes from the previous spec", _changes(service)),
+        card(
+            "Current spec",
+            field_list(fields),
+            aside=["Environment values are hidden: ", command]
+            if service.spec.task_template.container_spec.env
+            else command,
+        ),
+    ]
+
+
+def field_list(fields: Sequence[Field]) -> h.Node:
+    """Return the fields of a `--pretty` output. Empty ones are left out."""
+    return facts(((name, _value(value)) for name, value in fields), "fields")
+
+
+def _without_secret_values(service: Service) -> Service:
+    """Hide the values that `differences` hides too: a dashboard is often on a shared screen."""
+    template = service.spec.task_template
+    env = tuple(f"{entry.partition('=')[0]}={_HIDDEN}" for entry in template.container_spec.env)
+    options = {key: _HIDDEN if key in SECRET_OPTIONS else value for key, value in template.log_driver.options.items()}
+    template = replace(
+        template,
+        container_spec=replace(template.container_spec, env=env),
+        log_driver=replace(template.log_driver, options=options),
+    )
+    return replace(service, spec=replace(service.spec, task_template=template))
+
+
+def _value(value: str | Sequence[str] | Mapping[str, str]) -> h.Node:
+    if isinstance(value, str):
+        return value
+    if isinstance(value, Mapping):
+        entries = [(key, text) for key, text in value.items() if text]
+        return _pairs(entries) if entries else None
+    return "\n".join(value)
+
+
+def _pairs(entries: Sequence[tuple[str, str]]) -> h.Node:
+    more = [("…", f"and {len(entries) - _ENTRIES_MAX:,} more")] if len(entries) > _ENTRIES_MAX else []
+    return h.dl(".pairs")[[[h.dt[key], h.dd[text]] for key, text in [*entries[:_ENTRIES_MAX], *more]]]
+
+
+def _changes(service: Service) -> h.Node:
+    if service.previous_spec is None:
+        return empty("No previous spec", "The service has not been updated since it was created or rolled back.")
+    lines = differences(service.previous_spec, service.spec)
+    if not lines:
+        return empty("No differences", "The last update changed nothing.")
+    more = [("…", f"and {len(lines) - _ENTRIES_MAX:,} more")] if len(lines) > _ENTRIES_MAX else []
+    return facts([*map(_change, lines[:_ENTRIES_MAX]), *more], "fields changes")
+
+
+def _change(line: str) -> tuple[str, h.Node]:
+    path, _, change = line.partition(": ")
+    name = path.removeprefix("task_template.").removeprefix("container_spec.")
+    if change.count(" -> ") != 1:
+        return name, change
+    # A changed entry of a map reads `KEY changed: OLD -> NEW`.
+    key, separator, values = change.rpartition(" changed: ")
+    old, _, new = values.partition(" -> ")
+    return f"{name} {key}" if separator else name, [h.del_[old], " → ", h.ins[new]]

@@ -1,0 +1,120 @@
+"""Summarize a service, task or node as one status. Each tone has a shape and a colour in the style sheet."""
+
+from typing import Final, Literal
+
+from msgspec import Struct
+
+from pyswarm.cli.dashboard.pages.figures import count
+from pyswarm.cli.dashboard.records import TaskCounts
+from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.view.nodes import network_problems
+from pyswarm.cli.view.tasks import state_name
+from pyswarm.common.docker_api.cluster.task_json import task_error
+from pyswarm.common.rules.task_waits import wait_reason
+from pyswarm.proto.model.objects import Node, Service, Task
+from pyswarm.proto.model.states import Availability, JobState, NodeState, Reachability, TaskState, UpdateState
+
+Tone = Literal["ok", "done", "busy", "idle", "warn", "bad"]
+
+_UNSTABLE_FAILURES: Final = 3
+"""A service in a crash loop has all its replicas now and then. With so many recent failures it stays a problem."""
+_UPDATES: Final = {UpdateState.UPDATING: "Updating", UpdateState.ROLLBACK_STARTED: "Rolling back"}
+_PAUSES: Final = {UpdateState.PAUSED: "Update paused", UpdateState.ROLLBACK_PAUSED: "Rollback paused"}
+
+
+class Status(Struct, frozen=True):
+    tone: Tone
+    label: str
+    detail: str = ""
+
+    @property
+    def is_problem(self) -> bool:
+        return self.tone in ("warn", "bad")
+
+
+def service_status(row: ServiceRow, tasks: TaskCounts) -> Status:
+    service, update = row.service, row.service.update_status
+    if service.hold is not None:
+        return Status("warn" if service.hold.remedy else "busy", "Waiting", service.hold.why)
+    if service.spec.mode.is_job:
+        return _job_status(service, tasks)
+    shortage: Tone = "bad" if row.running == 0 < row.desired else "warn"
+    if update.state in _PAUSES:
+        return Status(shortage, _PAUSES[update.state], update.message)
+    if row.running < row.desired and tasks.problem:
+        label = _UPDATES.get(update.state) or ("Degraded" if row.running else "Down")
+        return Status(shortage, label, tasks.problem)
+    if update.state in _UPDATES:
+        return Status("busy", _UPDATES[update.state])
+    if row.running < row.desired:
+        if tasks.starting or tasks.pending:
+            return Status("busy", "Starting")
+        return Status(shortage, "Degraded" if row.running else "Down", f"{row.running} of {row.desired} tasks run")
+    if row.desired == 0:
+        return Status("idle", "No replicas")
+    if tasks.failed >= _UNSTABLE_FAILURES:
+        return Status("warn", "Unstable", f"{count(tasks.failed, 'failure')} in 5 minutes: {tasks.problem}")
+    return Status("ok", "Running")
+
+
+def is_updating(service: Service) -> bool:
+    """Return whether an update or a rollback has begun and not finished. It may be paused."""
+    return service.update_status.state in _UPDATES or service.update_status.state in _PAUSES
+
+
+def _job_status(service: Service, tasks: TaskCounts) -> Status:
+    job, schedule = service.job_status, service.spec.schedule
+    if job.state is JobState.FAILED:
+        return Status("bad", "Failed", job.message or tasks.problem)
+    if job.is_active:
+        return (
+            Status("warn", "Pending", tasks.problem) if tasks.pending and tasks.problem else Status("busy", "Running")
+        )
+    if schedule is not None:
+        return Status("idle", "Suspended" if schedule.suspended else "Scheduled")
+    return Status("done", "Complete") if job.state is JobState.COMPLETE else Status("busy", "Starting")
+
+
+def task_status(task: Task, node: Node | None) -> Status:
+    state = task.state
+    label, detail = state_name(state), task_error(task) or wait_reason(task, with_detail=True)
+    if state.is_failure:
+        return Status("bad", label, detail)
+    if state is TaskState.COMPLETE:
+        return Status("done", label)
+    if state.is_terminal:
+        return Status("idle", label, detail or task.stop_why)
+    if node is not None and node.status.state is NodeState.DOWN:
+        return Status("bad", "Node down", f"{label.lower()} when its node last reported")
+    if not task.is_wanted:
+        return Status("idle", "Stopping", detail or task.stop_why)
+    if state is TaskState.RUNNING:
+        return Status("busy", "Not ready", detail) if task.status.is_shut else Status("ok", label, detail)
+    return Status("warn" if task.status.err else "busy", label, detail)
+
+
+def node_status(node: Node, tasks: TaskCounts) -> Status:
+    status = node.status
+    if status.has_left:
+        return Status("idle", "Left", "The node has left the cluster.")
+    if status.state is not NodeState.READY:
+        return Status("bad" if status.state is NodeState.DOWN else "warn", status.state.name.title(), status.message)
+    if node.manager_status is not None and node.manager_status.reachability is Reachability.UNREACHABLE:
+        return Status("warn", "Unreachable", "The other managers cannot reach this manager.")
+    if status.conditions or status.network_troubles:
+        problems = [*(condition.summary for condition in status.conditions), *network_problems(node)]
+        return Status("warn", "Impaired", "; ".join(problems))
+    if node.spec.availability is Availability.DRAIN:
+        return Status("busy", "Draining") if tasks.running or tasks.stopping else Status("idle", "Drained")
+    return Status("idle", "Paused") if node.spec.availability is Availability.PAUSE else _READY
+
+
+_READY: Final = Status("ok", "Ready")
+
+
+def node_name(node: Node) -> str:
+    return node.spec.name or node.description.hostname or node.id
+
+
+def node_role(node: Node) -> str:
+    return "Leader" if node.manager_status is not None and node.manager_status.leader else node.role.name.title()

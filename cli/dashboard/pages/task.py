@@ -1,0 +1,143 @@
+"""A task's page: its status, exit code and usage, its logs, and the earlier tasks of its slot."""
+
+from typing import Any, Final
+
+import htpy as h
+
+from pyswarm.cli.dashboard.pages import components as ui
+from pyswarm.cli.dashboard.pages import figures
+from pyswarm.cli.dashboard.pages.charts import meter
+from pyswarm.cli.dashboard.pages.components import Content
+from pyswarm.cli.dashboard.pages.status import task_status
+from pyswarm.cli.dashboard.pages.tasks import display_name, shell_refusal, task_table
+from pyswarm.cli.dashboard.pages.urls import Request, node_url, service_url, task_url, terminal_url
+from pyswarm.cli.dashboard.pages.usage import latest, measured, missing_reason, tile, usage_failure
+from pyswarm.cli.dashboard.pages.why import why_panel, why_summary
+from pyswarm.cli.dashboard.records import ClusterView, Query, RestrictionQuery, TasksQuery, UsageQuery, WhyQuery
+from pyswarm.cli.records import TaskList
+from pyswarm.cli.view.table import SHORT_ID
+from pyswarm.common.values.human import size
+from pyswarm.common.values.image_reference import without_digest
+from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.states import TaskState
+
+_TABS: Final = ("logs", "history", "why")
+
+
+def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
+    queries: list[Query[Any]] = [_slot_query(request), _usage_query(request.name)]
+    if (found := _find(view, request)) is not None:
+        task, _ = found
+        queries.append(RestrictionQuery(task.service_id))
+        if request.tab == "why" or task_status(task, view.nodes.get(task.node_id)).is_problem:
+            queries.append(WhyQuery(task.id))
+    return queries
+
+
+def content(view: ClusterView, request: Request) -> Content:
+    result, found = view.result(_slot_query(request)), _find(view, request)
+    if result.value is None:
+        return Content("Task", {"heading": ui.card(None, ui.loaded(result, "the task", lambda _: None))})
+    if found is None:
+        explanation = f"There is no task {request.name}. Only the last few tasks of each replica are kept."
+        return ui.not_found("Task not found", explanation)
+    task, listed = found
+    name, tab = display_name(task, listed), ui.current_tab(request, _TABS)
+    status = task_status(task, view.nodes.get(task.node_id))
+    trail = [("Services", Request("services").url)]
+    if (service := listed.services.get(task.service_id)) is not None:
+        trail.append((service.spec.name, service_url(service.spec.name)))
+    # The detail of a task that is not ready ends with the output of its health check.
+    progress = h.p(".callout.busy")[status.detail] if status.detail and not status.is_problem else None
+    sections = {
+        "heading": [ui.heading(name, ui.badge(status), trail=trail, tools=_shell(view, task)), _facts(view, *found)],
+        "problem": why_summary(view, task.id, status, task_url(task.id, "why")) or progress,
+        "usage": _usage(view, task) if task.state is TaskState.RUNNING else None,
+        "tabs": ui.tabs(request, tab, _TABS),
+        f"tab-{tab}": _panel(view, task, listed, tab),
+    }
+    return Content(name, sections)
+
+
+def _slot_query(request: Request) -> TasksQuery:
+    return TasksQuery(task_id=request.name, with_history=True)
+
+
+def _usage_query(task_id: str) -> UsageQuery:
+    return UsageQuery(with_tasks=True, task_ids=(task_id,))
+
+
+def _find(view: ClusterView, request: Request) -> tuple[Task, TaskList] | None:
+    page = view.result(_slot_query(request)).value
+    return next(((task, page.listed) for task in page.listed.tasks if task.id == request.name), None) if page else None
+
+
+def _shell(view: ClusterView, task: Task) -> h.Node:
+    if refusal := shell_refusal(view, task):
+        return h.button(type="button", data_action="shell", aria_disabled="true", title=refusal)["Open shell"]
+    return h.a(".button", href=terminal_url(task.id), target="_blank", rel="noopener", data_shortcut="s")["Open shell"]
+
+
+def _facts(view: ClusterView, task: Task, listed: TaskList) -> h.Node:
+    status, container = task.status, task.status.container_status
+    exit_code = ""
+    if container is not None and task.state.is_terminal and task.state is not TaskState.ORPHANED:
+        exit_code = f"{container.exit_code}{' (out of memory)' if container.oom_killed else ''}"
+    return ui.facts(
+        [
+            ("Node", h.a(href=node_url(task.node_id))[listed.hostname(task.node_id)] if task.node_id else "none yet"),
+            ("Image", h.span(".mono")[without_digest(listed.image(task))]),
+            ("Started", figures.age(status.running_at, view.now) if status.running_at else ""),
+            ("Ended", figures.age(status.timestamp, view.now) if task.state.is_terminal else ""),
+            ("Exit code", exit_code),
+            ("Addresses", ", ".join(task.addresses)),
+            ("Created because", task.why),
+            ("ID", h.span(".mono", title=task.id)[task.id[:SHORT_ID]]),
+        ]
+    )
+
+
+def _usage(view: ClusterView, task: Task) -> h.Node:
+    result = view.result(_usage_query(task.id))
+    sample = latest(result).tasks.get(task.id)
+    usage = measured(sample)
+    if usage is None:
+        reason = missing_reason(sample)
+        tiles = [tile(label, ui.no_sample(reason), reason) for label in ("CPU", "Memory", "Network", "Waiting for CPU")]
+        return [usage_failure(result), h.div(".tiles")[tiles]]
+    cpu_limit, memory_limit = usage.cpu_limit_cores, usage.memory_limit_bytes
+    network, pressure = usage.network, usage.pressure
+    return h.div(".tiles")[
+        tile(
+            "CPU",
+            figures.cores(usage.cpu_cores),
+            f"of {cpu_limit:.4g} cores" if cpu_limit else "cores, no limit",
+            meter(usage.cpu_cores / cpu_limit) if cpu_limit else None,
+        ),
+        tile(
+            "Memory",
+            figures.memory(usage.memory_bytes),
+            f"of {figures.memory(memory_limit)}" if memory_limit else "no limit",
+            meter(usage.memory_bytes / memory_limit) if memory_limit else None,
+        ),
+        tile("Network", _rate(network.sent_bytes_per_second), f"out, {_rate(network.received_bytes_per_second)} in")
+        if usage.HasField("network")
+        else tile("Network", ui.no_sample(), "not measured"),
+        tile("Waiting for CPU", figures.percent(pressure.cpu), "of the time")
+        if usage.HasField("pressure")
+        else tile("Waiting for CPU", ui.no_sample(), "not measured"),
+    ]
+
+
+def _rate(bytes_per_second: float) -> str:
+    return f"{size(round(bytes_per_second))}/s"
+
+
+def _panel(view: ClusterView, task: Task, listed: TaskList, tab: str) -> h.Node:
+    if tab == "why":
+        return why_panel(view, task.id)
+    if tab == "history":
+        return ui.card("Tasks of this replica", task_table(view, listed, latest(view.result(_usage_query(task.id)))))
+    if not task.node_id:
+        return ui.card(None, ui.empty("No logs yet", "The task has not been assigned to a node."))
+    return h.div(".card.logs", data_logs=f"task:{task.id}", data_key=task.id)
