@@ -33,6 +33,7 @@ _OFFLINE = (
     "--disable-component-update",
     "--disable-sync",
 )
+_WAIT_MILLISECONDS = TIMEOUT_SECONDS * 1000 / 4
 _LINK = re.compile(r"(http://127\.0\.0\.1:([0-9]+))/#k=([\w-]+)")
 _REPORT_VIOLATIONS = """addEventListener("securitypolicyviolation", (event) =>
     window.reportProblem(`CSP violation: ${event.violatedDirective} ${event.blockedURI} ${event.sample}`))"""
@@ -69,13 +70,13 @@ class Dashboard:
 def dashboard(*words: str | Path, **variables: str) -> Iterator[Dashboard]:
     """Run `pyswarm WORDS --no-browser`. At the end, Ctrl-C must stop it, and it must not have printed a traceback."""
     with subprocess.Popen(
-        [Path(sys.executable).with_name("pyswarm"), *words, "--no-browser"],
+        # A background job inherits SIGINT as ignored. With `preexec_fn`, gRPC would abort in the child.
+        ["env", "--default-signal=INT", Path(sys.executable).with_name("pyswarm"), *words, "--no-browser"],
         env={**os.environ, **variables},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # a background job inherits it ignored
     ) as process:
         try:
             yield Dashboard(process)
@@ -101,7 +102,7 @@ def chromium() -> "Iterator[Browser]":
 
     executable = shutil.which("chromium")
     assert executable, "chromium is missing: run deploy/install-prerequisites.sh --tests"
-    expect.set_options(timeout=TIMEOUT_SECONDS * 1000 / 2)
+    expect.set_options(timeout=_WAIT_MILLISECONDS)
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=executable, args=_OFFLINE)
         try:
@@ -123,7 +124,7 @@ def visit(browser: "Browser", server: Dashboard, path: str = "/", **options: Any
             problems.append(f"request to another origin: {url}")
 
     with browser.new_context(**options) as context:
-        context.set_default_timeout(TIMEOUT_SECONDS * 1000 / 2)
+        context.set_default_timeout(_WAIT_MILLISECONDS)
         context.expose_function("reportProblem", lambda text: problems.append(text))
         context.add_init_script(_REPORT_VIOLATIONS)
         context.on("weberror", lambda event: problems.append(f"script error: {event.error.stack}"))

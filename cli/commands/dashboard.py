@@ -1,0 +1,43 @@
+"""`pyswarm dashboard`. The implementation is in cli/dashboard, so that help and completion do not import aiohttp."""
+
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.settings import Settings, pass_settings
+
+
+def dashboard_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    options = (
+        click.option(
+            "--port",
+            type=click.IntRange(0, 65535),
+            default=0,
+            metavar="N",
+            help="Port on 127.0.0.1 (default: a free one)",
+        ),
+        click.option("--read-only", is_flag=True, help="Disable all actions and the terminal"),
+        click.option("--no-browser", is_flag=True, help="Only print the link"),
+    )
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+@click.command(
+    cls=Command,
+    help=(
+        "Show the cluster in a browser. The dashboard runs on this machine until it is interrupted, listens on "
+        "loopback only, and has your rights in the cluster."
+    ),
+)
+@dashboard_options
+@pass_settings
+def dashboard(settings: Settings, port: int, read_only: bool, no_browser: bool) -> None:
+    from pyswarm.cli.client.run import run
+    from pyswarm.cli.dashboard.backend import Options
+    from pyswarm.cli.dashboard.launch import run_dashboard
+
+    run(run_dashboard(settings, Options(port=port, is_read_only=read_only, opens_browser=not no_browser)))

@@ -1,0 +1,108 @@
+"""Serve one browser tab over its WebSocket: render its page, send what has changed, and handle its requests."""
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+from aiohttp import WSCloseCode, WSMsgType, web
+
+from pyswarm.cli.dashboard import pages
+from pyswarm.cli.dashboard.backend import Backend
+from pyswarm.cli.dashboard.logs import LogFollower
+from pyswarm.cli.dashboard.messages import (
+    Act,
+    ActionResult,
+    FollowLogs,
+    Navigate,
+    Outgoing,
+    PageUpdate,
+    encode_message,
+    parse_message,
+)
+from pyswarm.cli.dashboard.mirror import error_text
+from pyswarm.cli.dashboard.perform import perform
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.proto.errors import SwarmError
+
+FRAME_SECONDS: Final = 0.25
+IDLE_SECONDS: Final = 5.0
+"""A page is rendered this often without a change: its ages grow, and the script expects to hear from the server."""
+LOADING_SECONDS: Final = 0.15
+"""How long a new page waits for its queries, so that placeholders do not flash up on a fast cluster."""
+SEND_SECONDS: Final = 60.0
+
+
+class Tab:
+    def __init__(self, backend: Backend, socket: web.WebSocketResponse) -> None:
+        self._backend = backend
+        self._socket = socket
+        self._sent: Mapping[str, str] = {}
+        self._tasks: dict[type, asyncio.Task[None]] = {}
+
+    async def run(self) -> None:
+        """Return when the socket is closed."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                await self._read_requests(group)
+                for task in self._tasks.values():
+                    task.cancel()
+        except* (ConnectionError, TimeoutError):
+            pass  # the browser has gone, or has stopped reading; the script reconnects
+        finally:
+            self._backend.subscriptions.need(self, ())
+
+    async def _read_requests(self, group: asyncio.TaskGroup) -> None:
+        async for message in self._socket:
+            request = parse_message(message.data) if message.type is WSMsgType.TEXT else None
+            if request is None:
+                await self._socket.close(code=WSCloseCode.UNSUPPORTED_DATA)
+                return
+            if isinstance(request, Act):
+                # Not cancelled with the tab or by the next request: the user has confirmed it.
+                group.create_task(self._act(request))
+                continue
+            if previous := self._tasks.pop(type(request), None):
+                previous.cancel()
+            if isinstance(request, Navigate):
+                self._tasks[Navigate] = group.create_task(self._show(request.url))
+            elif request.target:
+                follower = LogFollower(self._backend, request.target, self._send)
+                self._tasks[FollowLogs] = group.create_task(follower.run())
+
+    async def _show(self, url: str) -> None:
+        backend, request = self._backend, pages.parse_url(url)
+        await self._wait_for_results(request)
+        last, sent_at = None, SYSTEM_CLOCK.monotonic()
+        while True:
+            changes, started, view = backend.changed.count, SYSTEM_CLOCK.monotonic(), backend.view()
+            backend.subscriptions.need(self, pages.needs(view, request))
+            page = pages.render(view, request)
+            spent_seconds = SYSTEM_CLOCK.monotonic() - started
+            changed = {id: html for id, html in page.fragments.items() if self._sent.get(id) != html}
+            if changed or last != (page.title, view.outage) or started - sent_at >= IDLE_SECONDS:
+                self._sent, last, sent_at = page.fragments, (page.title, view.outage), started
+                age_seconds = view.now - view.outage_since if view.outage else 0.0
+                await self._send(PageUpdate(url, page.title, changed, list(page.fragments), view.outage, age_seconds))
+            await asyncio.sleep(max(FRAME_SECONDS, 2 * spent_seconds))
+            await backend.changed.wait(changes, timeout_seconds=IDLE_SECONDS)
+
+    async def _wait_for_results(self, request: pages.Request) -> None:
+        backend, deadline = self._backend, SYSTEM_CLOCK.monotonic() + LOADING_SECONDS
+        while True:
+            queries = frozenset(pages.needs(backend.view(), request))
+            backend.subscriptions.need(self, queries)
+            seconds_left = deadline - SYSTEM_CLOCK.monotonic()
+            if seconds_left <= 0 or queries <= backend.subscriptions.results.keys():
+                return
+            await backend.changed.wait(backend.changed.count, timeout_seconds=seconds_left)
+
+    async def _act(self, action: Act) -> None:
+        try:
+            result = ActionResult(await perform(self._backend.client, self._backend.viewer, action))
+        except SwarmError as error:
+            result = ActionResult(error_text(error), is_error=True)
+        await self._send(result)
+
+    async def _send(self, message: Outgoing) -> None:
+        async with asyncio.timeout(SEND_SECONDS):
+            await self._socket.send_str(encode_message(message))

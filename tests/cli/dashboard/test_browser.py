@@ -1,0 +1,175 @@
+"""The dashboard in Chromium. `visit` fails a test on any script error, CSP violation or request to another origin.
+
+tests/e2e/operations/dashboard_*.py add every role, a lab with real tasks, and a cluster of 5,000 nodes.
+"""
+
+import re
+import signal
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from lib.access_api import in_stack, label_of
+from lib.builders import a_node, a_revision, a_service, a_task
+from lib.dashboard import Dashboard, chromium, dashboard, dom_nodes, visit, wait_for_connection
+from lib.still_cluster import StillCluster, running, still_cluster
+from msgspec.structs import replace
+
+from pyswarm.proto.model.objects import UpdateStatus
+from pyswarm.proto.model.spec import ContainerSpec
+from pyswarm.proto.model.states import TaskState, UpdateState
+
+pytestmark = pytest.mark.long
+
+MARKUP = '"\'><xss-probe a="</title></svg></script><img src=//other.test/x onerror=alert(1)>'
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[StillCluster]:
+    with still_cluster(*running(["shop_web", "shop_db"], replicas=3, nodes=3)) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def server(cluster: StillCluster) -> Iterator[Dashboard]:
+    with dashboard("--root", cluster.paths.root, "dashboard") as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Any]:
+    with chromium() as browser:
+        yield browser
+
+
+@pytest.fixture(scope="module")
+def tab(browser: Any, server: Dashboard) -> Iterator[Any]:
+    with visit(browser, server) as page:
+        yield page
+
+
+@pytest.fixture
+def expect() -> Any:
+    from playwright.sync_api import expect
+
+    return expect
+
+
+def go(tab: Any, server: Dashboard, path: str) -> None:
+    tab.goto(server.origin + path)
+    wait_for_connection(tab, "live")
+
+
+def test_a_link_admits_one_browser_and_leaves_no_key_or_cookie(browser: Any, server: Dashboard, expect: Any):
+    link = server.link()
+    with browser.new_context() as first, browser.new_context() as second:
+        admitted, refused = first.new_page(), second.new_page()
+        admitted.goto(link)
+        wait_for_connection(admitted, "live")
+        assert (admitted.url, first.cookies()) == (f"{server.origin}/", [])
+        refused.goto(link)
+        expect(refused.locator("#banner")).to_contain_text("has been used")
+        assert refused.locator("#app").inner_text() == ""
+        refused.goto(server.link())  # only the fragment differs, so this is no reload
+        wait_for_connection(refused, "live")
+
+
+def test_updates_keep_focus_and_selection(cluster: StillCluster, server: Dashboard, tab: Any, expect: Any):
+    go(tab, server, "/nodes")
+    tab.keyboard.press("j")
+    tab.keyboard.press("j")
+    tab.evaluate("getSelection().selectAllChildren(document.activeElement)")
+    before = tab.evaluate("[document.activeElement.href, getSelection().toString()]")
+    assert "w2" in before[1]
+    cluster.create(a_node("a-first-row"))
+    expect(tab.locator("[data-row]").first).to_contain_text("a-first-row")
+    assert tab.evaluate("[document.activeElement.href, getSelection().toString()]") == before
+    tab.keyboard.press("Enter")
+    expect(tab.locator("[data-action=drain]")).to_have_attribute("data-target", "w2")
+    assert tab.url == before[0]
+    tab.go_back()
+    expect(tab.locator("[data-row]").first).to_contain_text("a-first-row")
+
+
+def test_an_action_is_confirmed_for_the_version_on_the_page(
+    cluster: StillCluster, server: Dashboard, tab: Any, expect: Any
+):
+    go(tab, server, "/services/shop_db")
+    button = tab.locator("[data-action=scale]")
+    button.press("Enter")
+    tab.keyboard.type("7")
+    expect(tab.locator("#confirm-question")).to_contain_text("on cluster cluster1")
+    expect(tab.locator("#confirm-command")).to_contain_text("service scale shop_db=7")
+    cluster.change("service", "shop_db", update_status=UpdateStatus(UpdateState.COMPLETED))
+    expect(button).to_have_attribute("data-version", str(cluster.service("shop_db").version))
+    tab.keyboard.press("Enter")
+    expect(tab.locator("#confirm-error")).to_contain_text("has changed since")
+    assert cluster.service("shop_db").spec.mode.replicated.replicas == 3
+
+    tab.keyboard.press("Escape")
+    tab.keyboard.press("Enter")  # the focus is back on the button
+    tab.keyboard.type("7\n")
+    expect(tab.locator("#toast")).to_have_text("Scaling shop_db to 7.")
+    assert cluster.service("shop_db").spec.mode.replicated.replicas == 7
+
+
+def test_logs_can_be_paused_and_searched_and_keep_5000_lines(
+    cluster: StillCluster, server: Dashboard, tab: Any, expect: Any
+):
+    go(tab, server, "/services/shop_web?tab=logs")
+    status, lines = tab.locator(".logs-status"), tab.locator(".log-line")
+    expect(status).to_have_text("0 lines")
+    cluster.log("shop_web-1", b"\n".join(b"\x1b[32mline \x1b[1m%d" % number for number in range(5200)))
+    expect(status).to_have_text("5,000 lines")
+    assert (lines.first.text_content(), lines.last.locator(".bold.fg-2").text_content()) == ("line 200", "5199")
+    assert dom_nodes(tab) <= 10_000
+
+    tab.locator(".logs-pause").click()
+    cluster.log("shop_web-2", f"needle {MARKUP}".encode())
+    expect(status).to_contain_text("paused, 1 new")
+    assert lines.last.text_content() == "line 5199"
+    tab.locator(".logs-pause").click()
+    tab.keyboard.type("/NEEDLE")
+    expect(status).to_have_text("1 of 5,000 lines")
+    assert tab.locator(".log-line:not([hidden])").all_text_contents() == [f"needle {MARKUP}"]
+
+
+def test_markup_in_any_field_stays_text(cluster: StillCluster, server: Dashboard, tab: Any, expect: Any):
+    labels = {MARKUP: MARKUP}
+    node = a_node("evil", hostname=MARKUP, labels=labels, engine_labels=labels, addr=MARKUP)
+    container = ContainerSpec(MARKUP, command=(MARKUP,), env=(f"A={MARKUP}",), labels=labels)
+    spec = replace(in_stack("evil_web", container=container), labels=labels | label_of(f"{MARKUP}_"))
+    status = UpdateStatus(UpdateState.PAUSED, message=MARKUP)
+    service = replace(a_service("evil_web", spec=spec), previous_spec=in_stack("evil_web"), update_status=status)
+    task = replace(a_task("evil-1", service=service, node=node, state=TaskState.FAILED, err=MARKUP), why=MARKUP)
+    cluster.create(replace(node, status=replace(node.status, message=MARKUP)), service, a_revision(service), task)
+    tabs = [f"/services/evil_web?tab={name}" for name in ("tasks", "events", "spec")]
+    for path in ("/", "/services", *tabs, "/tasks/evil-1", "/nodes", "/nodes/evil", "/events", f"/search?q={MARKUP}"):
+        go(tab, server, path)
+        expect(tab.locator("#app")).to_contain_text("<xss-probe")
+        assert tab.locator("xss-probe, img:not([src^='/static/']), [onerror], #app script").count() == 0, path
+
+
+def test_the_page_is_greyed_while_it_is_not_live_and_resumes(
+    cluster: StillCluster, server: Dashboard, browser: Any, expect: Any
+):
+    with visit(browser, server, "/nodes") as page:
+        cluster.consensus.lose_quorum()
+        try:
+            wait_for_connection(page, "stale")
+            expect(page.locator("#banner")).to_contain_text("no quorum")
+        finally:
+            cluster.consensus.regain_quorum()
+        wait_for_connection(page, "live")
+
+        server.process.send_signal(signal.SIGSTOP)  # like a broken tunnel: nothing arrives, and nothing is closed
+        try:
+            page.evaluate("() => { const now = Date.now; Date.now = () => now() + 60000 }")
+            wait_for_connection(page, "lost")
+            expect(page.locator("#banner")).to_contain_text("s old.")
+            expect(page.locator("main")).to_have_css("filter", re.compile("grayscale"))
+            cluster.create(a_node("meanwhile"))
+        finally:
+            server.process.send_signal(signal.SIGCONT)
+        expect(page.locator("#app")).to_contain_text("meanwhile")
+        expect(page.locator("#banner")).to_be_hidden()

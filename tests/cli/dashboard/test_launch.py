@@ -1,0 +1,50 @@
+"""What `pyswarm dashboard` prints and opens, its one-time keys, and how it fails to start."""
+
+import socket
+from typing import Any
+
+from lib.builders import FakeClock
+from lib.still_cluster import still_cluster
+
+from pyswarm.cli.dashboard.credentials import KEY_SECONDS, Credentials
+from pyswarm.cli.dashboard.launch import describe, has_desktop, ssh_forward
+from pyswarm.cli.dashboard.records import Viewer
+from pyswarm.proto.model.users import UserRole
+
+
+def test_a_key_works_once_and_for_two_minutes():
+    clock = FakeClock()
+    credentials = Credentials(clock)
+    first, second = credentials.new_key(), credentials.new_key()
+    clock.advance(KEY_SECONDS)
+    token = credentials.redeem(first)
+    assert token is not None
+    assert credentials.is_token(token)
+    assert not any(map(credentials.is_token, ("", first, second, "é\udc80")))
+    assert not Credentials(clock).is_token(token)
+    clock.advance(1)
+    assert [credentials.redeem(key) for key in (first, second, token, "")] == [None] * 4
+
+
+def test_an_ssh_session_gets_the_forward_and_no_browser():
+    session = {"SSH_CONNECTION": "192.0.2.9 50000 192.0.2.1 2222", "USER": "root", "SUDO_USER": "ann", "DISPLAY": ":1"}
+    assert ssh_forward(session, 4187) == "ssh -N -L 4187:127.0.0.1:4187 -p 2222 ann@192.0.2.1"
+    assert ssh_forward({}, 4187) == ""
+    assert [has_desktop(each) for each in (session, {}, {"WAYLAND_DISPLAY": "wayland-0"})] == [False, False, True]
+
+
+def test_the_viewer_is_described():
+    assert describe(Viewer("alice", UserRole.OPERATOR, ("shop",), True)) == "alice (operator of shop, read-only)"
+
+
+def test_nothing_listens_without_a_cluster(pyswarm: Any):
+    assert "not a swarm manager" in pyswarm.fails("dashboard", "--no-browser")
+
+
+def test_a_taken_port_and_a_lost_quorum_are_reported(pyswarm: Any):
+    with still_cluster() as cluster, socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        words = ("--root", str(cluster.paths.root), "dashboard", "--no-browser", "--port", str(port))
+        assert f"cannot listen on 127.0.0.1:{port}: Address already in use\nChoose another" in pyswarm.fails(*words)
+        cluster.consensus.lose_quorum()
+        assert "no quorum" in pyswarm.fails(*words)

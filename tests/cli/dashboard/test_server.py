@@ -1,0 +1,213 @@
+"""The dashboard's server as a browser talks to it, against a manager's real API."""
+
+import asyncio
+import json
+import random
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import aiohttp
+import pytest
+from lib.builders import a_node
+from lib.still_cluster import StillCluster, running, still_cluster
+from lib.timeouts import TIMEOUT_SECONDS, eventually
+
+from pyswarm.cli.dashboard import logs, mirror, security, tab
+from pyswarm.cli.dashboard.backend import Backend, Options, open_backend
+from pyswarm.cli.dashboard.messages import parse_message
+from pyswarm.cli.dashboard.server import listening
+from pyswarm.cli.settings import Settings
+from pyswarm.proto.model.states import Availability
+
+FRAME_SECONDS = 0.02
+
+
+class Browser:
+    def __init__(self, backend: Backend, port: int, http: aiohttp.ClientSession) -> None:
+        self.backend, self.port, self.http = backend, port, http
+        self.origin = f"http://127.0.0.1:{port}"
+
+    async def post_key(self, key: str, **headers: str) -> tuple[int, str]:
+        async with self.http.post(f"{self.origin}/session", data=key, headers=headers) as response:
+            return response.status, await response.text()
+
+    async def socket(self, token: str | None = None) -> aiohttp.ClientWebSocketResponse:
+        if token is None:
+            _, token = await self.post_key(self.backend.credentials.new_key(), Origin=self.origin)
+        socket = await self.http.ws_connect(f"{self.origin}/socket", origin=self.origin)
+        await socket.send_str(token)
+        return socket
+
+    async def open(self, url: str) -> aiohttp.ClientWebSocketResponse:
+        socket = await self.socket()
+        await socket.send_json({"type": "navigate", "url": url})
+        return socket
+
+
+async def receive(socket: aiohttp.ClientWebSocketResponse, holds: Callable[[Any], object]) -> Any:
+    async with asyncio.timeout(TIMEOUT_SECONDS):
+        while not holds(message := await socket.receive_json()):
+            pass
+    return message
+
+
+def showing(text: str) -> Callable[[Any], bool]:
+    return lambda message: any(text in html for html in message.get("fragments", {}).values())
+
+
+async def act(socket: aiohttp.ClientWebSocketResponse, name: str, subject: Any, **fields: Any) -> Any:
+    await socket.send_json({"type": "act", "name": name, "target_id": subject.id, "version": subject.version, **fields})
+    return await receive(socket, lambda message: message["type"] == "result")
+
+
+@asynccontextmanager
+async def serve(cluster: StillCluster, **options: Any) -> AsyncIterator[Browser]:
+    async with (
+        open_backend(Settings(cluster.paths), Options(**options)) as backend,
+        listening(backend, 0) as port,
+        aiohttp.ClientSession() as http,
+    ):
+        yield Browser(backend, port, http)
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[StillCluster]:
+    monkeypatch.setattr(tab, "FRAME_SECONDS", FRAME_SECONDS)
+    monkeypatch.setattr(logs, "BATCH_SECONDS", FRAME_SECONDS)
+    with still_cluster(*running(["shop_web"], replicas=2, nodes=2)) as cluster:
+        yield cluster
+
+
+async def test_only_static_files_are_served_without_the_token_and_only_to_loopback_names(cluster: StillCluster):
+    async with serve(cluster) as browser:
+        for path, host, status in [
+            ("/services/shop_web", "localhost:8000", 200),
+            ("/static/dashboard.js", "[::1]:1", 200),
+            ("/static/..%2Fserver.py", "127.0.0.1", 404),
+            ("/", f"rebound.test:{browser.port}", 403),
+            ("/", "127.0.0.1.rebound.test", 403),
+            ("/static/dashboard.js", "localhost:1@rebound.test", 403),
+        ]:
+            async with browser.http.get(browser.origin + path, headers={"Host": host}) as response:
+                assert response.status == status, (path, host)
+                assert "shop_web" not in await response.text()
+                assert response.headers["Content-Security-Policy"] == security.content_security_policy()
+                assert not [name for name in response.headers if name.startswith(("Set-Cookie", "Access-Control"))]
+
+
+async def test_another_origin_gets_neither_a_token_nor_a_socket(cluster: StillCluster):
+    async with serve(cluster) as browser:
+        key = browser.backend.credentials.new_key()
+        for origin in (None, "null", "http://127.0.0.1:1", f"http://localhost:{browser.port}", "http://other.test"):
+            assert (await browser.post_key(key, **({"Origin": origin} if origin else {})))[0] == 403
+            with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
+                await browser.http.ws_connect(f"{browser.origin}/socket", origin=origin)
+        assert [(await browser.post_key(key, Origin=browser.origin))[0] for _ in range(2)] == [200, 403]
+
+
+async def test_a_socket_without_the_token_is_closed(cluster: StillCluster, monkeypatch: pytest.MonkeyPatch):
+    async with serve(cluster) as browser:
+        wrong = ["", browser.backend.credentials.new_key(), '{"type": "navigate", "url": "/"}']
+        sockets = [await browser.socket(token) for token in wrong]
+        monkeypatch.setattr(security, "TOKEN_SECONDS", 0.01)
+        sockets.append(await browser.http.ws_connect(f"{browser.origin}/socket", origin=browser.origin))
+        for socket in sockets:
+            assert (await socket.receive())[:2] == (aiohttp.WSMsgType.CLOSE, security.LOCKED)
+
+
+async def test_tabs_share_one_watch_and_get_only_what_changed(cluster: StillCluster):
+    async with serve(cluster) as browser:
+        sockets = [await browser.open("/nodes") for _ in range(3)]
+        for socket in sockets:
+            first = await receive(socket, showing("w2"))
+        await eventually(lambda: cluster.store.watcher_count == 1)
+        cluster.create(a_node("latecomer"))
+        for socket in sockets:
+            update = await receive(socket, showing("latecomer"))
+            assert update["fragments"].keys() < set(update["ids"])
+        assert first["url"] == "/nodes"
+
+
+async def test_a_burst_of_changes_is_sent_in_few_updates(cluster: StillCluster, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(mirror, "_MIN_PAUSE_SECONDS", 0.0)
+    monkeypatch.setattr(tab, "FRAME_SECONDS", 0.25)
+    async with serve(cluster) as browser:
+        now, updates = asyncio.get_running_loop().time, []
+        started, socket = now(), await browser.open("/nodes")
+        await receive(socket, showing("w2"))
+        for number in range(5):
+            cluster.create(a_node(f"burst{number}"))
+            await eventually(lambda: f"burst{number}" in browser.backend.mirror.state.nodes)  # noqa: B023
+        await receive(socket, lambda message: updates.append(message) or showing("burst4")(message))
+        assert len(updates) <= 4 * (now() - started)
+
+
+async def test_nothing_is_fetched_for_a_page_that_was_closed(cluster: StillCluster):
+    async with serve(cluster) as browser:
+        socket = await browser.open("/services/shop_web?tab=events")
+        await socket.send_json({"type": "logs", "target": "service:shop_web"})
+        await eventually(lambda: cluster.store.watcher_count > 1 and len(cluster.log_readers) == 1)
+        cluster.log("shop_web-2", b"one\n\x1b[31mtwo", "stderr")
+        lines = (await receive(socket, lambda message: message.get("lines")))["lines"]
+        assert [line[1:] for line in lines] == [
+            ["shop_web.2@w2", "stderr", [["one", ""]]],
+            ["shop_web.2@w2", "stderr", [["two", "fg-1"]]],
+        ]
+        await socket.close()
+        await eventually(lambda: cluster.store.watcher_count == 1 and not cluster.log_readers)
+        assert not browser.backend.subscriptions.results
+
+
+async def test_a_lost_quorum_is_shown_until_it_is_back(cluster: StillCluster, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(mirror, "POLL_SECONDS", 0.05)
+    monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.05)
+    async with serve(cluster) as browser:
+        socket = await browser.open("/nodes")
+        cluster.consensus.lose_quorum()
+        assert "no quorum" in (await receive(socket, lambda message: message["outage"]))["outage"]
+        cluster.consensus.regain_quorum()
+        cluster.create(a_node("meanwhile"))
+        assert (await receive(socket, showing("meanwhile")))["outage"] == ""
+
+
+async def test_an_action_applies_only_to_the_version_that_the_user_saw(cluster: StillCluster):
+    async with serve(cluster) as browser:
+        socket, seen, node = await browser.socket(), cluster.service("shop_web"), cluster.store.view.node("w1")
+        assert (await act(socket, "scale", seen, replicas=5))["text"] == "Scaling shop_web to 5."
+        assert (await act(socket, "drain", node))["text"] == "Draining w1."
+        version = cluster.store.view.version
+        for name, subject in [("scale", seen), ("restart", seen), ("rollback", seen), ("activate", node)]:
+            result = await act(socket, name, subject, replicas=1)
+            assert result["is_error"]
+            assert "has changed since" in result["text"]
+        assert cluster.store.view.version == version
+        assert cluster.service("shop_web").spec.mode.replicated.replicas == 5
+        assert cluster.store.view.node("w1").spec.availability is Availability.DRAIN
+
+
+async def test_read_only_is_enforced_by_the_server(cluster: StillCluster):
+    async with serve(cluster, is_read_only=True) as browser:
+        socket, version = await browser.socket(), cluster.store.view.version
+        for name, subject in [("restart", cluster.service("shop_web")), ("drain", cluster.store.view.node("w1"))]:
+            assert "--read-only" in (await act(socket, name, subject))["text"]
+        assert cluster.store.view.version == version
+
+
+async def test_a_malformed_message_closes_only_its_own_socket(cluster: StillCluster):
+    async with serve(cluster) as browser:
+        socket = await browser.socket()
+        await socket.send_json({"type": "act", "name": "drain", "target_id": "w1", "version": 0})
+        assert (await socket.receive())[:2] == (aiohttp.WSMsgType.CLOSE, aiohttp.WSCloseCode.UNSUPPORTED_DATA)
+        await receive(await browser.open("/nodes"), showing("w1"))
+
+
+def test_damaged_messages_are_parsed_or_refused():
+    rng = random.Random(179)
+    valid = json.dumps({"type": "act", "name": "scale", "target_id": "web", "version": 7, "replicas": 3})
+    results = set()
+    for _ in range(2000):
+        at = rng.randrange(len(valid))
+        damage = rng.choice(['"', "[" * 5000, "9" * 30, "\\ud800", "\ud800", "-", "", "null"])
+        results.add(parse_message(valid[:at] + damage + valid[at + rng.randrange(3) :]) is None)
+    assert results == {True, False}
