@@ -1,4 +1,4 @@
-"""`pyswarm lab up|down|ls|exec|kill|partition|heal`: a thin command-line wrapper around `lab.py`."""
+"""`pyswarm lab up|down|ls|exec|dashboard|kill|partition|heal`: a thin command-line wrapper around `lab.py`."""
 
 import os
 import sys
@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from pyswarm.cli.commands.dashboard import dashboard_options
 from pyswarm.common.platforms import require_linux
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab, LabNotFound
@@ -67,6 +68,7 @@ def up(name: str, managers: int | None, workers: int | None, bare: bool) -> None
     command = f"{os.path.relpath(sys.argv[0])} lab"
     click.echo(f"\nlab {name} is up ({time.monotonic() - started:.0f} s). Next steps:")
     click.echo(demo.next_steps(cluster, command))
+    click.echo(f"\nOpen the dashboard:\n  {command} dashboard{demo.name_option(cluster)}")
 
 
 @lab.command(help="Stop a lab and delete its data.", epilog=_example("down"))
@@ -116,6 +118,20 @@ def execute(name: str, host: str, command: tuple[str, ...]) -> None:
     machine = Lab.load(name).host(host)
     line = machine.command(command)
     os.execvpe(line[0], line, machine.environment())
+
+
+@lab.command(help="Show the lab's cluster in a browser on this machine.", epilog=_example("dashboard"))
+@_name
+@dashboard_options
+@_translate_errors
+def dashboard(name: str, port: int, read_only: bool, no_browser: bool) -> None:
+    from pyswarm.cli.dashboard.backend import Options
+    from pyswarm.deploy.lab.dashboard import serve_dashboard
+
+    cluster = Lab.load(name)
+    command = f"pyswarm lab exec{demo.name_option(cluster)} m1 pyswarm"
+    options = Options(port=port, is_read_only=read_only, opens_browser=not no_browser, name=name, command=command)
+    serve_dashboard(cluster, options)
 
 
 @lab.command(help="Power off a host: SIGKILL every process on it. `up` boots it again.", epilog=_example("kill w1"))

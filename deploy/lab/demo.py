@@ -78,9 +78,14 @@ def _tasks(lab: Lab) -> list[dict[str, str]]:
     return records(lab.manager_command("service", "ps", f"{STACK}_web", "--format", "json"))
 
 
+def name_option(lab: Lab) -> str:
+    """Return what a `pyswarm lab` command needs to select this lab, with a leading space."""
+    return "" if lab.plan.name == "lab" else f" --name {lab.plan.name}"
+
+
 def next_steps(lab: Lab, command: str) -> str:
     """Return suggested next commands for a new user."""
-    name = "" if lab.plan.name == "lab" else f" --name {lab.plan.name}"
+    name = name_option(lab)
     rows = [
         (f"{command} exec{name} m1 bash", "enter a host; `pyswarm` works there as on any machine"),
         (f"{command} exec{name} m1 pyswarm service scale {STACK}_web=10", "scale"),

@@ -1,0 +1,54 @@
+"""Run `pyswarm dashboard` for a lab, outside its hosts, where this machine's browser can reach it.
+
+The hosts' network cannot be reached from here, but their managers' unix sockets can. The dashboard gets a link to one
+of them, which moves to another manager when that host is powered off.
+"""
+
+import asyncio
+import tempfile
+from pathlib import Path
+from typing import Final
+
+from pyswarm.cli.client.run import run
+from pyswarm.cli.dashboard.backend import Options
+from pyswarm.cli.dashboard.launch import run_dashboard
+from pyswarm.cli.settings import Settings
+from pyswarm.cli.transport.channel import accepts_connections
+from pyswarm.deploy.lab.lab import Lab, LabNotFound
+from pyswarm.proto.paths import NodePaths
+
+_CHECK_SECONDS: Final = 0.5
+
+
+def serve_dashboard(lab: Lab, options: Options) -> None:
+    """Serve until interrupted. Raises RuntimeError if no manager runs."""
+    with tempfile.TemporaryDirectory(prefix="pyswarm-lab-") as root:
+        paths = NodePaths(Path(root))
+        paths.manager_socket.parent.mkdir(parents=True)
+        if not _link_a_manager(lab, paths.manager_socket):
+            name = lab.plan.name
+            raise RuntimeError(f"no manager of lab {name} is running; `pyswarm lab up --name {name}` starts them")
+        run(_serve(lab, paths, options))
+
+
+async def _serve(lab: Lab, paths: NodePaths, options: Options) -> None:
+    async with asyncio.TaskGroup() as group:
+        group.create_task(run_dashboard(Settings(paths), options))
+        while True:
+            await asyncio.sleep(_CHECK_SECONDS)
+            if not accepts_connections(paths.manager_socket):
+                _link_a_manager(lab, paths.manager_socket)
+
+
+def _link_a_manager(lab: Lab, link: Path) -> bool:
+    """Return whether a manager runs. The lab is loaded again, because a host that was rebooted is another process."""
+    try:
+        hosts = Lab.load(lab.plan.name, labs=lab.directory.parent).hosts.values()
+    except LabNotFound:
+        return False
+    for host in hosts:
+        if host.is_running and accepts_connections(host.manager_socket):
+            link.unlink(missing_ok=True)
+            link.symlink_to(host.manager_socket)
+            return True
+    return False
