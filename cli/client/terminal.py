@@ -4,20 +4,31 @@ import asyncio
 import os
 import shutil
 import signal
+import stat
 import sys
+import threading
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
 
-from pyswarm.common.platforms import require_linux
+from pyswarm.proto.errors import FailedPrecondition
 
 _READ_BYTES = 64 * 1024
 _SIGNALS_MAX = 64
 
 
+def require_raw_mode() -> None:
+    """Raises FailedPrecondition on Windows, whose console this module cannot put in raw mode."""
+    if sys.platform == "win32":
+        raise FailedPrecondition(
+            "interactive terminals are not supported on Windows",
+            remedy="Use `exec -i` without -t, `attach --no-stdin`, or the dashboard's terminal, or run pyswarm in WSL.",
+        )
+
+
 @contextmanager
 def raw_terminal() -> Iterator[None]:
     """Put the terminal in raw mode, and restore its settings afterwards."""
-    require_linux()
+    require_raw_mode()
     import termios
     import tty
 
@@ -40,7 +51,9 @@ def terminal_size() -> tuple[int, int]:
 
 
 async def resizes() -> AsyncIterator[tuple[int, int]]:
-    """Yield the size of our terminal whenever it changes."""
+    """Yield the size of our terminal whenever it changes. Windows has no signal for that."""
+    if sys.platform == "win32":
+        return
     changed = asyncio.Event()
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGWINCH, changed.set)
@@ -75,19 +88,45 @@ async def caught_signals(numbers: Sequence[int]) -> AsyncIterator[int]:
 async def standard_input() -> AsyncIterator[bytes]:
     """Yield data from standard input until EOF."""
     descriptor = sys.stdin.fileno()
-    while data := await _read(descriptor):
+    if stat.S_ISREG(os.fstat(descriptor).st_mode):
+        read = _read_file
+    else:
+        read = _read_in_thread if sys.platform == "win32" else _read_when_ready
+    while data := await read(descriptor):
         yield data
 
 
-async def _read(descriptor: int) -> bytes:
+async def _read_file(descriptor: int) -> bytes:
+    """A regular file never blocks. epoll refuses it, and kqueue does not report its end."""
+    return os.read(descriptor, _READ_BYTES)
+
+
+async def _read_when_ready(descriptor: int) -> bytes:
     loop = asyncio.get_running_loop()
     ready = asyncio.Event()
     try:
         loop.add_reader(descriptor, ready.set)
-    except PermissionError:
-        return os.read(descriptor, _READ_BYTES)  # a regular file never blocks
+    except OSError:  # a device that cannot be polled, such as /dev/null
+        return await _read_file(descriptor)
     try:
         await ready.wait()
         return os.read(descriptor, _READ_BYTES)
     finally:
         loop.remove_reader(descriptor)
+
+
+async def _read_in_thread(descriptor: int) -> bytes:
+    """Windows cannot poll a pipe or a console. Not in an executor: the command would wait for that read at exit."""
+    from concurrent.futures import Future
+
+    result: Future[bytes] = Future()
+    result.set_running_or_notify_cancel()
+
+    def read() -> None:
+        try:
+            result.set_result(os.read(descriptor, _READ_BYTES))
+        except OSError as error:
+            result.set_exception(error)
+
+    threading.Thread(target=read, daemon=True).start()
+    return await asyncio.wrap_future(result)

@@ -2,22 +2,30 @@
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
 from pyswarm.cli.client.terminal import caught_signals, resizes, standard_input
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.common.printable import escape_message
 from pyswarm.common.values.detach_keys import DetachKeys
-from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.errors import InvalidArgument, SwarmError, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _QUEUE_SIZE = 16
 
 Call = Callable[[AsyncIterator[pb.ExecInput]], AsyncIterator[pb.ExecOutput]]
+Send = Callable[[pb.ExecInput], Awaitable[None]]
 
 
 class _Detached(Exception):
     """The detach keys were typed."""
+
+
+def check_attachable(*, is_terminal: bool, reads_input: bool) -> None:
+    if is_terminal and reads_input and not sys.stdin.isatty():
+        raise InvalidArgument(
+            "cannot attach stdin to a TTY-enabled container because stdin is not a terminal", remedy="Use --no-stdin."
+        )
 
 
 async def stream_stdio(
@@ -29,21 +37,41 @@ async def stream_stdio(
     keys: DetachKeys | None,
     signals: Sequence[int] = (),
 ) -> int:
-    """Send `first`, then standard input, and print the output. Return the exit code, or 0 after detaching.
+    """Make a call to the runtime that begins with `first`, and connect it as `connect_stdio` does."""
+    inputs: asyncio.Queue[pb.ExecInput] = asyncio.Queue(_QUEUE_SIZE)
+    await inputs.put(first)
+
+    async def requests() -> AsyncIterator[pb.ExecInput]:
+        while True:
+            yield await inputs.get()
+
+    return await connect_stdio(
+        inputs.put, call(requests()), reads_input=reads_input, sends_size=sends_size, keys=keys, signals=signals
+    )
+
+
+async def connect_stdio(
+    send: Send,
+    outputs: AsyncIterator[pb.ExecOutput],
+    *,
+    reads_input: bool,
+    sends_size: bool,
+    keys: DetachKeys | None,
+    signals: Sequence[int] = (),
+) -> int:
+    """Send standard input and print the output. Return the exit code, or 0 after detaching.
 
     The `signals` that this process receives are forwarded.
     """
-    inputs: asyncio.Queue[pb.ExecInput] = asyncio.Queue(_QUEUE_SIZE)
-    await inputs.put(first)
     # Raised only after the task group has ended, which would wrap it in an ExceptionGroup.
     code, failure = 0, None
     try:
         async with asyncio.TaskGroup() as tasks:
-            senders = [tasks.create_task(_send_input(inputs, keys))] if reads_input else []
-            senders += [tasks.create_task(_send_sizes(inputs))] if sends_size else []
-            senders += [tasks.create_task(_send_signals(inputs, signals))] if signals else []
+            senders = [tasks.create_task(_send_input(send, keys))] if reads_input else []
+            senders += [tasks.create_task(_send_sizes(send))] if sends_size else []
+            senders += [tasks.create_task(_send_signals(send, signals))] if signals else []
             try:
-                code = await _print_output(call, inputs)
+                code = await _print_output(outputs)
             except SwarmError as error:
                 failure = error
             for sender in senders:
@@ -55,15 +83,10 @@ async def stream_stdio(
     return code
 
 
-async def _print_output(call: Call, inputs: asyncio.Queue[pb.ExecInput]) -> int:
+async def _print_output(outputs: AsyncIterator[pb.ExecOutput]) -> int:
     """Print the process's output and return its exit code."""
-
-    async def requests() -> AsyncIterator[pb.ExecInput]:
-        while True:
-            yield await inputs.get()
-
     is_running = False
-    async for output in call(requests()):
+    async for output in outputs:
         is_running = True
         kind = output.WhichOneof("kind")
         if kind == "end":
@@ -79,21 +102,21 @@ async def _print_output(call: Call, inputs: asyncio.Queue[pb.ExecInput]) -> int:
     return 0
 
 
-async def _send_input(inputs: asyncio.Queue[pb.ExecInput], keys: DetachKeys | None) -> None:
+async def _send_input(send: Send, keys: DetachKeys | None) -> None:
     async for typed in standard_input():
         data, is_detaching = keys.feed(typed) if keys else (typed, False)
         if data:
-            await inputs.put(pb.ExecInput(data=data))
+            await send(pb.ExecInput(data=data))
         if is_detaching:
             raise _Detached
-    await inputs.put(pb.ExecInput(close=True))
+    await send(pb.ExecInput(close=True))
 
 
-async def _send_sizes(inputs: asyncio.Queue[pb.ExecInput]) -> None:
+async def _send_sizes(send: Send) -> None:
     async for rows, columns in resizes():
-        await inputs.put(pb.ExecInput(resize=pb.TerminalSize(rows=rows, columns=columns)))
+        await send(pb.ExecInput(resize=pb.TerminalSize(rows=rows, columns=columns)))
 
 
-async def _send_signals(inputs: asyncio.Queue[pb.ExecInput], signals: Sequence[int]) -> None:
+async def _send_signals(send: Send, signals: Sequence[int]) -> None:
     async for number in caught_signals(signals):
-        await inputs.put(pb.ExecInput(signal=str(number)))
+        await send(pb.ExecInput(signal=str(number)))
