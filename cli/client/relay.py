@@ -34,7 +34,7 @@ class StreamBroken(Unavailable):
 
     def __init__(self, task: pb.RelayedTask, cause: str, *, remedy: str = "") -> None:
         remedy = remedy or "Check the task with `pyswarm service ps`, and its node with `pyswarm node ls`."
-        super().__init__(f"the stream to task {describe_task(task)} broke: {cause}", remedy=remedy)
+        super().__init__(f"lost the connection to task {describe_task(task)}: {cause}", remedy=remedy)
         self.cause = cause
 
 
@@ -104,6 +104,11 @@ class RelayStream:
         if not self._request.exec.detach:
             raise StreamBroken(self.task, "it ended without an exit status")
 
+    async def wait(self) -> None:
+        """For operations without output: return when the operation is complete. Raises as `outputs` does."""
+        async for _ in self.outputs():
+            pass
+
     def connect_to(self, port: int) -> AbstractAsyncContextManager["RelayStream"]:
         """For a port forward's control stream: open one TCP connection, through the same manager."""
         connection = pb.ForwardedConnection(forward_id=self.task.forward_id, port=port)
@@ -153,7 +158,7 @@ class RelayClient:
         return self.open(pb.RelayRequest(target=target, attach=config))
 
     def forward(self, target: str, ports: list[int]) -> AbstractAsyncContextManager[RelayStream]:
-        """Open a port forward's control stream, whose `outputs` fail when the task ends."""
+        """Open a port forward's control stream, whose `wait` raises when the task ends."""
         return self.open(pb.RelayRequest(target=target, forward=pb.PortForward(ports=ports)))
 
     def open(self, request: pb.RelayRequest) -> AbstractAsyncContextManager[RelayStream]:
@@ -194,6 +199,11 @@ async def sending(sender: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
 
 def describe_task(task: pb.RelayedTask) -> str:
     return f"{task.name} on node {task.node_name}"
+
+
+def is_service_target(target: str, task: pb.RelayedTask) -> bool:
+    """Whether `target` named the task's service, and so left the choice of the task to the managers."""
+    return target == task.service_name or task.service_id.startswith(target)
 
 
 def combine_data(inputs: list[runtime_pb2.ExecInput]) -> Iterator[runtime_pb2.ExecInput]:

@@ -26,6 +26,17 @@ TEXT_BYTES_MAX: Final = 4 * 1024**2
 """Size limit for stack files and env files."""
 
 
+def all_of(*options: Callable[[Command], Command]) -> Callable[[Command], Command]:
+    """Combine options that several commands share into one decorator, which keeps their order."""
+
+    def decorate(command: Command) -> Command:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return decorate
+
+
 def format_option(command: Command) -> Command:
     return click.option(
         "--format",

@@ -42,6 +42,12 @@ class TaskNotHere(NotFound):
             )
         super().__init__(f"no such container: {reference}", remedy=remedy)
         self.task_id = match.task.id
+        self.node_id = match.task.node_id
+
+
+def may_name_task(reference: str) -> bool:
+    """Whether a reference that matches no local container is worth looking up among the cluster's tasks."""
+    return bool(service_in(reference) or _ID.fullmatch(reference))
 
 
 async def lookup_container(
@@ -52,7 +58,7 @@ async def lookup_container(
     candidate = resolve(reference, [container_candidate(container, hostname=hostname) for container in containers])
     local = by_id[candidate.id] if candidate else None
     if candidate is None:
-        may_be_elsewhere = bool(service_in(reference) or _ID.fullmatch(reference))
+        may_be_elsewhere = may_name_task(reference)
     else:
         is_running = by_id[candidate.id].state in (pb.CONTAINER_RUNNING, pb.CONTAINER_PAUSED)
         may_be_elsewhere = not is_running and is_slot_reference(reference, candidate)

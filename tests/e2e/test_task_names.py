@@ -146,5 +146,6 @@ def test_a_slot_follows_its_task_to_another_node(hosts: Hosts) -> None:
     second = hosts.until_logged("mover.1", other_than=first)
     for program in ("pyswarm", "docker"):
         assert hosts.output(f"{program} exec mover.1 cat /task", on="w1") == second
-        assert "on node w1" in hosts.attempt(f"{program} top mover.1").stderr
         assert hosts.output(f"{program} logs mover.1.{first[:12]}") == first
+    assert "on node w1" in hosts.attempt("docker top mover.1").stderr
+    assert second in hosts.output("pyswarm top mover.1")

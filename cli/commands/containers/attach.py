@@ -2,6 +2,7 @@
 
 import signal
 import sys
+from collections.abc import Sequence
 from contextlib import nullcontext
 
 import click
@@ -11,10 +12,11 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.terminal import raw_terminal, terminal_size
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.containers.pending import find_when_started
-from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
+from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
+from pyswarm.cli.commands.containers.stdio_stream import check_attachable, stream_stdio
+from pyswarm.cli.commands.shared import all_of
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.values.detach_keys import DEFAULT_KEYS, DetachKeys, parse_keys
-from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 PROXIED_SIGNALS: tuple[signal.Signals, ...] = ()
@@ -26,6 +28,26 @@ if sys.platform != "win32":
     )  # fmt: skip
 
 
+attach_options = all_of(
+    click.option(
+        "--detach-keys",
+        default=DEFAULT_KEYS,
+        metavar="KEYS",
+        help=f"Key sequence for detaching from the container (default {DEFAULT_KEYS})",
+    ),
+    click.option("--no-stdin", is_flag=True, help="Do not attach STDIN"),
+    click.option(
+        "--sig-proxy",
+        type=bool,
+        is_flag=False,
+        flag_value=True,
+        default=True,
+        help="Proxy received signals to the process (default true)",
+    ),
+)
+"""Shared with `service attach`."""
+
+
 @click.command(
     cls=Command,
     help=(
@@ -33,31 +55,26 @@ if sys.platform != "win32":
         "container's status, or with 0 after the detach keys."
     ),
 )
-@click.option(
-    "--detach-keys",
-    default=DEFAULT_KEYS,
-    metavar="KEYS",
-    help=f"Key sequence for detaching from the container (default {DEFAULT_KEYS})",
-)
-@click.option("--no-stdin", is_flag=True, help="Do not attach STDIN")
-@click.option(
-    "--sig-proxy",
-    type=bool,
-    is_flag=False,
-    flag_value=True,
-    default=True,
-    help="Proxy received signals to the process (default true)",
-)
+@attach_options
 @click.argument("name", metavar="CONTAINER")
 @pass_settings
 def attach(settings: Settings, detach_keys: str, no_stdin: bool, sig_proxy: bool, name: str) -> int:
-    keys = parse_keys(detach_keys)
+    keys, signals = DetachKeys(parse_keys(detach_keys)), PROXIED_SIGNALS if sig_proxy else ()
+
+    def local() -> int:
+        return _attach(settings, name, reads_input=not no_stdin, keys=keys, signals=signals)
+
+    def remote(target: str) -> int:
+        from pyswarm.cli.commands.tasks.streams import attach_to_task
+
+        return attach_to_task(settings, target, reads_input=not no_stdin, keys=keys, signals=signals)
+
+    return on_container_or_task(settings, name, local=local, remote=remote)
+
+
+def _attach(settings: Settings, name: str, *, reads_input: bool, keys: DetachKeys, signals: Sequence[int]) -> int:
     container_id, is_terminal, was_awaited = run(_find_container(settings, name))
-    reads_input = not no_stdin
-    if is_terminal and reads_input and not sys.stdin.isatty():
-        raise InvalidArgument(
-            "cannot attach stdin to a TTY-enabled container because stdin is not a terminal", remedy="Use --no-stdin."
-        )
+    check_attachable(is_terminal=is_terminal, reads_input=reads_input)
     rows, columns = terminal_size() if is_terminal and sys.stdout.isatty() else (0, 0)
     size = pb.TerminalSize(rows=rows, columns=columns)
     first = pb.AttachConfig(container=container_id, stdin=reads_input, size=size, from_start=was_awaited)
@@ -69,8 +86,8 @@ def attach(settings: Settings, detach_keys: str, no_stdin: bool, sig_proxy: bool
                 pb.ExecInput(attach=first),
                 reads_input=reads_input,
                 sends_size=bool(rows),
-                keys=DetachKeys(keys) if is_terminal else None,
-                signals=PROXIED_SIGNALS if sig_proxy and not is_terminal else (),
+                keys=keys if is_terminal else None,
+                signals=() if is_terminal else signals,
             )
 
     with raw_terminal() if is_terminal and reads_input else nullcontext():

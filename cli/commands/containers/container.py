@@ -166,6 +166,7 @@ def logs(
     settings: Settings, follow: bool, tail: str, since: str, until: str, timestamps: bool, details: bool, name: str
 ) -> None:
     from pyswarm.cli.commands.containers.pending import find_when_started
+    from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
     from pyswarm.cli.view.logs import LogStyle, log_lines, write_chunks
 
     if tail != "all" and not (tail.isascii() and tail.isdigit() and len(tail) <= 9):
@@ -183,7 +184,12 @@ def logs(
                 chunks = record.pieces or [single_line]  # a runtime of an older version sends a line at a time
                 write_chunks((chunk.stream, log_lines(chunk, record.details, "", style)) for chunk in chunks)
 
-    run(print_all())
+    def remote(target: str) -> None:
+        from pyswarm.cli.commands.services.logs import print_logs
+
+        print_logs(settings, target, style, follow=follow, tail=lines, since=begins, until=ends, until_exit=True)
+
+    on_container_or_task(settings, name, local=lambda: run(print_all()), remote=remote)
 
 
 @container.command(

@@ -1,4 +1,4 @@
-"""`pyswarm container cp`: copy files between this node and a container, running or not.
+"""`pyswarm container cp`: copy files between this machine and a container, running or not. `service cp` shares it.
 
 This module applies Docker's rules for the destination: whether the target is a directory, a file or missing, and
 whether the source ends with `/.`. The runtime reads and writes the container's files.
@@ -14,35 +14,90 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
+from typing import IO, NamedTuple, Protocol
 
 import click
 
-from pyswarm.cli.client.containers import ContainersClient, connect_containers
+from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
+from pyswarm.cli.commands.shared import all_of
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.v1.runtime_pb2 import FileStat
 
 _LINKS_MAX = 40
+
+copy_options = all_of(
+    click.option(
+        "-a", "--archive", is_flag=True, help="Archive mode: also preserve uid/gid when copying from a container"
+    ),
+    click.option("-L", "--follow-link", is_flag=True, help="Always follow a symbolic link in the source path"),
+    click.option(
+        "-q", "--quiet", is_flag=True, expose_value=False, help="No effect; accepted for compatibility with Docker"
+    ),
+)
+
+
+class Copy(NamedTuple):
+    """What to copy. `source` is in `container` if `is_download`, and otherwise `target` is."""
+
+    container: str
+    source: str
+    target: str
+    is_download: bool
+    follows_link: bool
+    keeps_owners: bool
 
 
 @click.command(
     "cp",
     cls=Command,
     help=(
-        "Copy files/folders between a container and the local filesystem. Use - to read or write a tar archive "
-        "on the standard streams."
+        "Copy files/folders between a container and the local filesystem. On a manager or with a context, that may be "
+        "a task on any node. Use - to read or write a tar archive on the standard streams."
     ),
 )
-@click.option("-a", "--archive", is_flag=True, help="Archive mode: also preserve uid/gid when copying from a container")
-@click.option("-L", "--follow-link", is_flag=True, help="Always follow a symbolic link in the source path")
-@click.option(
-    "-q", "--quiet", is_flag=True, expose_value=False, help="No effect; accepted for compatibility with Docker"
-)
+@copy_options
 @click.argument("source", metavar="[CONTAINER:]SOURCE")
 @click.argument("target", metavar="[CONTAINER:]TARGET")
 @pass_settings
-def copy(settings: Settings, archive: bool, follow_link: bool, source: str, target: str) -> None:
+def copy(settings: Settings, archive: bool, follow_link: bool, source: str, target: str) -> int:
+    request = parse_copy(source, target, follows_link=follow_link, keeps_owners=archive)
+
+    async def copy_files() -> int:
+        async with connect_containers(settings) as client:
+            await _Container(client, await client.find(request.container), _unpack).copy(request)
+        return 0
+
+    return on_container_or_task(
+        settings,
+        request.container,
+        local=lambda: run(copy_files()),
+        remote=lambda task: copy_with_task(settings, request._replace(container=task)),
+    )
+
+
+def copy_with_task(settings: Settings, request: Copy) -> int:
+    """Copy from or to a task on any node. Return the exit status."""
+    from pyswarm.cli.client.relay import connect_relay
+    from pyswarm.cli.client.task_files import TaskFiles
+    from pyswarm.cli.commands.tasks.streams import run_stream
+    from pyswarm.cli.commands.tasks.unpack import unpack_untrusted
+
+    async def copy_files() -> int:
+        if not request.is_download:
+            settings.announce_context()
+        async with connect_relay(settings) as relay:
+            await _Container(TaskFiles(relay), request.container, unpack_untrusted).copy(request)
+        return 0
+
+    return run_stream(copy_files())
+
+
+def parse_copy(source: str, target: str, *, follows_link: bool, keeps_owners: bool) -> Copy:
+    """Raises InvalidArgument."""
     (from_container, from_path), (to_container, to_path) = _split_argument(source), _split_argument(target)
     if from_container and to_container:
         raise InvalidArgument("copying between containers is not supported", remedy="Copy to this node first.")
@@ -50,31 +105,45 @@ def copy(settings: Settings, archive: bool, follow_link: bool, source: str, targ
         raise InvalidArgument(
             "the source or the target must be in a container", remedy="Specify one of them as CONTAINER:/path."
         )
-
-    async def copy_files() -> None:
-        async with connect_containers(settings) as client:
-            container = _Container(client, await client.find(from_container or to_container))
-            if from_container:
-                await container.fetch(from_path, to_path, follow=follow_link, keeps_owners=archive)
-            else:
-                await container.send(from_path, to_path, follow=follow_link)
-
-    run(copy_files())
+    return Copy(from_container or to_container, from_path, to_path, bool(from_container), follows_link, keeps_owners)
 
 
 def _split_argument(text: str) -> tuple[str, str]:
-    """Return (container, path); the container is "" for a local path. A local path with a colon starts with
-    `/` or `.`.
+    """Return (container, path); the container is "" for a local path. A local path with a colon is absolute or starts
+    with `.`.
     """
     container, colon, path = text.partition(":")
-    is_local = not colon or text.startswith(("/", "."))
+    is_local = not colon or text.startswith(("/", ".")) or os.path.isabs(text)
     return ("", text) if is_local else (container, f"/{path.lstrip('/')}")
 
 
+class _Files(Protocol):
+    """The files of containers: `ContainersClient` on this node, `TaskFiles` on any."""
+
+    async def stat_file(self, container: str, path: str, /, *, follow: bool) -> FileStat | None: ...
+    def read_files(self, container: str, path: str, /, *, follow: bool) -> AsyncIterator[bytes]: ...
+    async def write_files(self, container: str, folder: str, archive: IO[bytes], /) -> None: ...
+
+
+class _Unpack(Protocol):
+    async def __call__(
+        self, archive: AsyncIterator[bytes], source: str, folder: Path, *, keeps_owners: bool
+    ) -> None: ...
+
+
 class _Container:
-    def __init__(self, client: ContainersClient, container_id: str) -> None:
+    def __init__(self, client: _Files, container_id: str, unpack: _Unpack) -> None:
         self._client = client
         self._id = container_id
+        self._unpack = unpack
+
+    async def copy(self, request: Copy) -> None:
+        if request.is_download:
+            await self.fetch(
+                request.source, request.target, follow=request.follows_link, keeps_owners=request.keeps_owners
+            )
+        else:
+            await self.send(request.source, request.target, follow=request.follows_link)
 
     async def fetch(self, source: str, target: str, *, follow: bool, keeps_owners: bool) -> None:
         """Copy out of the container: into the target if it is a directory, or else to the target's name."""
@@ -92,7 +161,7 @@ class _Container:
         if is_directory and name == "." and destination.parent.is_dir() and not destination.exists():
             destination.mkdir()
         if destination.is_dir():
-            await _unpack(archive, source, destination, keeps_owners=keeps_owners)
+            await self._unpack(archive, source, destination, keeps_owners=keeps_owners)
             return
         _check_target(
             target,
@@ -101,7 +170,7 @@ class _Container:
             source_is_directory=is_directory,
         )
         with TemporaryDirectory(dir=destination.parent, prefix=".pyswarm-cp-") as temporary:
-            await _unpack(archive, source, Path(temporary), keeps_owners=keeps_owners)
+            await self._unpack(archive, source, Path(temporary), keeps_owners=keeps_owners)
             (Path(temporary) / name).replace(destination)
 
     async def send(self, source: str, target: str, *, follow: bool) -> None:

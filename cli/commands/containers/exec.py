@@ -4,6 +4,7 @@ import os
 import sys
 from collections.abc import Sequence
 from contextlib import nullcontext
+from typing import Any
 
 import click
 
@@ -12,50 +13,77 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.terminal import raw_terminal, terminal_size
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.containers.pending import find_when_started
+from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
-from pyswarm.cli.commands.shared import read_text
+from pyswarm.cli.commands.shared import all_of, read_text
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.values.detach_keys import DEFAULT_KEYS, DetachKeys, parse_keys
 from pyswarm.common.values.env_file import parse_env_file
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
+exec_options = all_of(
+    click.option("-d", "--detach", is_flag=True, help="Detached mode: run the command in the background"),
+    click.option("-i", "--interactive", is_flag=True, help="Keep STDIN open"),
+    click.option("-t", "--tty", is_flag=True, help="Allocate a pseudo-TTY"),
+    click.option(
+        "-e",
+        "--env",
+        "env",
+        multiple=True,
+        metavar="NAME=VALUE",
+        help="Set environment variables; NAME alone passes the local value",
+    ),
+    click.option(
+        "--env-file", "env_files", multiple=True, metavar="FILE", help="Read in a file of environment variables"
+    ),
+    click.option("--privileged", is_flag=True, help="Give all capabilities to the command"),
+    click.option("-u", "--user", default="", metavar="USER[:GROUP]", help="Username or UID, and optionally a group"),
+    click.option("-w", "--workdir", default="", metavar="DIR", help="Working directory inside the container"),
+    click.option(
+        "--detach-keys",
+        default=DEFAULT_KEYS,
+        metavar="KEYS",
+        help=f"Key sequence for detaching from the container (default {DEFAULT_KEYS})",
+    ),
+)
+"""Shared with `service exec`. `exec_config` takes all of their values but `detach_keys`."""
+
 
 @click.command(
     "exec",
     cls=Command,
     help=(
-        "Execute a command in a running container. Exits with the command's status, or with 126 or 127 if it "
-        "cannot be executed."
+        "Execute a command in a running container. On a manager or with a context, that may be a task on any node. "
+        "Exits with the command's status, or with 126 or 127 if it cannot be executed."
     ),
     context_settings={"allow_interspersed_args": False},
 )
-@click.option("-d", "--detach", is_flag=True, help="Detached mode: run the command in the background")
-@click.option("-i", "--interactive", is_flag=True, help="Keep STDIN open")
-@click.option("-t", "--tty", is_flag=True, help="Allocate a pseudo-TTY")
-@click.option(
-    "-e",
-    "--env",
-    "env",
-    multiple=True,
-    metavar="NAME=VALUE",
-    help="Set environment variables; NAME alone passes the local value",
-)
-@click.option("--env-file", "env_files", multiple=True, metavar="FILE", help="Read in a file of environment variables")
-@click.option("--privileged", is_flag=True, help="Give all capabilities to the command")
-@click.option("-u", "--user", default="", metavar="USER[:GROUP]", help="Username or UID, and optionally a group")
-@click.option("-w", "--workdir", default="", metavar="DIR", help="Working directory inside the container")
-@click.option(
-    "--detach-keys",
-    default=DEFAULT_KEYS,
-    metavar="KEYS",
-    help=f"Key sequence for detaching from the container (default {DEFAULT_KEYS})",
-)
+@exec_options
 @click.argument("name", metavar="CONTAINER")
 @click.argument("command", metavar="COMMAND [ARG...]", nargs=-1, required=True, type=click.UNPROCESSED)
 @pass_settings
-def execute(
-    settings: Settings,
+def execute(settings: Settings, detach_keys: str, name: str, command: Sequence[str], **flags: Any) -> int:
+    keys = DetachKeys(parse_keys(detach_keys))
+    config = exec_config(command, **flags)
+
+    def local() -> int:
+        # Look it up before entering raw mode, so that a waiting user can read the notice and press Ctrl-C.
+        config.container = run(_find_container(settings, name))
+        with raw_terminal() if config.tty and config.stdin else nullcontext():
+            return run(_execute(settings, config, keys if config.tty else None))
+
+    def remote(target: str) -> int:
+        from pyswarm.cli.commands.tasks.streams import execute_in_task
+
+        return execute_in_task(settings, target, config, keys)
+
+    return on_container_or_task(settings, name, local=local, remote=remote)
+
+
+def exec_config(
+    command: Sequence[str],
+    *,
     detach: bool,
     interactive: bool,
     tty: bool,
@@ -64,16 +92,13 @@ def execute(
     privileged: bool,
     user: str,
     workdir: str,
-    detach_keys: str,
-    name: str,
-    command: Sequence[str],
-) -> int:
-    keys = parse_keys(detach_keys)
+) -> pb.ExecConfig:
+    """Raises InvalidArgument, and OSError for an env file."""
     if tty and interactive and not detach and not sys.stdin.isatty():
         raise InvalidArgument("the input device is not a TTY", remedy="Remove the -t flag.")
     rows, columns = terminal_size() if tty else (0, 0)
     from_files = [entry for file in env_files for entry in parse_env_file(file, read_text(file))]
-    config = pb.ExecConfig(
+    return pb.ExecConfig(
         args=command,
         env=[
             text if "=" in text else f"{text}={os.environ[text]}"
@@ -88,10 +113,6 @@ def execute(
         detach=detach,
         size=pb.TerminalSize(rows=rows, columns=columns),
     )
-    # Look it up before entering raw mode, so that a waiting user can read the notice and press Ctrl-C.
-    config.container = run(_find_container(settings, name))
-    with raw_terminal() if tty and config.stdin else nullcontext():
-        return run(_execute(settings, config, DetachKeys(keys) if tty else None))
 
 
 async def _find_container(settings: Settings, name: str) -> str:

@@ -10,6 +10,7 @@ import click
 from pyswarm.cli.client.containers import ContainersClient, connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option
 from pyswarm.cli.output import write_raw
 from pyswarm.cli.settings import Settings, pass_settings
@@ -107,8 +108,15 @@ def top(settings: Settings, name: str, options: Sequence[str]) -> None:
         async with connect_containers(settings) as client:
             return await client.top(name)
 
-    processes = run(find())
-    click.echo(render_list(top_rows(processes, _user_names(), now=SYSTEM_CLOCK.now()), TOP_COLUMNS))
+    def local() -> None:
+        click.echo(render_list(top_rows(run(find()), _user_names(), now=SYSTEM_CLOCK.now()), TOP_COLUMNS))
+
+    def remote(target: str) -> None:
+        from pyswarm.cli.commands.tasks.top import print_processes
+
+        print_processes(settings, target)
+
+    on_container_or_task(settings, name, local=local, remote=remote)
 
 
 def _user_names() -> dict[int, str]:

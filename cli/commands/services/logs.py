@@ -66,9 +66,26 @@ def logs(
     style = LogStyle(timestamps, raw, no_resolve, no_task_ids, no_trunc, details)
     lines, now = _lines(tail), SYSTEM_CLOCK.now()
     begins, ends = parse_since(since, now=now), parse_since(until, now=now)
+    print_logs(settings, name, style, follow=follow, tail=lines, since=begins, until=ends)
+
+
+def print_logs(
+    settings: Settings,
+    name: str,
+    style: LogStyle,
+    *,
+    follow: bool,
+    tail: int,
+    since: float,
+    until: float,
+    until_exit: bool = False,
+) -> None:
+    """`until_exit`: stop following a task when its container stops, as `container logs` does."""
+    now = SYSTEM_CLOCK.now()
     # If `until` is in the past, there is nothing to follow.
-    options = LogOptions(follow=follow and not 0 < ends <= now, tail=lines, since=begins, until=ends, in_pieces=True)
-    run(_logs(settings, name, style, options, seconds=ends - now if options.follow and ends else None))
+    follow = follow and not 0 < until <= now
+    options = LogOptions(follow=follow, tail=tail, since=since, until=until, in_pieces=True, until_exit=until_exit)
+    run(_logs(settings, name, style, options, seconds=until - now if follow and until else None))
 
 
 def _lines(text: str) -> int:

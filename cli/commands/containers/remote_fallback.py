@@ -1,0 +1,48 @@
+"""Let a container command reach a task on another node: on a manager, or with a context or `--host`."""
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from pyswarm.cli.client.local_only import require_local_node
+from pyswarm.cli.client.local_socket import is_served
+from pyswarm.cli.settings import Settings
+from pyswarm.common.clients.container_lookup import TaskNotHere, may_name_task
+from pyswarm.proto.errors import FailedPrecondition
+
+T = TypeVar("T")
+
+
+def on_container_or_task(settings: Settings, name: str, *, local: Callable[[], T], remote: Callable[[str], T]) -> T:
+    """Return `local()`, or else `remote(task)` if `name` means a task elsewhere.
+
+    `local` must look the container up before it does anything. Local containers cost no extra call or import.
+    """
+    if settings.is_remote:
+        _require_task_name(settings, name)
+        return remote(name)
+    try:
+        return local()
+    except TaskNotHere as error:
+        if not _is_behind_relay(settings, error.node_id):
+            raise
+        task_id = error.task_id
+    return remote(task_id)
+
+
+def _require_task_name(settings: Settings, name: str) -> None:
+    """A plain name means a standalone container, which only its own node can reach."""
+    if may_name_task(name):
+        return
+    try:
+        require_local_node(settings)
+    except FailedPrecondition as error:
+        error.remedy = f"To reach a task from here, give its id or SERVICE.SLOT. For a container: {error.remedy}"
+        raise
+
+
+def _is_behind_relay(settings: Settings, node_id: str) -> bool:
+    """Whether this node is a manager, and `node_id` is another node."""
+    from pyswarm.common.node.node_record import read_node_record
+
+    record = read_node_record(settings.paths.node_file)
+    return record is not None and node_id not in ("", record.node_id) and is_served(settings.paths.manager_socket)

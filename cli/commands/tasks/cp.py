@@ -1,0 +1,23 @@
+"""`pyswarm service cp`: copy files between this machine and a task on any node."""
+
+import click
+
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.containers.cp import copy_options, copy_with_task, parse_copy
+from pyswarm.cli.settings import Settings, pass_settings
+
+
+@click.command(
+    "cp",
+    cls=Command,
+    help=(
+        "Copy files/folders between a running task on any node and the local filesystem. Use - to read or write a tar "
+        "archive on the standard streams. Exits with 125 if the stream breaks."
+    ),
+)
+@copy_options
+@click.argument("source", metavar="[TASK:]SOURCE")
+@click.argument("target", metavar="[TASK:]TARGET")
+@pass_settings
+def copy(settings: Settings, archive: bool, follow_link: bool, source: str, target: str) -> int:
+    return copy_with_task(settings, parse_copy(source, target, follows_link=follow_link, keeps_owners=archive))
