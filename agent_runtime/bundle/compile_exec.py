@@ -20,7 +20,8 @@ from pyswarm.agent_runtime.bundle.drop_privileges import (
 from pyswarm.agent_runtime.bundle.runtime_spec import Process
 from pyswarm.agent_runtime.bundle.terminals import CONSOLE, CONSOLE_MASTER, sync_with_parent, take_terminal
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.program import REPORT_SLOT, Program, Slot, Writer, open_how
+from pyswarm.agent_runtime.kernel.program import REPORT_SLOT, Program, Slot, Writer
+from pyswarm.agent_runtime.kernel.program_format import open_how
 
 _NAMESPACES = n.CLONE_NEWNS | n.CLONE_NEWUTS | n.CLONE_NEWIPC | n.CLONE_NEWNET | n.CLONE_NEWCGROUP
 

@@ -20,7 +20,8 @@ from pyswarm.agent_runtime.bundle import defaults
 from pyswarm.agent_runtime.bundle.runtime_spec import Process
 from pyswarm.agent_runtime.kernel import capabilities
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.program import GATE_SLOT, READY, REPORT_SLOT, Program, Slot, Writer
+from pyswarm.agent_runtime.kernel.program import GATE_SLOT, REPORT_SLOT, Program, Slot, Writer
+from pyswarm.agent_runtime.kernel.program_format import READY
 
 _RESET_SIGNALS = (13, 25, 32, 33)
 """Python ignores SIGPIPE and SIGXFSZ, and posix_spawn the two signals that threads use; execve would preserve that."""

@@ -15,7 +15,8 @@ from pyswarm.agent_runtime.bundle import mount_options
 from pyswarm.agent_runtime.bundle.mount_options import Attributes, Propagation
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.program import Data, Slot, Writer, open_how
+from pyswarm.agent_runtime.kernel.program import Data, Slot, Writer
+from pyswarm.agent_runtime.kernel.program_format import open_how
 
 _IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 _NO_LINKS = _IN_ROOT | n.RESOLVE_NO_SYMLINKS

@@ -13,23 +13,22 @@ import errno as errors
 import os
 import socket
 import struct
-from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.program import (
+from pyswarm.agent_runtime.kernel.program_format import (
     EXPECTED,
     FAILURE,
     FIRST_SAVED_SLOT,
-    GATE_SLOT,
+    GATE_INDEX,
     HEADER,
     MAGIC,
     NO_SLOT,
     OPENING_TRIES,
     OPERATION,
     POINTER,
-    REPORT_SLOT,
+    REPORT_INDEX,
     VERSION,
     Kind,
 )
@@ -94,8 +93,7 @@ def _decode(fields: tuple[Any, ...], base: int) -> _Call:
     return number, save, skip, arguments, slots, tolerated, least
 
 
-@dataclass(frozen=True)
-class Child:
+class Child(NamedTuple):
     """A clone that waits at its gate: write one byte to `gate` to release it, or close it to make it exit. `report` is
     a socket, so that several readers can peek at it.
     """
@@ -204,7 +202,7 @@ def _clone_in_python(
     report_write: int,
 ) -> int:
     slots = [*descriptors, *([-1] * (max(program.slot_count, FIRST_SAVED_SLOT) - len(descriptors)))]
-    slots[REPORT_SLOT.index], slots[GATE_SLOT.index] = report_write, gate_read
+    slots[REPORT_INDEX], slots[GATE_INDEX] = report_write, gate_read
     failure = ctypes.create_string_buffer(FAILURE.size)
     failure_address = ctypes.addressof(failure)
     one = ctypes.create_string_buffer(1)
@@ -222,7 +220,7 @@ def _clone_in_python(
             _syscall(n.SYS["exit_group"], 125, 0, 0, 0, 0, 0)
         index, errno = _run(program.calls, slots)
         FAILURE.pack_into(failure, 0, index, errno)
-        _syscall(n.SYS["write"], slots[REPORT_SLOT.index], failure_address, FAILURE.size, 0, 0, 0)
+        _syscall(n.SYS["write"], slots[REPORT_INDEX], failure_address, FAILURE.size, 0, 0, 0)
         _syscall(n.SYS["exit_group"], 127, 0, 0, 0, 0, 0)
         os.abort()  # a filter of the container's own may not let us end
     if pid < 0:

@@ -8,7 +8,7 @@ import errno
 import fcntl
 import os
 import struct
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from pyswarm.agent_runtime.kernel import small_files
 
@@ -20,8 +20,7 @@ _NO_PROCESS = (errno.ESRCH, errno.ENOENT, errno.EINVAL)
 """Errors for a PID that is unused, or now belongs to a thread of another process (EINVAL on older kernels)."""
 
 
-@dataclass(frozen=True)
-class ProcessId:
+class ProcessId(NamedTuple):
     """A process, distinguished from any later one with the same pid. `start_ticks` is field 22 of its stat file."""
 
     pid: int

@@ -1,54 +1,27 @@
 """Start programs: the system calls that turn a fresh clone into a container, as plain data.
 
 Pure. `bundle/compile.py` writes a program and the spawner's executor runs it in the child, so the executor need not
-know what a container is. The encoding suits an interpreter without memory management (ctypes or C): fixed-size
-operations, one block of data, and a relocation table for the pointers inside that block.
-
-    header   u32 magic, version, operation count, pointer count, data length, slot count, clone flags
-    op       i32 nr, u16 save slot, u16 skip when it succeeds, 6 x u8 kind, u16 least: a smaller result is a failure,
-             EPIPE; 6 x i64 argument, 3 x (u16 errno, u16 skip): an errno that is expected, and how many operations
-             to skip then
-    pointer  u32 offset of the pointer in the data, u32 offset that it points to
-
-Descriptors are stored in slots: those passed by the daemon from 0 on, those that operations save from
-`FIRST_SAVED_SLOT` on. The two slots before that hold the gate, for a child that waits there a second time, and the pipe
-on which the child reports a failure.
+know what a container is. The encoding is in program_format.py.
 """
 
-import os
-import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
-from enum import IntEnum
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.kernel.numbers import SYS
-
-MAGIC = 0x53575047
-VERSION = 2
-NO_SLOT = 0xFFFF
-FIRST_SAVED_SLOT = 256
-"""Above the number of descriptors that one message can carry."""
-HEADER = struct.Struct("=7I")
-OPERATION = struct.Struct("=iHH6sH6q12s")
-EXPECTED = struct.Struct("=6H")
-POINTER = struct.Struct("=II")
-FAILURE = struct.Struct("=II")
-"""What a child that fails reports: index of the operation, errno."""
-OPENING_TRIES = 1000
-"""When resolving `..` below a restricted root, openat2 fails with EAGAIN if any process on the host mounts or renames
-anything meanwhile, so it has to be retried.
-"""
-READY = b"R"
-"""The byte that a child writes when it is set up and waits to be released."""
-
-
-class Kind(IntEnum):
-    """What an argument of an operation is."""
-
-    NUMBER = 0
-    DATA = 1
-    SLOT = 2
+from pyswarm.agent_runtime.kernel.program_format import (
+    EXPECTED,
+    FIRST_SAVED_SLOT,
+    GATE_INDEX,
+    HEADER,
+    MAGIC,
+    NO_SLOT,
+    OPERATION,
+    POINTER,
+    REPORT_INDEX,
+    VERSION,
+    Kind,
+)
 
 
 @dataclass(frozen=True)
@@ -65,10 +38,10 @@ class Slot:
     index: int
 
 
-REPORT_SLOT = Slot(FIRST_SAVED_SLOT - 1)
+REPORT_SLOT = Slot(REPORT_INDEX)
 """Holds the pipe on which a failure is reported; a program may move it."""
 
-GATE_SLOT = Slot(FIRST_SAVED_SLOT - 2)
+GATE_SLOT = Slot(GATE_INDEX)
 """Holds the pipe through which the parent releases the child; EOF means that it never will."""
 
 Argument = int | Data | Slot
@@ -192,8 +165,3 @@ class Writer:
         operations, pointers = tuple(self._operations), self._pointers
         tables = b"".join((*(each.encoded for each in operations), *(POINTER.pack(*pair) for pair in pointers)))
         return Program(self.clone_flags, operations, bytes(self._data), len(pointers), self._slots, tables)
-
-
-def open_how(flags: int, resolve: int, mode: int = 0) -> bytes:
-    """Return the kernel's `struct open_how`."""
-    return struct.pack("=QQQ", flags | os.O_CLOEXEC, mode, resolve)

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch
-from pyswarm.agent_runtime.kernel.program import open_how
+from pyswarm.agent_runtime.kernel.program_format import open_how
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 
 _RESOLVE = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS

@@ -10,7 +10,7 @@ import os
 from contextlib import suppress
 
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.program import OPENING_TRIES, open_how
+from pyswarm.agent_runtime.kernel.program_format import OPENING_TRIES, open_how
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _syscall = _libc.syscall

@@ -17,7 +17,8 @@ from pyswarm.agent_runtime.bundle.validate import InvalidConfig
 from pyswarm.agent_runtime.kernel import executor
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.process import start_ticks
-from pyswarm.agent_runtime.kernel.program import FAILURE, READY, Program
+from pyswarm.agent_runtime.kernel.program import Program
+from pyswarm.agent_runtime.kernel.program_format import FAILURE, READY
 from pyswarm.agent_runtime.kernel.syscalls import syscall, unshare
 from pyswarm.agent_runtime.oci.prepare import open_namespace, write_id_maps
 from pyswarm.agent_runtime.oci.state import ProgramStep

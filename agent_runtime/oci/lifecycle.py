@@ -11,7 +11,7 @@ import msgspec
 
 from pyswarm.agent_runtime.bundle.runtime_spec import Hook, Process
 from pyswarm.agent_runtime.kernel.process import open_pidfd
-from pyswarm.agent_runtime.kernel.program import FAILURE
+from pyswarm.agent_runtime.kernel.program_format import FAILURE
 from pyswarm.agent_runtime.oci import hooks, scope
 from pyswarm.agent_runtime.oci.abandoned import remove_cgroup
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup

@@ -16,17 +16,8 @@ from collections.abc import Callable
 from pyswarm.agent_runtime.kernel import executor
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.executor import Child
-from pyswarm.agent_runtime.kernel.program import (
-    FAILURE,
-    GATE_SLOT,
-    HEADER,
-    READY,
-    REPORT_SLOT,
-    Program,
-    Slot,
-    Writer,
-    open_how,
-)
+from pyswarm.agent_runtime.kernel.program import GATE_SLOT, REPORT_SLOT, Program, Slot, Writer
+from pyswarm.agent_runtime.kernel.program_format import FAILURE, HEADER, READY, open_how
 
 NATIVE = sys.argv[2:] == ["native"]
 CASES: dict[str, Callable[[], None]] = {}

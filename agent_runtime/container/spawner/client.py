@@ -19,13 +19,12 @@ from typing import Any
 import msgspec
 
 from pyswarm.agent_runtime.container.record import ExitRecord
-from pyswarm.agent_runtime.container.spawner import main as spawner_main
 from pyswarm.agent_runtime.container.spawner import protocol
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import close_all
 from pyswarm.agent_runtime.kernel.process import ProcessId
-from pyswarm.agent_runtime.kernel.program import FAILURE
+from pyswarm.agent_runtime.kernel.program_format import FAILURE
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Unavailable
 
@@ -217,7 +216,10 @@ class SpawnerClient:
         output = os.open(self._log_file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o640)
         inherited = 3
         executor = "native" if self._native else "python"
-        arguments = [sys.executable, "-I", "-S", "-E", spawner_main.__file__, str(inherited), executor, str(scratch)]
+        script = os.path.join(os.path.dirname(__file__), "main.py")
+        # No columns in tracebacks, to save memory: -E ignores the variable that does this for the daemons.
+        interpreter = [sys.executable, "-I", "-S", "-E", "-X", "no_debug_ranges"]
+        arguments = [*interpreter, script, str(inherited), executor, str(scratch)]
         actions = [
             (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
             (os.POSIX_SPAWN_DUP2, output, 1),

@@ -20,13 +20,12 @@ import socket
 import sys
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any
 
 from pyswarm.agent_runtime.container.spawner import protocol
 from pyswarm.agent_runtime.kernel import executor, process, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.program import FAILURE, READY
+from pyswarm.agent_runtime.kernel.program_format import FAILURE, READY
 
 _FIRST_SLOT_OUTPUT = slice(1, 3)
 """Slots of stdout and stderr, which we keep open."""
@@ -37,24 +36,36 @@ cheaply avoid inheriting those of the other containers.
 """
 
 
-@dataclass
 class _Container:
-    id: str
-    pid: int
-    directory: int | None
-    """Where its records go; an exec has none."""
-    outputs: list[int]
-    record: dict[str, object]
-    report: int | None
-    gate: int | None = None
-    """Open while it is held."""
-    is_held: bool = False
-    """As far as we know, it was not released, and must leave no trace: see `_check_released`."""
-    was_ready: bool = False
-    started: bytes = b""
-    """The event to send to the daemon when it has reached execve."""
-    failure: tuple[int, int] | None = None
-    exited: bool = False
+    """Not a dataclass: that module and its imports would take a fifth of this process's memory."""
+
+    def __init__(
+        self,
+        id: str,
+        pid: int,
+        directory: int | None,
+        outputs: list[int],
+        record: dict[str, object],
+        report: int | None,
+        gate: int | None,
+        is_held: bool,
+    ) -> None:
+        self.id = id
+        self.pid = pid
+        self.directory = directory
+        """Where its records go; an exec has none."""
+        self.outputs = outputs
+        self.record = record
+        self.report = report
+        self.gate = gate
+        """Open while it is held."""
+        self.is_held = is_held
+        """As far as we know, it was not released, and must leave no trace: see `_check_released`."""
+        self.was_ready = False
+        self.started = b""
+        """The event to send to the daemon when it has reached execve."""
+        self.failure: tuple[int, int] | None = None
+        self.exited = False
 
 
 class _Log(io.FileIO):

@@ -13,7 +13,7 @@ from pyswarm.agent_runtime.bundle.handover import Handover, of_daemon
 from pyswarm.agent_runtime.bundle.program_cache import program_for
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec, User
 from pyswarm.agent_runtime.kernel import capabilities
-from pyswarm.agent_runtime.kernel.program import HEADER, OPERATION
+from pyswarm.agent_runtime.kernel.program_format import HEADER, OPERATION
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types

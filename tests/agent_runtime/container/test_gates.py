@@ -15,7 +15,8 @@ from pyswarm.agent_runtime.container.record import ExitRecord
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, StartFailed, StartGate
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch, close_all
-from pyswarm.agent_runtime.kernel.program import GATE_SLOT, READY, REPORT_SLOT, Slot, Writer
+from pyswarm.agent_runtime.kernel.program import GATE_SLOT, REPORT_SLOT, Slot, Writer
+from pyswarm.agent_runtime.kernel.program_format import READY
 from pyswarm.common.procfs import read_stat
 from pyswarm.common.retry import poll
 

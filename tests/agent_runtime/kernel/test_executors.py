@@ -9,7 +9,8 @@ from lib import executor_cases
 from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.kernel import executor
-from pyswarm.agent_runtime.kernel.program import HEADER, OPERATION, POINTER, Writer
+from pyswarm.agent_runtime.kernel.program import Writer
+from pyswarm.agent_runtime.kernel.program_format import HEADER, OPERATION, POINTER
 
 pytestmark = pytest.mark.kernel
 
