@@ -1,0 +1,132 @@
+"""Connect a WebSocket to a shell in a task. The other end is static/terminal.js.
+
+Binary messages are the terminal's input and output. Text messages are JSON: `Open`, `Resize` and `Ack` from the page,
+and `started`, `exit` and `error` to it. A browser reads a WebSocket as fast as it arrives, so output waits for `Ack`s.
+"""
+
+import asyncio
+from typing import Annotated, Final
+
+import msgspec
+from aiohttp import WSMsgType, web
+
+from pyswarm.cli.client.relay import RelayClient, RelayStream, sending
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
+from pyswarm.proto.v1.runtime_pb2 import ExecConfig, ExecInput, TerminalSize
+
+SHELL: Final = ("sh", "-c", "command -v bash > /dev/null && exec bash; exec sh")
+OPEN_SECONDS: Final = 10.0
+UNACKNOWLEDGED_BYTES_MAX: Final = 256 * 1024
+_QUEUED_INPUTS_MAX: Final = 1024
+
+_Cells = Annotated[int, msgspec.Meta(ge=1, le=65535)]
+
+
+class Open(msgspec.Struct, frozen=True, tag="open"):
+    task: Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9][A-Za-z0-9_.-]*\Z", max_length=256)]
+    rows: _Cells
+    columns: _Cells
+
+
+class Resize(msgspec.Struct, frozen=True, tag="resize"):
+    rows: _Cells
+    columns: _Cells
+
+
+class Ack(msgspec.Struct, frozen=True, tag="ack"):
+    """The page has drawn this many more bytes."""
+
+    size: Annotated[int, msgspec.Meta(ge=0)]
+
+
+_DECODER: Final[msgspec.json.Decoder[Open | Resize | Ack]] = msgspec.json.Decoder(Open | Resize | Ack)
+
+
+async def receive_open(socket: web.WebSocketResponse) -> Open:
+    """Return the page's first message after the token. Raises InvalidArgument."""
+    try:
+        async with asyncio.timeout(OPEN_SECONDS):
+            message = await socket.receive()
+    except TimeoutError:
+        raise _invalid("no task was named") from None
+    opening = _decode(message.data) if message.type is WSMsgType.TEXT else None
+    if not isinstance(opening, Open):
+        raise _invalid("no task was named")
+    return opening
+
+
+async def run_shell(socket: web.WebSocketResponse, relay: RelayClient, opening: Open, *, cluster: str) -> None:
+    """Run until the shell exits. Raises SwarmError, or ConnectionError if the page goes away, which ends the shell."""
+    size = TerminalSize(rows=opening.rows, columns=opening.columns)
+    config = ExecConfig(args=SHELL, env=["TERM=xterm-256color"], tty=True, stdin=True, size=size)
+    async with relay.execute(opening.task, config) as stream:
+        task = stream.task
+        await socket.send_json({"type": "started", "task": task.name, "node": task.node_name, "cluster": cluster})
+        await _Session(socket, stream).run()
+
+
+class _Session:
+    def __init__(self, socket: web.WebSocketResponse, stream: RelayStream) -> None:
+        self._socket = socket
+        self._stream = stream
+        # Input is queued so that a shell which does not read cannot hold up the acknowledgements behind it.
+        self._inputs: asyncio.Queue[ExecInput] = asyncio.Queue(_QUEUED_INPUTS_MAX)
+        self._unacknowledged_bytes = 0
+        self._acknowledged = asyncio.Event()
+
+    async def run(self) -> None:
+        async with sending(self._read_page()), sending(self._send_inputs()):
+            async for output in self._stream.process_outputs():
+                if data := output.stdout or output.stderr:
+                    await self._show(data)
+                elif output.HasField("end"):
+                    if output.end.error:
+                        raise FailedPrecondition(
+                            f"cannot start a shell in {self._stream.task.name}: {output.end.error}",
+                            remedy="If its image has no `sh`, run another program with `pyswarm service exec`.",
+                        )
+                    await self._socket.send_json({"type": "exit", "status": output.end.exit_code})
+
+    async def _show(self, data: bytes) -> None:
+        self._unacknowledged_bytes += len(data)
+        await self._socket.send_bytes(data)
+        while self._unacknowledged_bytes > UNACKNOWLEDGED_BYTES_MAX:
+            self._acknowledged.clear()
+            await self._acknowledged.wait()
+
+    async def _read_page(self) -> None:
+        async for message in self._socket:
+            if message.type is WSMsgType.BINARY:
+                self._queue(ExecInput(data=message.data))
+            elif message.type is WSMsgType.TEXT:
+                match _decode(message.data):
+                    case Resize(rows, columns):
+                        self._queue(ExecInput(resize=TerminalSize(rows=rows, columns=columns)))
+                    case Ack(size):
+                        self._unacknowledged_bytes -= size
+                        self._acknowledged.set()
+                    case Open():
+                        raise _invalid("the shell is already open")
+        raise ConnectionResetError("the terminal's page was closed")
+
+    def _queue(self, message: ExecInput) -> None:
+        if self._inputs.full():
+            raise ResourceExhausted(
+                "the shell does not read its input", remedy="Copy large files with `pyswarm service cp`."
+            )
+        self._inputs.put_nowait(message)
+
+    async def _send_inputs(self) -> None:
+        while True:
+            await self._stream.send(await self._inputs.get())
+
+
+def _decode(text: str) -> Open | Resize | Ack:
+    try:
+        return _DECODER.decode(text)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise _invalid(str(error)) from error
+
+
+def _invalid(reason: str) -> InvalidArgument:
+    return InvalidArgument(f"invalid terminal request: {reason}", remedy="Open the terminal from a task's page.")
