@@ -6,7 +6,6 @@ One daemon per root. SIGTERM stops it gracefully; containers and their spawner k
 daemon. With `--end-containers SECONDS` it does not serve, but stops all containers for a host shutdown (`shutdown.py`).
 """
 
-import argparse
 import asyncio
 import gc
 import signal
@@ -17,6 +16,11 @@ from functools import partial
 from typing import Any
 
 import uvloop
+
+from pyswarm.agent_runtime.image.trust_store import empty_trust_store
+
+with empty_trust_store():
+    import aiohttp  # noqa: F401
 
 from pyswarm.agent_runtime.builder.servicer import BuilderService
 from pyswarm.agent_runtime.components import assemble
@@ -36,6 +40,7 @@ from pyswarm.agent_runtime.service import RuntimeService
 from pyswarm.agent_runtime.shutdown import stop_all_containers
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.daemon.arguments import parse_arguments
 from pyswarm.common.daemon.free_memory import trim_heap_when_idle
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
 from pyswarm.common.entropy import SYSTEM_ENTROPY
@@ -56,15 +61,9 @@ _SERVER_STOP_GRACE_SECONDS = 1.0
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="pyswarm-runtime", description="Images and containers of one node.")
-    parser.add_argument("--root", help="root directory for all of the node's data (default: PYSWARM_ROOT or /)")
-    parser.add_argument(
-        "--end-containers",
-        metavar="SECONDS",
-        type=float,
-        help="for host shutdown: stop the node's tasks and containers gracefully within SECONDS, then exit",
-    )
-    arguments = parser.parse_args()
+    shutdown_help = "for host shutdown: stop the node's tasks and containers gracefully within SECONDS, then exit"
+    options = {"--end-containers": {"metavar": "SECONDS", "type": float, "help": shutdown_help}}
+    arguments = parse_arguments("pyswarm-runtime", "Images and containers of one node.", options)
     paths = NodePaths.from_environment(arguments.root)
     failure: BaseException | None = None
     try:

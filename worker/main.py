@@ -8,7 +8,6 @@ SIGUSR1     for `pyswarm leave`: notify the managers, remove tasks and networks,
 SIGUSR2     the machine is shutting down: stop all containers gracefully, notify the managers, and exit
 """
 
-import argparse
 import asyncio
 import gc
 import signal
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING
 import uvloop
 
 from pyswarm.common import log as logging
+from pyswarm.common.daemon.arguments import parse_arguments
 from pyswarm.common.daemon.free_memory import trim_heap_when_idle
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
@@ -146,11 +146,8 @@ async def _run(paths: NodePaths, settings: NodeSettings) -> None:
 
 def main() -> None:
     """Entry point of `pyswarm-worker`."""
-    parser = argparse.ArgumentParser(description="the worker daemon; pyswarmd starts it on every node")
-    parser.add_argument(
-        "--root", default=None, help="root directory of state and sockets (default: $PYSWARM_ROOT or /)"
-    )
-    paths = NodePaths.from_environment(parser.parse_args().root)
+    arguments = parse_arguments("pyswarm-worker", "the worker daemon; pyswarmd starts it on every node")
+    paths = NodePaths.from_environment(arguments.root)
     settings = load_startup_settings(paths, component="worker")
     gc.freeze()
     repair_timeouts()

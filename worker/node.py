@@ -14,12 +14,12 @@ if __name__ == "__main__" or sys.argv[0].endswith("/pyswarmd"):
     # asyncio works without ssl, and OpenSSL would take an eighth of this process's memory.
     sys.modules["ssl"] = None  # type: ignore[assignment]
 
-import argparse
 import asyncio
 import os
 import signal
 
 from pyswarm.common import log as logging
+from pyswarm.common.daemon.arguments import parse_arguments
 from pyswarm.common.node import lock_file
 from pyswarm.common.node.interpreter import check_interpreter
 from pyswarm.common.timeouts import repair_timeouts
@@ -84,13 +84,11 @@ def _acquire_node_lock(paths: NodePaths) -> None:
 
 def main() -> None:
     """Entry point of `pyswarmd`."""
-    parser = argparse.ArgumentParser(prog="pyswarmd", description="the node supervisor")
-    parser.add_argument(
-        "--root", default=None, help="root directory of state and sockets (default: $PYSWARM_ROOT or /)"
-    )
-    parser.add_argument("--validate", action="store_true", help="check config.toml and exit")
-    parser.add_argument("--can-notify", action="store_true", help="exit with status 0: this version supports sd_notify")
-    arguments = parser.parse_args()
+    options = {
+        "--validate": {"action": "store_true", "help": "check config.toml and exit"},
+        "--can-notify": {"action": "store_true", "help": "exit with status 0: this version supports sd_notify"},
+    }
+    arguments = parse_arguments("pyswarmd", "the node supervisor", options)
     if arguments.can_notify:
         return
     if arguments.validate:

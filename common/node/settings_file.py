@@ -5,7 +5,6 @@ last in force, or with the file's valid keys if there are none yet. A typo, or a
 not take its containers down (docs/decisions/072-mistakes-in-settings.md).
 """
 
-import argparse
 import json
 import os
 import sys
@@ -128,6 +127,8 @@ def _save(file: Path, config: ParsedConfig) -> None:
 
 def main() -> None:
     """Validate the file; `pyswarmd --validate` runs this."""
+    import argparse  # not at the top: every daemon imports this module
+
     parser = argparse.ArgumentParser(description="check config.toml")
     parser.add_argument(
         "--root", default=None, help="root directory for state and sockets (default: PYSWARM_ROOT or /)"

@@ -9,6 +9,7 @@ _FOR_OTHERS = {"yaml", "difflib", "zoneinfo", "pyswarm.cli", "pyswarm.engine", "
 _PURE_PYTHON_PROTOBUF = {"google.protobuf.internal.decoder"}
 """Loaded if a module imports protobuf's descriptors before pyswarm.proto.v1, which defers it."""
 _OF_USERS = {"pyswarm.manager.access.writes", "pyswarm.manager.access.elevation"}
+_NOT_FOR_THE_RUNTIME = {"pyswarm.common.dockerfile", "pyswarm.agent_runtime.container.spawner.spawner"}
 _OF_CERTIFICATES = {"cryptography", "pysyncobj"}
 _BEYOND_THE_STANDARD_LIBRARY = {"_ssl", "_hashlib", "msgspec", "google", "grpc", "uvloop", "aiohttp"}
 
@@ -17,7 +18,7 @@ DAEMONS = {
     "worker.dns.main": ((), _BEYOND_THE_STANDARD_LIBRARY | _OF_CERTIFICATES | {"argparse"}),
     "worker.main": (("worker.member",), {"aiohttp", "pysyncobj", "pyswarm.manager", "pyswarm.agent_runtime"}),
     "manager.main": (("manager.daemon",), {"aiohttp", "pyswarm.worker", "pyswarm.agent_runtime"} | _OF_USERS),
-    "agent_runtime.main": (("agent_runtime.image.store",), _OF_CERTIFICATES | {"pyswarm.common.dockerfile"}),
+    "agent_runtime.main": (("agent_runtime.image.store",), _OF_CERTIFICATES | _NOT_FOR_THE_RUNTIME),
 }
 """For each daemon: what it also imports once it is working, and what it must not import."""
 
@@ -41,3 +42,17 @@ def test_an_idle_daemon_imports_no_heavy_module_it_does_not_need(main: str):
     loaded = set(done.stdout.splitlines()[-1].split())
     assert "asyncio" in loaded
     assert loaded & (heavy | _FOR_OTHERS | _PURE_PYTHON_PROTOBUF) == set()
+
+
+def test_the_runtime_starts_without_argparse_and_ca_certificates():
+    script = """
+import os, sys
+import pyswarm.agent_runtime.main
+from aiohttp import connector
+from pyswarm.common.daemon.arguments import parse_arguments
+arguments = parse_arguments("daemon", "", {"--end-containers": {}})
+assert (arguments.root, arguments.end_containers, "argparse" in sys.modules) == ("/node", None, False)
+assert connector._SSL_CONTEXT_VERIFIED.cert_store_stats()["x509"] == 0
+assert os.environ.get("SSL_CERT_FILE") != os.devnull
+"""
+    subprocess.run([sys.executable, "-c", script, "--root", "/node"], check=True)

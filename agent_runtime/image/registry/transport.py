@@ -20,6 +20,7 @@ from yarl import URL
 from pyswarm.agent_runtime.image.registry.proxies import proxy_for
 from pyswarm.agent_runtime.image.registry.resolver import ThreadPerNameResolver
 from pyswarm.agent_runtime.image.registry.retries import RateLimits
+from pyswarm.agent_runtime.image.trust_store import system_tls_context
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 
 CONNECT_SECONDS = 5.0
@@ -144,13 +145,14 @@ class HttpTransport:
         As in Docker, the certificate of a host that may use plain HTTP is not verified.
         """
         if url.scheme != "https":
-            return True
+            proxy = proxy_for(str(url), self._environment) or ""
+            return system_tls_context() if proxy.lower().startswith("https:") else True
         is_verified = not self._is_insecure(url)
         for folder in self._certificates:
             for name in (f"{url.host}:{url.port}", url.host or ""):
                 if (folder / name).is_dir():
                     return _context(folder / name, is_verified=is_verified)
-        return is_verified
+        return system_tls_context() if is_verified else False
 
 
 @asynccontextmanager
