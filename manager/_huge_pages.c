@@ -68,7 +68,8 @@ static PyObject *use_huge_pages(PyObject *module, PyObject *arguments)
     char *mapping = mmap(NULL, REGION_BYTES + HUGE_PAGE, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (mapping == MAP_FAILED)
         Py_RETURN_FALSE;
-    if (madvise(mapping, REGION_BYTES + HUGE_PAGE, MADV_HUGEPAGE) != 0) {
+    /* The first arenas stay in small pages: a small store needs no more, and would leave part of a huge page unused. */
+    if (madvise(mapping + 4 * HUGE_PAGE, REGION_BYTES - 3 * HUGE_PAGE, MADV_HUGEPAGE) != 0) {
         munmap(mapping, REGION_BYTES + HUGE_PAGE);
         Py_RETURN_FALSE;
     }

@@ -2,7 +2,7 @@
 
 Memory access is the main cost of a large store. A task and its index entries are about thirty objects scattered over
 hundreds of megabytes. With 4 KiB pages most accesses miss the TLB, which costs two page walks in a virtual machine.
-With 2 MiB pages, placing tasks on a thousand nodes takes a tenth less CPU. A small store uses 2 MiB more.
+With 2 MiB pages, placing tasks on a thousand nodes takes a tenth less CPU. The first 8 MiB stay in small pages.
 
 Most kernels provide huge pages only on request (`transparent_hugepage/enabled` is `madvise`), so Python's arenas must
 come from a range marked with madvise. Without the C extension (no compiler at build time), small pages are used.
