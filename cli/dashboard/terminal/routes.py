@@ -29,9 +29,9 @@ def is_installed() -> bool:
 
 
 def add_routes(app: web.Application, backend: Backend) -> None:
-    app.router.add_get("/terminal", _page)
     app.router.add_get("/terminal/static/{name}", _static_file)
     app.router.add_get("/terminal/socket", partial(_socket, backend))
+    app.router.add_get("/terminal/{task}", _page)
 
 
 async def _page(_: web.Request) -> web.Response:

@@ -66,7 +66,7 @@ function connect(socket, terminal) {
     else if (document.body.dataset.connection !== "ended") fail("The connection to the dashboard was lost.");
   });
 
-  const task = new URLSearchParams(location.search).get("task") ?? "";
+  const task = location.pathname.split("/").pop();
   sendJson({ type: "open", task, rows: terminal?.rows ?? 24, columns: terminal?.cols ?? 80 });
   terminal?.onData((text) => sendInput(new TextEncoder().encode(text)));
   terminal?.onBinary((text) => sendInput(Uint8Array.from(text, (character) => character.charCodeAt(0))));
