@@ -51,7 +51,7 @@ class Autoscaler:
 
     async def _until_needed(self) -> None:
         while True:
-            snapshot, commits = self._store.view_and_watch(("scale",))
+            snapshot, commits = self._store.view_and_watch(["scale"])
             with commits, suppress(Overrun):
                 for service_id in [id for id in self._states if snapshot.find(Scale, id) is None]:
                     del self._states[service_id], self.statuses[service_id]
