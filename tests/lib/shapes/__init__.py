@@ -11,6 +11,7 @@ from lib.shapes import (
     network_views,
     networks,
     old_images,
+    overview,
     reading,
     requests,
     root_rotation,
@@ -18,6 +19,7 @@ from lib.shapes import (
     services,
     standalone_containers,
     standalone_networks,
+    task_commands,
     trust_reports,
     updates,
 )
@@ -36,6 +38,7 @@ __all__ = [
     "network_views",
     "networks",
     "old_images",
+    "overview",
     "reading",
     "requests",
     "root_rotation",
@@ -43,6 +46,7 @@ __all__ = [
     "services",
     "standalone_containers",
     "standalone_networks",
+    "task_commands",
     "trust_reports",
     "updates",
 ]
