@@ -1,5 +1,7 @@
 """Each of the dashboard's actions with each role, by keyboard only, against real managers over TLS (O8)."""
 
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from itertools import count
@@ -7,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 from lib.access_api import in_stack, spec_message
 from lib.builders import a_node
 from lib.dashboard import Dashboard, chromium, dashboard, visit, wait_for_connection
@@ -16,7 +17,6 @@ from lib.user_cluster import UserCluster, user_cluster
 from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
-from pyswarm.cli.main import cli
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import Availability, MountType, NodeState, UpdateState
@@ -60,9 +60,8 @@ def browser() -> Iterator[Any]:
 
 
 def as_root(managers: UserCluster, *words: str) -> str:
-    done = CliRunner().invoke(cli, ["--root", str(managers.leader.paths.root), *words], catch_exceptions=False)
-    assert done.exit_code == 0, done.output
-    return done.stdout
+    command = [Path(sys.executable).with_name("pyswarm"), "--root", managers.leader.paths.root, *words]
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
 @pytest.fixture
@@ -99,6 +98,7 @@ def service_in_an_update(managers: UserCluster, *, stack: str = "shop", mounts: 
 def open_by_keyboard(page: Page, name: str) -> None:
     page.keyboard.press("/")
     page.keyboard.type(name)
+    expect(page.locator(".results [data-row]").first).to_contain_text(name)
     page.keyboard.press("Enter")
     expect(page.locator("[data-row]:focus-within")).to_contain_text(name)
     page.keyboard.press("Enter")
