@@ -12,6 +12,7 @@ from aiohttp import web
 from pyswarm.cli.dashboard.backend import Backend
 from pyswarm.cli.dashboard.security import authenticated_socket, require_origin, secure_application, static_response
 from pyswarm.cli.dashboard.tab import Tab
+from pyswarm.cli.dashboard.terminal import routes as terminal
 from pyswarm.proto.errors import FailedPrecondition
 
 HOST: Final = "127.0.0.1"
@@ -63,5 +64,7 @@ def _application(backend: Backend) -> web.Application:
     app.router.add_post("/session", exchange_key)
     app.router.add_get("/socket", tab)
     app.router.add_get("/static/{name:.*}", static_file)
+    terminal.add_routes(app, backend)
+    backend.has_terminal = terminal.is_installed()
     app.router.add_get("/{page:.*}", shell)
     return app
