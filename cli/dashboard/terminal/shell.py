@@ -5,17 +5,19 @@ and `started`, `exit` and `error` to it. A browser reads a WebSocket as fast as 
 """
 
 import asyncio
+from contextlib import suppress
 from typing import Annotated, Final
 
 import msgspec
 from aiohttp import WSMsgType, web
 
 from pyswarm.cli.client.relay import RelayClient, RelayStream, sending
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, ResourceExhausted, SwarmError
 from pyswarm.proto.v1.runtime_pb2 import ExecConfig, ExecInput, TerminalSize
 
 SHELL: Final = ("sh", "-c", "command -v bash > /dev/null && exec bash; exec sh")
 OPEN_SECONDS: Final = 10.0
+HANG_UP_SECONDS: Final = 2.0
 UNACKNOWLEDGED_BYTES_MAX: Final = 256 * 1024
 _QUEUED_INPUTS_MAX: Final = 1024
 
@@ -73,10 +75,13 @@ class _Session:
         self._inputs: asyncio.Queue[ExecInput] = asyncio.Queue(_QUEUED_INPUTS_MAX)
         self._unacknowledged_bytes = 0
         self._acknowledged = asyncio.Event()
+        self._page_failure: SwarmError | ConnectionError | None = None
 
     async def run(self) -> None:
-        async with sending(self._read_page()), sending(self._send_inputs()):
+        async with sending(self._follow_page()), sending(self._send_inputs()):
             async for output in self._stream.process_outputs():
+                if self._page_failure is not None:
+                    continue
                 if data := output.stdout or output.stderr:
                     await self._show(data)
                 elif output.HasField("end"):
@@ -86,13 +91,30 @@ class _Session:
                             remedy="If its image has no `sh`, run another program with `pyswarm service exec`.",
                         )
                     await self._socket.send_json({"type": "exit", "status": output.end.exit_code})
+        if self._page_failure is not None:
+            raise self._page_failure
 
     async def _show(self, data: bytes) -> None:
         self._unacknowledged_bytes += len(data)
-        await self._socket.send_bytes(data)
-        while self._unacknowledged_bytes > UNACKNOWLEDGED_BYTES_MAX:
+        with suppress(ConnectionError):  # `_follow_page` notices it too, and hangs up
+            await self._socket.send_bytes(data)
+        while self._unacknowledged_bytes > UNACKNOWLEDGED_BYTES_MAX and self._page_failure is None:
             self._acknowledged.clear()
             await self._acknowledged.wait()
+
+    async def _follow_page(self) -> None:
+        """When the page goes away or fails, hang up the shell: an exec outlives its stream."""
+        try:
+            await self._read_page()
+        except (SwarmError, ConnectionError) as error:
+            self._page_failure = error
+            self._acknowledged.set()
+            while not self._inputs.empty():
+                self._inputs.get_nowait()
+            self._queue(ExecInput(signal="SIGHUP"))
+            # Raising cancels the stream, with the signal if it is still on its way. The shell's exit ends this wait.
+            await asyncio.sleep(HANG_UP_SECONDS)
+            raise
 
     async def _read_page(self) -> None:
         async for message in self._socket:
