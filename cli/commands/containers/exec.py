@@ -63,7 +63,7 @@ exec_options = all_of(
 @click.argument("name", metavar="CONTAINER")
 @click.argument("command", metavar="COMMAND [ARG...]", nargs=-1, required=True, type=click.UNPROCESSED)
 @pass_settings
-def execute(settings: Settings, detach_keys: str, name: str, command: Sequence[str], **flags: Any) -> int:
+def execute(settings: Settings, /, detach_keys: str, name: str, command: Sequence[str], **flags: Any) -> int:
     keys = DetachKeys(parse_keys(detach_keys))
     config = exec_config(command, **flags)
 

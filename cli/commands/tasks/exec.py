@@ -33,7 +33,7 @@ from pyswarm.proto.errors import InvalidArgument
 @click.argument("command", metavar="COMMAND [ARG...]", nargs=-1, required=True, type=click.UNPROCESSED)
 @pass_settings
 def execute(
-    settings: Settings, in_all_tasks: bool, detach_keys: str, target: str, command: Sequence[str], **flags: Any
+    settings: Settings, /, in_all_tasks: bool, detach_keys: str, target: str, command: Sequence[str], **flags: Any
 ) -> int:
     keys = DetachKeys(parse_keys(detach_keys))
     if not in_all_tasks:
