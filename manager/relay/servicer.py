@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from pyswarm.manager.relay.relay import Relay
 
 _AUTHORIZE: Final = "/pyswarm.v1.Relay/Authorize"
+_WITHOUT_QUORUM: Final = "`pyswarm container exec` on the task's node needs no quorum."
 
 
 class RelayServicer:
@@ -114,10 +115,11 @@ class RelayServicer:
                 remedy="Upgrade all managers. Until then, run the command on the task's node.",
             ) from refusal.error
         except NoLeader as error:
-            remedy = f"{NoLeader.remedy} `pyswarm container exec` on the task's node needs no quorum."
-            raise NoLeader(error.message, remedy=remedy) from error
+            raise NoLeader(error.message, remedy=f"{NoLeader.remedy} {_WITHOUT_QUORUM}") from error
         except OutcomeUnknown as error:
-            raise Unavailable(error.message, remedy="Nothing was started in the task. Try again.") from error
+            # Not retried here: the former leader may have sent an invitation with this id.
+            remedy = f"Nothing was started in the task, so try again. {_WITHOUT_QUORUM}"
+            raise Unavailable(error.message, remedy=remedy) from error
         return pb.RelayedTask.FromString(response)
 
     @cached_property
