@@ -40,7 +40,7 @@ from pyswarm.manager.raft.records.rules import disabled_rules
 from pyswarm.manager.raft.records.settings import RaftSettings, TlsProvider
 from pyswarm.manager.raft.snapshotting import Snapshotting
 from pyswarm.manager.raft.status import MemberReport
-from pyswarm.manager.raft.step import NO_LEADER, EngineStep
+from pyswarm.manager.raft.step import NO_LEADER, EngineStep, Timings
 from pyswarm.manager.raft.transport import CheckTime, ClockExchange, TlsTransport, check_system_time
 from pyswarm.manager.sealing.sealer import KeysUnchanged, Sealer
 from pyswarm.proto.errors import (
@@ -305,6 +305,10 @@ class RaftEngine:
     def removal(self) -> NodeRemoved | None:
         """The error to report, once this member has learned that its node was removed."""
         return self._participation.removal
+
+    @property
+    def timings(self) -> Timings:
+        return self._step.timings
 
     # -- guard.Host
 

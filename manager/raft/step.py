@@ -7,11 +7,13 @@ guard's gate. Any error here stops the member, through the engine's `fail`.
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from typing import Any
 
 from pyswarm.common.clock import Clock
+from pyswarm.common.histogram import Histogram
 from pyswarm.common.log import get_logger
 from pyswarm.manager.raft.addresses import AddressBook
 from pyswarm.manager.raft.disk.journal import Staged
@@ -35,6 +37,18 @@ from pyswarm.proto.errors import Internal, NotLeader, SwarmError
 log = get_logger(__name__)
 
 NO_LEADER = Leadership(term=0, leader=None, is_leader=False, is_ready=False)
+
+
+@dataclass(frozen=True)
+class Timings:
+    """For metrics. All are measured on the event loop, so they include the wait for it."""
+
+    commit: Histogram = field(default_factory=Histogram)
+    """On a leader: from appending an entry until it is applied."""
+    fsync: Histogram = field(default_factory=Histogram)
+    """From starting a journal write until it is durable."""
+    loop_lag: Histogram = field(default_factory=Histogram)
+    """How late the heartbeat timer fires."""
 
 
 class EngineStep:
@@ -63,6 +77,7 @@ class EngineStep:
         self.proposals = Proposals(settings.entry_bytes_max, settings.entry_proposals_max, settings.rules)
         self.reads = Reads(settings.rules)
         self.board = WatchableLeadership(NO_LEADER)
+        self.timings = Timings()
         self.is_transferring_leadership = False
         """While leadership is being transferred, nothing is appended to the log."""
         self._barrier_index = 0
@@ -114,12 +129,14 @@ class EngineStep:
         if self._next is None and not self._participation.is_down:
             self._next = self._loop.call_soon(self.run_once)
 
-    def _on_timer(self) -> None:
+    def _on_timer(self, due_at: float | None = None) -> None:
         if self._participation.is_down:
             return
         now = self.check_for_stall()
+        if due_at is not None:  # not `_due_at`, which a stall resets
+            self.timings.loop_lag.observe(max(0.0, now - due_at))
         pause = self._settings.heartbeat_seconds / 2
-        self._timer, self._due_at = self._loop.call_later(pause, self._on_timer), now + pause
+        self._timer, self._due_at = self._loop.call_later(pause, self._on_timer, now + pause), now + pause
         self.proposals.expire(now)
         if self._round_to_confirm and self._guard.confirmed_round < self._round_to_confirm:
             self._guard.begin_round()  # the previous round may have been lost with its stream
@@ -221,7 +238,8 @@ class EngineStep:
             self._round_to_confirm = 0
         if self.proposals.waiting and self._has_majority():
             for batch in self.proposals.next_batches():
-                self._core.submit([p.payload for p in batch], partial(self._entry_done, batch))
+                on_done = partial(self._entry_done, batch, self._clock.monotonic())
+                self._core.submit([p.payload for p in batch], on_done)
         self._core.take_commands()
 
     def _has_majority(self) -> bool:
@@ -236,8 +254,9 @@ class EngineStep:
         apply = self._machine.apply
         return index, [apply(index, payload) for payload in decode_batch(command)]
 
-    def _entry_done(self, batch: list[Proposal], result: Any, reason: int) -> None:
+    def _entry_done(self, batch: list[Proposal], submitted_at: float, result: Any, reason: int) -> None:
         if reason == FAIL_REASON.SUCCESS:
+            self.timings.commit.observe(self._clock.monotonic() - submitted_at)
             index, results = result
             self.proposals.committed(batch, index, results)
         else:
@@ -252,11 +271,11 @@ class EngineStep:
             staged = self._journal.take()
             # A leader has messages to process meanwhile. A follower has nothing more urgent than its acknowledgement.
             self._disk.append(
-                self._state.wal, staged.content, staged.mark, partial(self._flushed, staged),
+                self._state.wal, staged.content, staged.mark, partial(self._flushed, staged, self._clock.monotonic()),
                 may_wait=not self._core.is_leader,
             )  # fmt: skip
 
-    def _flushed(self, staged: Staged, error: BaseException | None) -> None:
+    def _flushed(self, staged: Staged, started_at: float, error: BaseException | None) -> None:
         self._is_flushing = False
         if self._participation.fault is not None:
             return
@@ -266,8 +285,10 @@ class EngineStep:
         self._journal.mark_durable(staged)
         if self._participation.is_closed:
             return
+        now = self._clock.monotonic()
+        self.timings.fsync.observe(now - started_at)
         try:
-            self._guard.durable(self._clock.monotonic())
+            self._guard.durable(now)
             self.flush()
             self._transport.flush()
         except Exception as failure:  # noqa: BLE001 - any error must stop this member

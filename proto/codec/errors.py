@@ -54,6 +54,8 @@ _STATUS_OF: Final[Mapping[type[SwarmError], int]] = {
 }
 """The nearest of these among an error's classes gives its status."""
 
+ERROR_STATUSES: Final = frozenset(_STATUS_OF.values())
+
 _CLASS_OF_STATUS: Final[Mapping[int, type[SwarmError]]] = {
     **{status: cls for cls, status in _STATUS_OF.items()},
     CANCELLED: OutcomeUnknown,

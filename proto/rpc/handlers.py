@@ -37,11 +37,12 @@ def encode_response(handler: Any, response: Any) -> bytes:
     return encoded
 
 
-def wrap(handler: Any, *, before: Before, failed: Failed) -> Any:
+def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed: Failed) -> Any:
     """Return `handler` with `before(context)` ahead of its behaviour and `failed(context, error)` for what it raises.
 
     `failed` ends the call by aborting its context. `before` returns a check, which is run again before each message of
-    a stream, and whether to run it periodically too while the call waits.
+    a stream, and whether to run it periodically too while the call waits. A cancelled call reaches neither
+    `succeeded` nor `failed`.
     """
     serializers = {
         "request_deserializer": handler.request_deserializer,
@@ -62,6 +63,7 @@ def wrap(handler: Any, *, before: Before, failed: Failed) -> Any:
                         async for response in responses:
                             check()
                             yield response
+                succeeded()
             except Exception as error:  # noqa: BLE001 - handed on, never swallowed
                 await failed(context, error)
 
@@ -75,9 +77,10 @@ def wrap(handler: Any, *, before: Before, failed: Failed) -> Any:
     async def unary(request: Any, context: Any) -> Any:
         try:
             check, is_polled = await before(context)
-            if is_polled:
-                return await _polled(single(request, context), check)
-            return await single(request, context)
+            work = single(request, context)
+            response = await (_polled(work, check) if is_polled else work)
+            succeeded()
+            return response
         except Exception as error:  # noqa: BLE001 - handed on, never swallowed
             return await failed(context, error)
 

@@ -10,6 +10,7 @@ import enum
 import errno
 import os
 import socket
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -92,7 +93,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
     """The one interceptor that decides who may call: deny by default. Without `users`, it refuses all users.
 
     `check_root` raises PermissionDenied for a certificate (PEM) whose root is no longer trusted: a connection may
-    outlive the root that its handshake was verified with.
+    outlive the root that its handshake was verified with. `statuses` counts finished calls by gRPC status number.
     """
 
     def __init__(
@@ -104,6 +105,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         check_root: Callable[[bytes], None] = lambda _: None,
         users: UserDirectory | None = None,
         on_refused: OnRefused | None = None,
+        statuses: Counter[int] | None = None,
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
         self._listener = listener
@@ -112,6 +114,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         self._check_root = check_root
         self._users = users
         self._on_refused = on_refused
+        self._statuses: Counter[int] = Counter() if statuses is None else statuses
         self._clock = clock
         # A method has the same handler at nearly every call, so it is wrapped once.
         self._wrapped: dict[str, tuple[Any, Any]] = {}
@@ -134,9 +137,14 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
                 error = error.error
             elif isinstance(error, PermissionDenied) and self._on_refused is not None:
                 self._on_refused(current_caller(), method, error)
-            await _abort(method, context, error, is_local=self._listener is ListenerKind.LOCAL)
+            code, details, metadata = _status_of(method, error, is_local=self._listener is ListenerKind.LOCAL)
+            self._statuses[code] += 1
+            await context.abort(STATUS_CODES[code], details, metadata)
 
-        return wrap(handler, before=partial(self._admit, method), failed=failed)
+        def succeeded() -> None:
+            self._statuses[0] += 1
+
+        return wrap(handler, before=partial(self._admit, method), succeeded=succeeded, failed=failed)
 
     async def _admit(self, method: str, context: Any) -> tuple[Check, bool]:
         """Authorize the call and set its caller. Return a function that rechecks it, and whether to poll that."""
@@ -276,7 +284,10 @@ def _unexpected_error(method: str, error: Exception) -> SwarmError:
     return Internal(f"{type(error).__name__} in {method}: {error}")
 
 
-async def _abort(method: str, context: Any, error: Exception, *, is_local: bool) -> None:
+def _status_of(
+    method: str, error: Exception, *, is_local: bool
+) -> tuple[int, str, tuple[tuple[str, str | bytes], ...]]:
+    """Return the status with which to abort a call, as `to_status` does. Raises `error` if the call is aborted."""
     if isinstance(error, grpc.aio.AbortError):
         raise error
     # A caller on another node must not take this node's full disk for its own.
@@ -287,7 +298,7 @@ async def _abort(method: str, context: Any, error: Exception, *, is_local: bool)
     code, details, metadata = to_status(error)
     if node_condition:
         metadata += ((NODE_CONDITION_KEY, node_condition),)
-    await context.abort(STATUS_CODES[code], details, metadata)
+    return code, details, metadata
 
 
 def build_server(
