@@ -38,6 +38,11 @@ class ClockWatch:
         """The managers whose clocks Raft has reported within the last few seconds."""
         return self._managers.keys()
 
+    def certificate_expiry(self, node_id: str) -> float | None:
+        """Return when the certificate of the node's last session expires. An agent reconnects after each renewal."""
+        validity = self._certificates.get(node_id)
+        return validity[1] if validity is not None else None
+
     def opened(self, caller: Caller, time: float) -> None:
         """A node has opened a session; `time` is 0 if its agent is too old to send one."""
         self._certificates[caller.node_id] = (caller.issued_at, caller.expires_at)

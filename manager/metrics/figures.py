@@ -1,0 +1,89 @@
+"""Compute the cluster's, nodes' and services' figures from a snapshot, in small steps (pure).
+
+The caller yields to the event loop between steps, so that 150,000 tasks do not delay heartbeats.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
+from operator import attrgetter
+from typing import Final
+
+from pyswarm.manager.access.rights import Rights
+from pyswarm.manager.metrics.outcomes import Outcomes
+from pyswarm.manager.operations.services import service_counts
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.states import NodeState, TaskState, UpdateState
+from pyswarm.proto.v1 import metrics_pb2 as pb
+
+TASKS_PER_STEP: Final = 2_000
+"""About a millisecond."""
+
+STOPPING: Final = "stopping"
+"""A task that was told to stop and has not reported its end. On a lost node, it stays stored as running."""
+
+NODE_STATES: Final = {state: state.name.lower() for state in NodeState if state is not NodeState.UNSET}
+TASK_STATES: Final = (*(state.name.lower() for state in TaskState if state is not TaskState.REMOVE), STOPPING)
+
+_TASK_KEY: Final = attrgetter("service_id", "status.state", "desired_state")
+
+
+def fill_figures(
+    figures: pb.ClusterMetrics,
+    snapshot: Snapshot,
+    *,
+    rights: Rights,
+    outcomes: Outcomes,
+    certificate_expiry: Callable[[str], float | None],
+) -> Iterator[None]:
+    """Add the rows and counts to `figures`, yielding after each step. `certificate_expiry` takes a node's id."""
+    nodes_by_state = Counter(dict.fromkeys(NODE_STATES.values(), 0))
+    for node in snapshot.nodes():
+        nodes_by_state[NODE_STATES.get(node.status.state, "unknown")] += 1
+        figures.nodes.add(
+            id=node.id,
+            hostname=node.description.hostname,
+            is_ready=node.status.state is NodeState.READY,
+            certificate_expires_at=certificate_expiry(node.id),
+        )
+        yield
+    figures.nodes_by_state.update(nodes_by_state)
+
+    tally: Counter[tuple[str, TaskState, TaskState]] = Counter()
+    remaining = iter(snapshot.tasks_unordered())
+    while batch := list(islice(remaining, TASKS_PER_STEP)):
+        tally.update(map(_TASK_KEY, batch))
+        yield
+    by_service: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    for (service_id, state, desired_state), count in tally.items():
+        is_stopping = desired_state > TaskState.COMPLETE and not state.is_terminal
+        by_service[service_id][STOPPING if is_stopping else state.name.lower()] += count
+        yield
+
+    tasks_by_state = Counter(dict.fromkeys(TASK_STATES, 0))
+    for service in snapshot.services():
+        if rights.shows(service):
+            tasks_by_state.update(by_service[service.id])
+            figures.services.append(_service_row(snapshot, service, by_service[service.id], outcomes))
+        yield
+    figures.tasks_by_state.update(tasks_by_state)
+
+
+def _service_row(
+    snapshot: Snapshot, service: Service, tasks_by_state: Mapping[str, int], outcomes: Outcomes
+) -> pb.ServiceMetrics:
+    counts, autoscale = service_counts(snapshot, service), service.spec.autoscale
+    return pb.ServiceMetrics(
+        id=service.id,
+        name=service.spec.name,
+        stack=service.stack,
+        replicas_desired=max(0, counts.desired),
+        replicas_running=counts.running,
+        tasks_pending=tasks_by_state.get("new", 0) + tasks_by_state.get("pending", 0),
+        task_failures=outcomes.failures[service.id],
+        oom_killed_tasks=outcomes.oom_kills[service.id],
+        is_update_paused=service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED),
+        is_autoscale_at_max=None if autoscale is None else counts.desired >= autoscale.max_replicas,
+        job_succeeded_at=outcomes.succeeded_at(service),
+    )

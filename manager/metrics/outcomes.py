@@ -1,0 +1,64 @@
+"""Count each service's failed tasks from the store's events, and remember when its job last succeeded (pure).
+
+The stored tasks cannot give these figures: the reaper deletes old ones, and a counter must not go down.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import Final
+
+from pyswarm.manager.store.transition import Event
+from pyswarm.manager.store.watch import Commit
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.states import JobState, TaskState
+
+_FAILURES: Final = frozenset(state for state in TaskState if state.is_failure)
+"""Faster than the property; every task that changes is checked."""
+
+
+class Outcomes:
+    """All figures are by service id."""
+
+    def __init__(self) -> None:
+        self.failures: Counter[str] = Counter()
+        self.oom_kills: Counter[str] = Counter()
+        self._succeeded_at: dict[str, float] = {}
+
+    def record(self, commits: Iterable[Commit]) -> None:
+        for commit in commits:
+            for event in commit.events:
+                subject = event.object
+                if isinstance(subject, Task):
+                    # A removed service's tasks end after it, and nothing would delete their counts.
+                    if subject.status.state in _FAILURES and _was_active(event) and _has_service(subject, commit):
+                        self._count(subject)
+                elif isinstance(subject, Service):
+                    self._note_service(subject, event)
+
+    def succeeded_at(self, service: Service) -> float | None:
+        """Return when a run of the job last completed, or None if none is known to have."""
+        times = [run.ended_at for run in (*service.runs, service.job_status) if run.state is JobState.COMPLETE]
+        return max([*times, self._succeeded_at.get(service.id, 0.0)]) or None
+
+    def _note_service(self, service: Service, event: Event) -> None:
+        if event.action == "delete":
+            for figures in (self.failures, self.oom_kills, self._succeeded_at):
+                figures.pop(service.id, None)
+        elif isinstance(event.old, Service) and (ended_at := self.succeeded_at(event.old)) is not None:
+            self._succeeded_at[service.id] = ended_at  # a new run overwrites the status of the previous one
+
+    def _count(self, task: Task) -> None:
+        self.failures[task.service_id] += 1
+        if task.status.container_status is not None and task.status.container_status.oom_killed:
+            self.oom_kills[task.service_id] += 1
+
+
+def _was_active(event: Event) -> bool:
+    """Whether the task had not ended before this event. An ended one is still updated, and finally deleted."""
+    if event.action == "update":
+        return isinstance(event.old, Task) and not event.old.state.is_terminal
+    return event.action == "create"
+
+
+def _has_service(task: Task, commit: Commit) -> bool:
+    return commit.snapshot.service(task.service_id) is not None
