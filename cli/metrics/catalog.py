@@ -1,0 +1,74 @@
+"""Every metric's name, type, labels and help text (pure). A test compares docs/guides/metrics.md with this table."""
+
+from collections.abc import Mapping
+from typing import Final, Literal, NamedTuple
+
+PREFIX: Final = "pyswarm_"
+
+
+class Definition(NamedTuple):
+    type: Literal["gauge", "counter", "histogram"]
+    labels: tuple[str, ...]
+    help: str
+
+
+def _gauge(help: str, *labels: str) -> Definition:
+    return Definition("gauge", labels, help)
+
+
+def _counter(help: str, *labels: str) -> Definition:
+    return Definition("counter", labels, help)
+
+
+def _histogram(help: str, *labels: str) -> Definition:
+    return Definition("histogram", labels, help)
+
+
+_NODE: Final = ("node", "node_id")
+"""Hostnames are not unique: a machine that joins again leaves a node of the same name behind."""
+
+_SERVICE: Final = ("stack", "service")
+_TASK: Final = (*_SERVICE, "slot")
+
+METRICS: Final[Mapping[str, Definition]] = {
+    "up": _gauge("1 if the exporter could read all figures from the managers"),
+    "nodes": _gauge("Nodes: ready, down, disconnected or unknown", "state"),
+    "tasks": _gauge("Tasks, including the history; stopping ones were told to end and have not", "state"),
+    "root_ca_expiry_timestamp_seconds": _gauge("When the root CA's certificate expires"),
+    "certificate_lifetime_seconds": _gauge("The configured validity of node certificates"),
+    "external_ca_up": _gauge("1 if the external CA responds to the leader", "url"),
+    "manager_up": _gauge("1 if the manager responds", *_NODE),
+    "manager_is_leader": _gauge("1 if the manager is the leader and has a quorum", *_NODE),
+    "manager_has_leader": _gauge("1 if the manager hears a leader, or is one with a quorum", *_NODE),
+    "manager_leader_changes_total": _counter("Elections of a new leader that the manager has seen", *_NODE),
+    "manager_raft_lag_entries": _gauge("Entries of the leader's log that the manager has not stored", *_NODE),
+    "manager_memory_bytes": _gauge("Resident memory of the manager's process", *_NODE),
+    "manager_relay_bytes_total": _counter("Bytes relayed for exec, attach, cp and port-forward", *_NODE),
+    "manager_requests_total": _counter("Finished gRPC calls by status, without cancelled ones", *_NODE, "code"),
+    "manager_commit_seconds": _histogram("Time from appending a Raft entry to applying it, while leading", *_NODE),
+    "manager_fsync_seconds": _histogram("Time until the manager sees that a journal write is durable", *_NODE),
+    "manager_loop_lag_seconds": _histogram("How late the event loop runs Raft's heartbeat timer", *_NODE),
+    "node_ready": _gauge("1 if the node is ready", *_NODE),
+    "node_cpu_cores": _gauge("CPU: used by the machine, reserved by tasks, and total", *_NODE, "kind"),
+    "node_memory_bytes": _gauge("Memory: used by the machine, reserved by tasks, and total", *_NODE, "kind"),
+    "node_disk_bytes": _gauge("The file system with images and containers: used and total", *_NODE, "kind"),
+    "node_pressure_ratio": _gauge("Share of time in which a process waited for cpu, memory or io", *_NODE, "resource"),
+    "node_certificate_expiry_timestamp_seconds": _gauge("When the certificate of the node's agent expires", *_NODE),
+    "service_replicas_desired": _gauge("Tasks that should run", *_SERVICE),
+    "service_replicas_running": _gauge("Tasks that run and should", *_SERVICE),
+    "service_tasks_pending": _gauge("Tasks that wait for a node", *_SERVICE),
+    "service_task_failures_total": _counter("Tasks that failed or were rejected", *_SERVICE),
+    "service_oom_kills_total": _counter("Processes killed for lack of memory", *_SERVICE),
+    "service_update_paused": _gauge("1 if an update or a rollback is paused", *_SERVICE),
+    "service_tasks_sampled": _gauge("Running tasks with a recent sample, which the usage figures cover", *_SERVICE),
+    "service_cpu_cores": _gauge("CPU used by the service's tasks", *_SERVICE),
+    "service_memory_bytes": _gauge("Memory used by the service's tasks", *_SERVICE),
+    "service_network_bytes_per_second": _gauge("Traffic of the tasks: receive and transmit", *_SERVICE, "direction"),
+    "service_autoscale_at_max": _gauge("1 if an autoscaled service has its maximum of replicas", *_SERVICE),
+    "service_job_last_success_timestamp_seconds": _gauge("When a run of the job last completed", *_SERVICE),
+    "task_cpu_cores": _gauge("CPU used by the slot's tasks", *_TASK),
+    "task_memory_bytes": _gauge("Memory used by the slot's tasks", *_TASK),
+    "task_network_bytes_per_second": _gauge("Traffic of the slot's tasks: receive and transmit", *_TASK, "direction"),
+    "task_usage_omitted": _gauge("Running tasks that were left out because there are more than 10,000"),
+}
+"""By name, without `PREFIX`."""

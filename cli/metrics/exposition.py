@@ -1,0 +1,190 @@
+"""Turn one scrape's readings into Prometheus' text format (no I/O).
+
+Nothing is kept between scrapes, so the series of a removed object end. A figure that is not known has no series.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from itertools import accumulate
+from typing import Final
+
+from prometheus_client import CollectorRegistry, Metric, generate_latest
+from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
+
+from pyswarm.cli.metrics.catalog import METRICS, PREFIX
+from pyswarm.cli.metrics.readings import Readings
+from pyswarm.common.printable import escape_line
+from pyswarm.proto.v1 import metrics_pb2, raft_pb2, usage_pb2
+
+CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+
+
+def render(readings: Readings) -> bytes:
+    series = _Series()
+    series.add("up", readings.failure is None)
+    if readings.raft is not None:
+        _add_raft_status(series, readings.raft)
+        for manager in readings.managers.managers if readings.managers is not None else ():
+            _add_manager(series, manager, hostname=readings.raft.hostnames.get(manager.node_id, ""))
+    if readings.cluster is not None:
+        _add_cluster(series, readings.cluster)
+    if readings.usage is not None:
+        _add_usage(series, readings.usage)
+        if readings.per_task:
+            _add_task_usage(series, readings.usage)
+        if readings.cluster is not None:
+            _add_oom_kills(series, readings.cluster, readings.usage)
+    if readings.external_cas is not None:
+        for url, problem in {each.url: each.problem for each in readings.external_cas.external_cas}.items():
+            series.add("external_ca_up", not problem, url)
+    registry = CollectorRegistry(auto_describe=False)
+    registry.register(series)
+    return generate_latest(registry)
+
+
+class _Series(Collector):
+    """Label values are given in the catalog's order. Values with the same name and labels are summed."""
+
+    def __init__(self) -> None:
+        self._values: defaultdict[str, defaultdict[tuple[str, ...], float]] = defaultdict(lambda: defaultdict(float))
+        self._histograms: defaultdict[str, dict[tuple[str, ...], metrics_pb2.DurationHistogram]] = defaultdict(dict)
+
+    def add(self, name: str, value: float, *labels: str) -> None:
+        assert len(labels) == len(METRICS[name].labels), name
+        self._values[name][labels] += value
+
+    def add_histogram(self, name: str, histogram: metrics_pb2.DurationHistogram, *labels: str) -> None:
+        assert len(labels) == len(METRICS[name].labels), name
+        self._histograms[name][labels] = histogram
+
+    def collect(self) -> Iterator[Metric]:
+        for name, definition in METRICS.items():
+            # The library appends `_total` to a counter's name.
+            metric = Metric(PREFIX + name.removesuffix("_total"), definition.help, definition.type)
+            for values, value in sorted(self._values[name].items()):
+                metric.add_sample(PREFIX + name, _labels(definition.labels, values), value)
+            for values, histogram in sorted(self._histograms[name].items()):
+                _add_buckets(metric, _labels(definition.labels, values), histogram)
+            if metric.samples:
+                yield metric
+
+
+def _labels(names: Sequence[str], values: Sequence[str]) -> dict[str, str]:
+    """The format escapes quotes and newlines, but would pass a hostname's escape sequences on to terminals."""
+    return dict(zip(names, map(escape_line, values), strict=True))
+
+
+def _add_buckets(metric: Metric, labels: dict[str, str], histogram: metrics_pb2.DurationHistogram) -> None:
+    bounds = (*histogram.bounds_seconds, float("inf"))
+    for bound, count in zip(bounds, accumulate(histogram.counts), strict=True):
+        metric.add_sample(f"{metric.name}_bucket", {**labels, "le": floatToGoString(bound)}, count)  # type: ignore[no-untyped-call]
+    metric.add_sample(f"{metric.name}_count", labels, sum(histogram.counts))
+    metric.add_sample(f"{metric.name}_sum", labels, histogram.sum_seconds)
+
+
+def _add_raft_status(series: _Series, status: raft_pb2.RaftStatusResponse) -> None:
+    for member in status.group.standings:
+        labels = status.hostnames.get(member.member.node_id, ""), member.member.node_id
+        series.add("manager_up", member.HasField("report"), *labels)
+        if member.HasField("lag"):
+            series.add("manager_raft_lag_entries", member.lag, *labels)
+        if member.HasField("report"):
+            report = member.report
+            follows = report.role != raft_pb2.LEADER and bool(report.leader_raft_id)
+            series.add("manager_is_leader", report.has_quorum, *labels)
+            series.add("manager_has_leader", report.has_quorum or follows, *labels)
+
+
+def _add_manager(series: _Series, manager: metrics_pb2.ManagerMetrics, *, hostname: str) -> None:
+    labels = hostname, manager.node_id
+    series.add("manager_leader_changes_total", manager.leader_changes, *labels)
+    if manager.HasField("memory_bytes"):
+        series.add("manager_memory_bytes", manager.memory_bytes, *labels)
+    series.add("manager_relay_bytes_total", manager.relay_bytes, *labels)
+    for code, count in manager.requests.items():
+        series.add("manager_requests_total", count, *labels, code)
+    series.add_histogram("manager_commit_seconds", manager.commit, *labels)
+    series.add_histogram("manager_fsync_seconds", manager.fsync, *labels)
+    series.add_histogram("manager_loop_lag_seconds", manager.loop_lag, *labels)
+
+
+def _add_cluster(series: _Series, cluster: metrics_pb2.ClusterMetrics) -> None:
+    for state, count in cluster.nodes_by_state.items():
+        series.add("nodes", count, state)
+    for state, count in cluster.tasks_by_state.items():
+        series.add("tasks", count, state)
+    series.add("root_ca_expiry_timestamp_seconds", cluster.root_ca_expires_at)
+    series.add("certificate_lifetime_seconds", cluster.certificate_lifetime_seconds)
+    for node in cluster.nodes:
+        series.add("node_ready", node.is_ready, node.hostname, node.id)
+        if node.HasField("certificate_expires_at"):
+            series.add("node_certificate_expiry_timestamp_seconds", node.certificate_expires_at, node.hostname, node.id)
+    for service in cluster.services:
+        labels = service.stack, service.name
+        series.add("service_replicas_desired", service.replicas_desired, *labels)
+        series.add("service_replicas_running", service.replicas_running, *labels)
+        series.add("service_tasks_pending", service.tasks_pending, *labels)
+        series.add("service_task_failures_total", service.task_failures, *labels)
+        series.add("service_update_paused", service.is_update_paused, *labels)
+        if service.HasField("is_autoscale_at_max"):
+            series.add("service_autoscale_at_max", service.is_autoscale_at_max, *labels)
+        if service.HasField("job_succeeded_at"):
+            series.add("service_job_last_success_timestamp_seconds", service.job_succeeded_at, *labels)
+
+
+def _add_oom_kills(series: _Series, cluster: metrics_pb2.ClusterMetrics, usage: usage_pb2.GetUsageResponse) -> None:
+    """Add the kills that ended a task to those that a task survived. With only one part, the counter would go down."""
+    survived = {service.service_id: service.oom_kills_total for service in usage.services}
+    for service in cluster.services:
+        if service.id in survived:
+            kills = service.oom_killed_tasks + survived[service.id]
+            series.add("service_oom_kills_total", kills, service.stack, service.name)
+
+
+def _add_usage(series: _Series, usage: usage_pb2.GetUsageResponse) -> None:
+    for node in usage.nodes:
+        _add_node_usage(series, node)
+    for service in usage.services:
+        series.add("service_tasks_sampled", service.sampled_tasks, service.stack, service.name)
+        if service.HasField("usage"):
+            _add_resource_usage(series, "service", service.usage, service.stack, service.name)
+
+
+def _add_node_usage(series: _Series, node: usage_pb2.NodeUsage) -> None:
+    labels, machine = (node.hostname, node.node_id), node.usage
+    series.add("node_cpu_cores", node.cpu_reserved_cores, *labels, "reserved")
+    series.add("node_memory_bytes", node.memory_reserved_bytes, *labels, "reserved")
+    # A node that has never connected has not described itself.
+    if node.cpu_total_cores:
+        series.add("node_cpu_cores", node.cpu_total_cores, *labels, "total")
+    if node.memory_total_bytes:
+        series.add("node_memory_bytes", node.memory_total_bytes, *labels, "total")
+    if node.HasField("usage"):
+        series.add("node_cpu_cores", machine.cpu_cores, *labels, "used")
+        series.add("node_memory_bytes", machine.memory_bytes, *labels, "used")
+    if machine.HasField("disk"):
+        series.add("node_disk_bytes", machine.disk.used_bytes, *labels, "used")
+        series.add("node_disk_bytes", machine.disk.total_bytes, *labels, "total")
+    if machine.HasField("pressure"):
+        for resource in ("cpu", "memory", "io"):
+            series.add("node_pressure_ratio", getattr(machine.pressure, resource), *labels, resource)
+
+
+def _add_task_usage(series: _Series, usage: usage_pb2.GetUsageResponse) -> None:
+    """A slot has two tasks during a start-first update. A global service's slot is its node."""
+    series.add("task_usage_omitted", usage.total_tasks - len(usage.tasks))
+    for task in usage.tasks:
+        if task.HasField("usage"):
+            _add_resource_usage(
+                series, "task", task.usage, task.stack, task.service_name, str(task.slot or task.node_id)
+            )
+
+
+def _add_resource_usage(series: _Series, subject: str, usage: usage_pb2.ResourceUsage, *labels: str) -> None:
+    series.add(f"{subject}_cpu_cores", usage.cpu_cores, *labels)
+    series.add(f"{subject}_memory_bytes", usage.memory_bytes, *labels)
+    if usage.HasField("network"):
+        name = f"{subject}_network_bytes_per_second"
+        series.add(name, usage.network.received_bytes_per_second, *labels, "receive")
+        series.add(name, usage.network.sent_bytes_per_second, *labels, "transmit")

@@ -1,0 +1,169 @@
+"""The alert rules that `pyswarm metrics --rules` prints (pure).
+
+Every expression keeps the labels `job` and `instance`, so one Prometheus can watch several clusters. Commands name a
+node by its id, because a hostname is whatever that node reports, and may be ambiguous.
+"""
+
+from typing import Final, Literal, NamedTuple
+
+import yaml
+
+
+class Alert(NamedTuple):
+    name: str
+    severity: Literal["warning", "critical"]
+    expression: str
+    duration: str
+    """How long the expression must hold; "" fires at once."""
+    summary: str
+    command: str
+    """What to run next."""
+
+
+_NO_LEADER: Final = "max without (node, node_id) (pyswarm_manager_has_leader) == 0"
+_NODE, _SERVICE = "{{ $labels.node }}", "{{ $labels.service }}"
+_WHY_NODE, _WHY_SERVICE = "pyswarm why {{ $labels.node_id }}", f"pyswarm why {_SERVICE}"
+
+ALERTS: Final = (
+    Alert(
+        "PyswarmExporterDown",
+        "critical",
+        # The job's name is the user's choice, so the exporters are the targets that have had pyswarm_up.
+        "(up == 0 and on (job, instance) present_over_time(pyswarm_up[1d])) or on () absent(pyswarm_up)",
+        "5m",
+        "Prometheus cannot scrape the pyswarm exporter, so no other alert can fire.",
+        "systemctl status pyswarm-metrics",
+    ),
+    Alert(
+        "PyswarmMetricsIncomplete",
+        "critical",
+        f"pyswarm_up == 0 unless on (job, instance) ({_NO_LEADER})",
+        "2m",
+        "The exporter cannot read all metrics: its manager is down, its user was refused, or the quorum is lost.",
+        "pyswarm metrics",
+    ),
+    Alert(
+        "PyswarmNoLeader",
+        "critical",
+        _NO_LEADER,
+        "1m",
+        "The managers have no leader. Tasks keep running, but nothing is deployed or rescheduled.",
+        "pyswarm raft status",
+    ),
+    Alert(
+        "PyswarmManagerDown",
+        "warning",
+        "pyswarm_manager_up == 0",
+        "5m",
+        f"Manager {_NODE} does not respond.",
+        "pyswarm raft status",
+    ),
+    Alert(
+        "PyswarmLeaderChangesOften",
+        "warning",
+        # increase() extrapolates, so three changes yield slightly more than 3.
+        "max without (node, node_id) (increase(pyswarm_manager_leader_changes_total[15m])) > 3.5",
+        "",
+        "The leader has changed more than 3 times in 15 minutes.",
+        "pyswarm raft status",
+    ),
+    Alert(
+        "PyswarmSlowFsync",
+        "warning",
+        "histogram_quantile(0.99, rate(pyswarm_manager_fsync_seconds_bucket[5m])) > 0.1",
+        "10m",
+        f"Journal writes on manager {_NODE} take {{{{ $value | humanizeDuration }}}} (p99): "
+        "its disk is slow, or it is short of CPU.",
+        "pyswarm node stats",
+    ),
+    Alert("PyswarmNodeDown", "warning", "pyswarm_node_ready == 0", "5m", f"Node {_NODE} is not ready.", _WHY_NODE),
+    Alert(
+        "PyswarmDiskAlmostFull",
+        "warning",
+        'pyswarm_node_disk_bytes{kind="used"} / ignoring (kind) pyswarm_node_disk_bytes{kind="total"} > 0.9',
+        "5m",
+        f"The disk of node {_NODE} is {{{{ $value | humanizePercentage }}}} full.",
+        "pyswarm system df",
+    ),
+    Alert(
+        "PyswarmReplicasMissing",
+        "warning",
+        "pyswarm_service_replicas_desired - pyswarm_service_replicas_running > 0",
+        "10m",
+        f"Service {_SERVICE} lacks {{{{ $value }}}} of its replicas.",
+        _WHY_SERVICE,
+    ),
+    Alert(
+        "PyswarmTasksFailing",
+        "warning",
+        "increase(pyswarm_service_task_failures_total[15m]) > 3.5",
+        "",
+        f"More than 3 tasks of service {_SERVICE} have failed in 15 minutes.",
+        _WHY_SERVICE,
+    ),
+    Alert(
+        "PyswarmOutOfMemory",
+        "warning",
+        "increase(pyswarm_service_oom_kills_total[15m]) > 1.5",
+        "",
+        f"Processes of service {_SERVICE} were killed for lack of memory more than once in 15 minutes.",
+        f"pyswarm service stats {_SERVICE}",
+    ),
+    Alert(
+        "PyswarmUpdatePaused",
+        "warning",
+        "pyswarm_service_update_paused == 1",
+        "10m",
+        f"The update of service {_SERVICE} is paused.",
+        _WHY_SERVICE,
+    ),
+    Alert(
+        "PyswarmAutoscalerAtMaximum",
+        "warning",
+        "pyswarm_service_autoscale_at_max == 1",
+        "30m",
+        f"Service {_SERVICE} has the most replicas that its autoscaling allows.",
+        _WHY_SERVICE,
+    ),
+    Alert(
+        "PyswarmNodeCertificateExpiring",
+        "warning",
+        # Nodes renew when 50% to 20% of the validity is left, which is under 7 days for short-lived certificates.
+        "pyswarm_node_certificate_expiry_timestamp_seconds - time() "
+        "< on (job, instance) group_left () clamp_max(0.15 * pyswarm_certificate_lifetime_seconds, 7 * 86400)",
+        "5m",
+        f"Node {_NODE} has not renewed its certificate, which has {{{{ $value | humanizeDuration }}}} left.",
+        _WHY_NODE,
+    ),
+    Alert(
+        "PyswarmRootCAExpiring",
+        "critical",
+        "pyswarm_root_ca_expiry_timestamp_seconds - time() < 7 * 86400",
+        "",
+        "The root CA expires in {{ $value | humanizeDuration }}. A cluster whose CA has expired must be created again.",
+        "pyswarm ca --rotate",
+    ),
+    Alert(
+        "PyswarmExternalCADown",
+        "warning",
+        "pyswarm_external_ca_up == 0",
+        "5m",
+        "The external CA {{ $labels.url }} does not work. Nodes need one to join and to renew their certificates.",
+        "pyswarm info",
+    ),
+)
+
+
+def rules_yaml() -> str:
+    """Return a file for Prometheus' `rule_files`."""
+    rules = [
+        {
+            "alert": alert.name,
+            "expr": alert.expression,
+            **({"for": alert.duration} if alert.duration else {}),
+            "labels": {"severity": alert.severity},
+            "annotations": {"summary": alert.summary, "command": alert.command},
+        }
+        for alert in ALERTS
+    ]
+    return yaml.safe_dump({"groups": [{"name": "pyswarm", "rules": rules}]}, sort_keys=False, width=1000)

@@ -1,0 +1,113 @@
+"""The exporter's text, its listen address, and the guide's tables."""
+
+import random
+import re
+import subprocess
+from contextlib import suppress
+
+import pytest
+from lib.source import ROOT
+from prometheus_client.parser import text_string_to_metric_families
+
+from pyswarm.cli.metrics.catalog import METRICS
+from pyswarm.cli.metrics.exposition import render
+from pyswarm.cli.metrics.readings import Readings
+from pyswarm.cli.metrics.rules import ALERTS
+from pyswarm.cli.metrics.server import parse_listen_address
+from pyswarm.proto.errors import InvalidArgument, Unavailable
+from pyswarm.proto.v1 import ca_pb2, metrics_pb2, raft_pb2, usage_pb2
+
+HOSTNAME = 'a"} 1\npyswarm_up 7\x1b[2J\\'
+SERVICE = {"name": "shop_web", "stack": "shop"}
+
+
+def full_readings(**changes: object) -> Readings:
+    histogram = {"bounds_seconds": [0.1, 1.0], "counts": [1, 2, 3], "sum_seconds": 40.0}
+    manager = {"node_id": "n1", "memory_bytes": 1, "requests": {"OK": 1}}
+    manager |= dict.fromkeys(("commit", "fsync", "loop_lag"), histogram)
+    member = {"member": {"node_id": "n1"}, "lag": 0, "report": {"role": raft_pb2.LEADER, "has_quorum": True}}
+    usage = {"cpu_cores": 0.5, "memory_bytes": 10, "network": {}}
+    task = {"service_name": "shop_web", "stack": "shop", "slot": 1, "usage": usage}
+    node = {"hostname": HOSTNAME, "cpu_total_cores": 2, "memory_total_bytes": 8}
+    service = {"id": "s1", "oom_killed_tasks": 1, "is_autoscale_at_max": False, "job_succeeded_at": 5, **SERVICE}
+    parts = {
+        "raft": raft_pb2.RaftStatusResponse(group={"standings": [member]}, hostnames={"n1": HOSTNAME}),
+        "managers": metrics_pb2.ListManagerMetricsResponse(managers=[manager]),
+        "cluster": metrics_pb2.ClusterMetrics(
+            nodes_by_state={"ready": 1},
+            tasks_by_state={"running": 2},
+            nodes=[{"id": "n1", "hostname": HOSTNAME, "certificate_expires_at": 9}, {"id": "n2", "hostname": HOSTNAME}],
+            services=[service],
+        ),
+        "usage": usage_pb2.GetUsageResponse(
+            nodes=[{"node_id": "n1", "usage": {"disk": {}, "pressure": {}}, **node}, {"node_id": "n2", **node}],
+            services=[{"service_id": "s1", "usage": usage, "oom_kills_total": 2, **SERVICE}],
+            tasks=[task, task],
+            total_tasks=2,
+        ),
+        "external_cas": ca_pb2.CheckExternalCAsResponse(external_cas=[{"url": "https://ca.test", "problem": "x"}]),
+    }
+    return Readings(**{**parts, "per_task": True, **changes})
+
+
+def values(readings: Readings, name: str, **labels: str) -> list[float]:
+    samples = (s for family in text_string_to_metric_families(render(readings).decode()) for s in family.samples)
+    return [s.value for s in samples if s.name == f"pyswarm_{name}" and labels.items() <= s.labels.items()]
+
+
+def test_every_metric_is_produced_and_promtool_accepts_them():
+    text = render(full_readings())
+    assert re.findall(r"# TYPE pyswarm_(\w+) (\w+)", text.decode()) == [(n, m.type) for n, m in METRICS.items()]
+    done = subprocess.run(["promtool", "check", "metrics"], input=text, capture_output=True, check=False)
+    assert (done.returncode, done.stderr) == (0, b"")
+
+
+def test_a_hostname_stays_text_and_need_not_be_unique():
+    assert b"\x1b" not in render(full_readings())
+    assert values(full_readings(), "up") == [1]
+    assert values(full_readings(), "node_ready") == [0, 0]
+
+
+def test_figures_are_combined():
+    readings = full_readings()
+    assert values(readings, "manager_fsync_seconds_bucket") == [1, 3, 6]
+    assert values(readings, "service_oom_kills_total") == [3]
+    assert values(readings, "task_memory_bytes", slot="1") == [20]
+    assert values(readings, "external_ca_up") == [0]
+
+
+def test_a_missing_figure_has_no_series():
+    assert values(full_readings(), "node_cpu_cores", node_id="n2", kind="used") == []
+    assert values(full_readings(), "node_disk_bytes", node_id="n2") == []
+    without_usage = full_readings(usage=None, failure=Unavailable("down"))
+    assert (values(without_usage, "up"), values(without_usage, "service_oom_kills_total")) == ([0], [])
+
+
+@pytest.mark.parametrize(
+    ("text", "address"),
+    [("9324", "127.0.0.1:9324"), (":9324", "127.0.0.1:9324"), ("0.0.0.0:1", "0.0.0.0:1"), ("[::1]:2", "[::1]:2")],
+)
+def test_the_address_is_loopback_unless_another_is_given(text: str, address: str):
+    assert str(parse_listen_address(text)) == address
+
+
+@pytest.mark.parametrize("text", ["", "10.0.0.1", "name:80", "::1:80", "[10.0.0.1]:80", "65536", "9" * 9000])
+def test_a_bad_address_is_refused(text: str):
+    with pytest.raises(InvalidArgument, match="invalid address"):
+        parse_listen_address(text)
+
+
+def test_any_address_is_parsed_or_refused():
+    choices = random.Random(1).choices
+    for length in range(2_000):
+        with suppress(InvalidArgument):
+            address = parse_listen_address("".join(choices([*"[]:.%19²\0 ", "::1", "127.0.0.1"], k=length % 7)))
+            assert parse_listen_address(str(address)) == address
+
+
+def test_the_guide_lists_every_metric_and_alert():
+    guide = (ROOT / "docs/guides/metrics.md").read_text().splitlines()
+    rows = [f"| `{name}` | {each.type} | {', '.join(each.labels)} | {each.help} |" for name, each in METRICS.items()]
+    assert [line for line in guide if re.match(r"\| `\w+` \| (gauge|counter|histogram) ", line)] == rows
+    listed = [cells for line in guide if (cells := line.split(" | "))[0].startswith("| `Pyswarm")]
+    assert [(cells[0][3:-1], cells[2]) for cells in listed] == [(alert.name, alert.duration) for alert in ALERTS]
