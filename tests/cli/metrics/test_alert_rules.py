@@ -68,7 +68,6 @@ def scenario(fault: dict[str, str], firing: list[str], series: dict[str, str] = 
         values = next((values for start, values in fault.items() if name.startswith(start)), healthy)
         labelled = name.replace("{", '{job="j", instance="i", ')
         inputs.append({"series": labelled, "values": f"{values}x{MINUTES}"})
-    # An error in a template does not fail a rule: it becomes the annotation's text. See the test of annotations.
     check = {
         "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
         "eval_time": f"{MINUTES}m",

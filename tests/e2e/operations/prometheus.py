@@ -78,4 +78,4 @@ def test_prometheus_scrapes_a_lab(tmp_path: Path, tmp_path_factory):
         assert query("pyswarm_service_replicas_running") == []
         lab.boot("m2")
         cluster.until(lambda: query("pyswarm_up") == [1], "the quorum to return")
-        print(len(before), "series", (tmp_path / "exporter.log").read_text(), *sorted(before)[-8:], sep="\n")
+        assert "complete again" in (tmp_path / "exporter.log").read_text()
