@@ -16,8 +16,9 @@ from pyswarm.common.pki.csr import check_issued
 from pyswarm.common.pki.join_token import root_digest, same_token
 from pyswarm.common.pki.roles import MANAGER_NAME
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, SwarmError, Unreachable
+from pyswarm.proto.rpc.root_download import request_roots, unverified_tls_context
 from pyswarm.proto.rpc.tls import pinned_root_credentials
-from pyswarm.proto.v1 import ca_pb2, users_pb2
+from pyswarm.proto.v1 import users_pb2
 
 CERTIFY_SECONDS: Final = 30.0
 _LABEL_CHARACTERS_MAX: Final = 40
@@ -99,18 +100,11 @@ class _RootRequest:
 
     async def __call__(self, connection: Connection) -> str:
         channel = connection.open_channel(pinned_root_credentials(self._trusted_pem.encode()))
-        stub = service_stub(channel, ca_pb2, "Bootstrap")
-        response = await stub.GetRootCertificate(ca_pb2.GetRootCertificateRequest(), timeout=2 * LOGIN_SECONDS)
-        return str(response.certificate_pem)
+        return await request_roots(channel, timeout_seconds=2 * LOGIN_SECONDS)
 
 
 async def _presented_certificate(connection: Connection) -> str:
     """Return the server's certificate as PEM, without trusting it."""
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    tls.minimum_version = ssl.TLSVersion.TLSv1_3
-    tls.check_hostname = False
-    tls.verify_mode = ssl.CERT_NONE
-    tls.set_alpn_protocols(["h2"])
     address, target = connection.address, connection.target
     remedy = (
         f"Check that a manager runs there, and that TCP {address.port - 1} and {address.port} are open to this "
@@ -120,7 +114,7 @@ async def _presented_certificate(connection: Connection) -> str:
         _, writer = await asyncio.open_connection(
             target.host.strip("[]"),
             target.port,
-            ssl=tls,
+            ssl=unverified_tls_context(),
             server_hostname=MANAGER_NAME,
             ssl_handshake_timeout=2 * LOGIN_SECONDS,
         )

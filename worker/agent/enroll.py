@@ -37,6 +37,7 @@ from pyswarm.proto.errors import (
 from pyswarm.proto.model.states import Availability, Role
 from pyswarm.proto.paths import API_PORT, NodePaths
 from pyswarm.proto.rpc.client import open_channel
+from pyswarm.proto.rpc.root_download import request_roots, unverified_tls_context
 from pyswarm.proto.rpc.tls import pinned_root_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, types_pb2
 
@@ -169,11 +170,7 @@ def presented_certificate(host: str, port: int, address: str) -> bytes:
 
     Raises Unavailable with the cause; Unreachable, of which nothing was sent, when the handshake was not finished.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    context.set_alpn_protocols(["h2"])
+    context = unverified_tls_context()
     remedy = _UNREACHABLE_REMEDY.format(api=port - 1, bootstrap=port)
     try:
         with socket.create_connection((host, port), timeout=CONNECT_SECONDS) as plain:
@@ -223,9 +220,7 @@ async def download_bundle(address: str, presented: bytes) -> str:
     gRPC always verifies chains, so the presented certificate itself is the trust anchor for this one call.
     """
     async with open_channel(address, pinned_root_credentials(presented)) as channel:
-        stub = ca_pb2_grpc.BootstrapStub(channel)
-        response = await stub.GetRootCertificate(ca_pb2.GetRootCertificateRequest(), timeout=CONNECT_SECONDS)
-    return response.certificate_pem
+        return await request_roots(channel, timeout_seconds=CONNECT_SECONDS)
 
 
 def main() -> None:
