@@ -10,7 +10,7 @@ import grpc.aio
 
 from pyswarm.common.clock import Clock
 from pyswarm.proto.errors import ResourceExhausted
-from pyswarm.proto.rpc.identity import current_caller
+from pyswarm.proto.rpc.identity import current_caller, host_of
 
 METHOD: Final = "/pyswarm.v1.UserBootstrap/CertifyUser"
 
@@ -43,7 +43,7 @@ class TokenBuckets:
 
 def source_of(address: str) -> str:
     """Return the source of `[ipv4:|ipv6:]HOST:PORT`: its address, or for IPv6 its /64, which one host may own."""
-    host = address.removeprefix("ipv4:").removeprefix("ipv6:").rpartition(":")[0].strip("[]")
+    host = host_of(address)
     try:
         parsed = ip_address(host)
     except ValueError:

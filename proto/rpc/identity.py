@@ -81,6 +81,14 @@ def set_caller(caller: Caller, check: Check = _no_gate, find_user: Callable[[], 
     _find_user.set(find_user)
 
 
+def host_of(peer: str) -> str:
+    """Return the host of HOST:PORT or of a gRPC peer, such as "ipv6:[::1]:4711"."""
+    address = peer.removeprefix("ipv4:").removeprefix("ipv6:")
+    if address.startswith("["):
+        return address[1:].partition("]")[0]
+    return address.partition(":")[0] if address.count(":") == 1 else address
+
+
 def user_metadata(certificate_der: bytes, peer: str) -> tuple[tuple[str, str | bytes], ...]:
     """Return the metadata that makes a call on the manager's unix socket a call of this certificate's user.
 
