@@ -28,7 +28,7 @@ from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.users import User
 from pyswarm.proto.rpc.access import rule_of
-from pyswarm.proto.rpc.identity import CALLER_KEY, Caller, current_caller
+from pyswarm.proto.rpc.identity import CALLER_KEY, Caller, current_caller, host_of
 
 AUDIT_FORMAT: Final = 3
 """The store format from which entries may carry audit records."""
@@ -178,8 +178,4 @@ def _manager_hosts(snapshot: Snapshot) -> set[str]:
 
 @lru_cache(maxsize=64)
 def _address(peer: str) -> str:
-    """Return the IP address of HOST:PORT or of a gRPC peer, such as "ipv6:[::1]:4711"."""
-    address = peer.removeprefix("ipv4:").removeprefix("ipv6:")
-    if address.startswith("["):
-        return shorten(address[1:].partition("]")[0])
-    return shorten(address.partition(":")[0] if address.count(":") == 1 else address)
+    return shorten(host_of(peer))
