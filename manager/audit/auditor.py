@@ -22,6 +22,7 @@ from pyswarm.manager.audit.operations import action_of, describe_write, name_of_
 from pyswarm.manager.audit.refusal_limit import RefusalLimit
 from pyswarm.manager.store.apply import UNREADABLE, AuditPayload
 from pyswarm.manager.store.changes import Change
+from pyswarm.manager.store.formats import AUDIT_FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import SwarmError
@@ -29,9 +30,6 @@ from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.users import User
 from pyswarm.proto.rpc.access import rule_of
 from pyswarm.proto.rpc.identity import CALLER_KEY, Caller, current_caller, host_of
-
-AUDIT_FORMAT: Final = 3
-"""The store format from which entries may carry audit records."""
 
 WINDOW_SECONDS: Final = 1.0
 
