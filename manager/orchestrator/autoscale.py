@@ -101,7 +101,8 @@ def decide_scale(
     state = replace(state, history=without_outdated(state.history, service.spec, load))
     needs = _needs(service, load, state.history, seconds_since_change=monotonic - state.changed_at)
     largest = max(needs, key=attrgetter("replicas"), default=Need(current, ""))
-    newest = Recommendation(monotonic, autoscale.clamp(largest.replicas), largest.arithmetic)
+    assumed = f", plus {_replicas(load.unmeasured)} not measured yet" if load.unmeasured and needs else ""
+    newest = Recommendation(monotonic, autoscale.clamp(largest.replicas), largest.arithmetic + assumed)
     state = replace(state, recommendations=_with(state.recommendations, newest, autoscale.scale_down_after_seconds))
 
     if not needs:

@@ -124,7 +124,8 @@ def test_it_does_not_scale_up_while_tasks_wait_for_a_node_but_gives_them_up() ->
 def test_new_and_silent_tasks_count_as_idle_to_scale_up_and_as_on_target_to_scale_down(other: Replica) -> None:
     assert change(decide([using(1.0)] * 2 + [other] * 2)) == ""
     assert change(decide([using(1.5)] * 2 + [other] * 2)).startswith("4 → 6")
-    assert change(decide([using(0.1)] * 2 + [other] * 2)).startswith("4 → 3")
+    down = change(decide([using(0.1)] * 2 + [other] * 2))
+    assert down == "4 → 3: CPU 0.2 cores, target 0.5 each, plus 2 replicas not measured yet"
 
 
 def test_without_samples_nothing_changes() -> None:
