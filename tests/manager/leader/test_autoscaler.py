@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from lib.builders import a_cluster, a_node, a_service_spec
+from lib.sim.elapse import elapse
 from lib.sim.virtual_time import NothingLeftToDo, VirtualLoop
 from msgspec.structs import replace
 
@@ -53,7 +54,7 @@ class Leader:
 
     async def start_web(self) -> None:
         await self.writer.update(lambda snapshot: create_service(snapshot, WEB, new_id=lambda: "web-id"))
-        await asyncio.sleep(1)
+        await elapse(1)
         running = TaskStatus(TaskState.RUNNING, running_at=self.clock.now())
         await self.writer.write([Update(replace(task, status=running)) for task in self.store.view.tasks()])
 
@@ -80,10 +81,10 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
 def test_the_loop_scales_a_service_and_why_shows_the_arithmetic() -> None:
     async def main() -> None:
         async with leading() as leader:
-            await asyncio.sleep(100)
+            await elapse(100)
             leader.cores = 2.05
             await leader.start_web()
-            await asyncio.sleep(95)
+            await elapse(95)
             assert leader.store.view.count_of_service("web-id") == 5
             commits = [(commit.version, commit.events) for commit in leader.store.history()]
             why = explain(leader.store.view, "web", commits, autoscale_status=leader.autoscaler.statuses.get)
@@ -100,16 +101,16 @@ def test_the_loop_outlasts_a_lost_quorum_and_a_service_that_is_removed_meanwhile
     async def main() -> None:
         async with leading() as leader:
             await leader.start_web()
-            await asyncio.sleep(70)
+            await elapse(70)
             leader.consensus.lose_quorum()
             leader.cores = 2.0
-            await asyncio.sleep(60)
+            await elapse(60)
             assert leader.store.view.count_of_service("web-id") == 2
             leader.consensus.regain_quorum()
-            await asyncio.sleep(30)
+            await elapse(30)
             assert leader.store.view.count_of_service("web-id") == 4
             leader.on_read = leader.remove_web
-            await asyncio.sleep(45)
+            await elapse(45)
             assert leader.autoscaler.statuses == {}
 
     run(main)
