@@ -16,7 +16,7 @@ from pyswarm.cli.dashboard.pages import figures
 Unit = Literal["cores", "bytes", "tasks"]
 Point = tuple[float, float]
 
-_WINDOWS_MINUTES: Final = (6, 15, 30, 60)
+_WINDOWS_MINUTES: Final = (6, 20, 40, 60)
 """The time axis is the shortest of these that holds the history, which restarts with each leader."""
 _GAP_STEPS: Final = 1.75
 """Samples that are further apart than so many steps are not connected: one between them is missing."""
@@ -100,7 +100,7 @@ def meter(ratio: float | None, *, reserved_ratio: float = 0.0, kind: str = "") -
     """Return a bar that is filled to `ratio`, with a tick at what is reserved."""
     is_high = not kind and ratio is not None and ratio >= _HIGH_RATIO
     tick = _share(reserved_ratio)
-    return h.svg(class_=["meter", kind, {"high": is_high}], aria_hidden="true")[
+    return h.svg(class_=["meter", kind, {"high": is_high, "unknown": ratio is None}], aria_hidden="true")[
         h.rect(width=_share(ratio), height="100%", rx=3) if ratio else None,
         h.line(x1=tick, x2=tick, y1="-40%", y2="140%") if reserved_ratio else None,
     ]
@@ -145,11 +145,8 @@ def _value_axis(top: float, unit: Unit) -> Iterator[h.Node]:
 
 
 def _time_axis(minutes: int) -> Iterator[h.Node]:
-    for third, anchor in enumerate(("start", "middle", "middle", "end")):
-        before = minutes - minutes * third // 3
-        yield h.text(x=f"{third / 3:.1%}", y="100%", dy="17", text_anchor=anchor)[
-            f"\N{MINUS SIGN}{before} min" if before else "now"
-        ]
+    for x, before, anchor in (("0", minutes, "start"), ("50%", minutes // 2, "middle"), ("100%", 0, "end")):
+        yield h.text(x=x, y="100%", dy="17", text_anchor=anchor)[f"\N{MINUS SIGN}{before} min" if before else "now"]
 
 
 def _deploy_mark(x: float, age: str) -> h.Node:

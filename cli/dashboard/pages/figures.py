@@ -13,7 +13,14 @@ def count(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
+def core_count(value: float) -> str:
+    """Return a capacity or a limit, with its unit."""
+    return f"{round(value, 3):,g} core{'' if value == 1 else 's'}"
+
+
 def cores(value: float) -> str:
+    if 0 < value < 0.005:
+        return "<0.01"
     return f"{value:,.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 

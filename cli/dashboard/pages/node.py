@@ -101,7 +101,7 @@ def _charts(view: ClusterView, node: Node) -> h.Node:
             tile(
                 "CPU",
                 missing if cpu.used is None else figures.cores(cpu.used),
-                f"of {cpu.total:.4g} cores, {cpu.reserved:.4g} reserved",
+                f"of {figures.core_count(cpu.total)}, {cpu.reserved:.4g} reserved",
                 history_plot(history, "cores", now=view.now, capacity=cpu.total),
             ),
             tile(

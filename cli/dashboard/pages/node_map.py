@@ -13,7 +13,7 @@ from pyswarm.cli.dashboard.pages.figures import age, count, percent
 from pyswarm.cli.dashboard.pages.status import Status, node_name, node_role, node_status, task_status
 from pyswarm.cli.dashboard.pages.tasks import display_name
 from pyswarm.cli.dashboard.pages.urls import Request, node_url, task_url
-from pyswarm.cli.dashboard.pages.usage import gauge_bar, node_gauges
+from pyswarm.cli.dashboard.pages.usage import gauge_bar, gauge_legend, node_gauges
 from pyswarm.cli.dashboard.records import ClusterView, HistoryQuery, Query, TasksQuery, Usage
 from pyswarm.cli.records import TaskList
 from pyswarm.proto.model.objects import Node, Task
@@ -73,7 +73,7 @@ def _cards(view: ClusterView, request: Request, usage: Usage) -> tuple[h.Node, d
     }
     unplaced = (chips or {}).get("", [])
     section = [
-        h.h2(".section")["Nodes"],
+        h.div(".section")[h.h2["Nodes"], gauge_legend()],
         failure("Could not load the tasks.", result.error) if result else None,
         h.div(".node-cards")[
             [placeholder(name) for name in parts],

@@ -9,7 +9,7 @@ from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages.components import Column, Content
 from pyswarm.cli.dashboard.pages.status import Status, node_name, node_role, node_status
 from pyswarm.cli.dashboard.pages.urls import Request, node_url
-from pyswarm.cli.dashboard.pages.usage import gauge_bar, latest, node_gauges, usage_failure
+from pyswarm.cli.dashboard.pages.usage import gauge_bar, gauge_legend, latest, node_gauges, usage_failure
 from pyswarm.cli.dashboard.records import ClusterView, Query, RaftQuery, Usage, UsageQuery
 from pyswarm.cli.view.raft import HELD, RAFT_COLUMNS, quorum_text, why_no_quorum
 from pyswarm.proto.model.objects import Node
@@ -45,10 +45,9 @@ def content(view: ClusterView, request: Request) -> Content:
     rows = [_row(view, node, usage) for node in ui.page_of(nodes, request)]
     body = [ui.table(_COLUMNS, rows), ui.pager(request, len(nodes))] if nodes else ui.no_matches(request, "nodes")
     tools = [ui.choices(request, _FILTERS), ui.text_filter(request, "Filter by name or label")]
-    legend = h.p(".footnote")["Bars show what is used. ", h.i(".tick"), " marks what tasks have reserved."]
     sections = {
         "heading": ui.heading("Nodes", h.span(".count")[f"{len(nodes):,}"], tools=tools),
-        "list": [usage_failure(view.result(_USAGE)), ui.card(None, body), legend if nodes else None],
+        "list": [usage_failure(view.result(_USAGE)), ui.card(None, body), gauge_legend() if nodes else None],
         "raft": raft_card(view),
     }
     return Content("Nodes", sections)

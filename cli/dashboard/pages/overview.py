@@ -63,7 +63,7 @@ def _node_problems(view: ClusterView) -> Iterator[_Problem]:
         status = node_status(node, view.tasks_of_node(node.id))
         if status.is_problem:
             is_ready = node.status.state is NodeState.READY
-            note = "node" if is_ready else figures.age(node.status.changed_at, view.now)
+            note = "" if is_ready else figures.age(node.status.changed_at, view.now)
             yield _Problem(status, node_name(node), note, node_url(node.id), node_url(node.id, "why"))
 
 
@@ -75,24 +75,30 @@ def _attention(view: ClusterView, request: Request, services: list[_Problem], no
         h.li[badge(Status("warn", "Warning")), h.span(".subject")["Cluster"], h.span(".detail")[with_code(warning)]]
         for warning in view.warnings[: 2 * _PROBLEMS_PER_KIND]
     ]
-    items = [
-        _problem_items(nodes, "node", Request("nodes", show="problems")),
-        _problem_items(services, "service", Request("services", stack=request.stack, show="problems")),
-        warnings,
+    shown = _worst_first([*_worst_first(nodes)[:_PROBLEMS_PER_KIND], *_worst_first(services)[:_PROBLEMS_PER_KIND]])
+    links = [
+        h.li(".more")[h.a(href=all_of_them.url)[f"All {figures.count(len(problems), noun)} with problems"]]
+        for problems, noun, all_of_them in (
+            (nodes, "node", Request("nodes", show="problems")),
+            (services, "service", Request("services", stack=request.stack, show="problems")),
+        )
+        if len(problems) > _PROBLEMS_PER_KIND
     ]
+    items: list[h.Node] = [[_problem_item(problem) for problem in shown], warnings, links]
     return card(["Needs attention ", h.span(".count")[f"{total:,}"]], h.ul(".problems")[items])
 
 
-def _problem_items(problems: list[_Problem], noun: str, all_of_them: Request) -> Iterator[h.Node]:
-    for problem in sorted(problems, key=lambda each: each.status.tone != "bad")[:_PROBLEMS_PER_KIND]:
-        yield h.li(data_row=True, data_key=problem.url)[
-            badge(problem.status),
-            h.span(".subject")[h.a(href=problem.url)[problem.name], " ", h.span(".muted")[problem.note]],
-            h.span(".detail")[with_code(problem.status.detail)],
-            h.a(".button.small", href=problem.why_url, data_shortcut="w")["Why"],
-        ]
-    if len(problems) > _PROBLEMS_PER_KIND:
-        yield h.li(".more")[h.a(href=all_of_them.url)[f"All {figures.count(len(problems), noun)} with problems"]]
+def _worst_first(problems: list[_Problem]) -> list[_Problem]:
+    return sorted(problems, key=lambda problem: problem.status.tone != "bad")
+
+
+def _problem_item(problem: _Problem) -> h.Node:
+    return h.li(data_row=True, data_key=problem.url)[
+        badge(problem.status),
+        h.span(".subject")[h.a(href=problem.url)[problem.name], " ", h.span(".muted")[problem.note]],
+        h.span(".detail")[with_code(problem.status.detail)],
+        h.a(".button.small", href=problem.why_url, data_shortcut="w")["Why"],
+    ]
 
 
 def _totals(view: ClusterView, request: Request, rows: Sequence[ServiceRow], troubled: int, usage: Usage) -> h.Node:
@@ -108,7 +114,7 @@ def _totals(view: ClusterView, request: Request, rows: Sequence[ServiceRow], tro
         _count_tile("Nodes", ready, len(view.nodes), "ready", Request("nodes").url),
         _count_tile("Services", len(rows) - troubled, len(rows), "healthy", services_url),
         _count_tile("Tasks", running, desired, "running", services_url),
-        _usage_tile("CPU", cpu, f"of {cpu.total:,g} cores"),
+        _usage_tile("CPU", cpu, f"of {figures.core_count(cpu.total)}"),
         _usage_tile("Memory", memory, f"of {figures.memory(memory.total)}"),
     ]
 

@@ -114,7 +114,7 @@ def _charts(view: ClusterView, row: ServiceRow) -> h.Node:
     cpu_note = memory_note = "no recent sample" if row.running else "no task runs"
     if usage is not None:
         cpu, memory = figures.cores(usage.cpu_cores), figures.memory(usage.memory_bytes)
-        cpu_note = f"of {usage.cpu_limit_cores:,.4g} cores" if usage.cpu_limit_cores else "cores"
+        cpu_note = f"of {figures.core_count(usage.cpu_limit_cores)}" if usage.cpu_limit_cores else "cores"
         memory_note = f"of {figures.memory(usage.memory_limit_bytes)}" if usage.memory_limit_bytes else ""
     is_partial = sample is not None and 0 < sample.sampled_tasks < sample.running_tasks
     history, deploys = view.result(_history_query(service)), _deploy_times(view, service)
@@ -130,7 +130,10 @@ def _charts(view: ClusterView, row: ServiceRow) -> h.Node:
                 history_plot(history, "tasks", now=view.now, deploys=deploys),
             ),
         ],
-        h.p(".footnote")[f"Only {sampled_share(sample)}."] if sample and is_partial else None,
+        h.p(".footnote")[
+            h.span[f"Only {sampled_share(sample)}." if sample and is_partial else None],
+            h.span[h.i(".deploy-key"), "Deploy"],
+        ],
     ]
 
 

@@ -111,7 +111,7 @@ def _usage(view: ClusterView, task: Task) -> h.Node:
         tile(
             "CPU",
             figures.cores(usage.cpu_cores),
-            f"of {cpu_limit:.4g} cores" if cpu_limit else "cores, no limit",
+            f"of {figures.core_count(cpu_limit)}" if cpu_limit else "cores, no limit",
             meter(usage.cpu_cores / cpu_limit) if cpu_limit else None,
         ),
         tile(

@@ -98,6 +98,10 @@ def gauge_bar(gauge: Gauge, reason: str) -> h.Node:
     ]
 
 
+def gauge_legend() -> h.Node:
+    return h.p(".footnote")["Bars show usage; ", h.i(".tick"), " marks what is reserved"]
+
+
 def tile(label: str, value: h.Node, note: h.Node = None, body: h.Node = None, *, url: str = "") -> h.Node:
     """Return a card that leads with one figure."""
     element = h.a(".card.tile", href=url) if url else h.section(".card.tile")
