@@ -1,0 +1,279 @@
+"""What the pages show, checked on made-up clusters: content, limits, loading and error states, and escaping."""
+
+import random
+import re
+from collections.abc import Callable, Mapping
+from html.parser import HTMLParser
+from typing import Any
+
+import pytest
+from google.protobuf.json_format import MessageToDict, ParseDict
+from google.protobuf.message import Message
+from lib import dashboard_samples as samples
+from lib.dashboard_samples import SampleCluster
+from msgspec import Struct
+from msgspec.structs import asdict, replace
+
+from pyswarm.cli.dashboard.pages import Request, needs, node_map, parse_url, render
+from pyswarm.cli.dashboard.records import ClusterView, Query, Result, TasksQuery, UsageQuery, Viewer, WhyQuery
+from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.v1 import control_pb2
+
+DOM_NODES_MAX = 10_000 - 200  # index.html has some of its own
+BROKEN = samples.broken_cluster()
+MARKUP = ("<evil>", '"><evil a="', "' evil='", '" evil="', "</title></svg><evil>", "`<evil>`", "\x1b[2J\u202e<evil>")
+UNCHANGED = ("", STACK_LABEL, "0 3 * * *", "UTC", "HELD", "LEADER", "FOLLOWER")
+"""Texts that must keep their meaning: none, a label's key, a validated schedule, and enumerations."""
+
+
+class Document(HTMLParser):
+    """A rendered page. `nodes` counts elements and text nodes."""
+
+    def __init__(self, view: ClusterView, request: Request) -> None:
+        super().__init__()
+        self.elements: list[tuple[str, dict[str, str | None]]] = []
+        self.texts: list[str] = []
+        self.fragments = render(view, request).fragments
+        for html in self.fragments.values():
+            self.feed(html)
+        self.close()
+        self.text, self.nodes = " ".join(" ".join(self.texts).split()), len(self.elements) + len(self.texts)
+
+    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
+        self.elements.append((tag, dict(attrs)))
+
+    def handle_data(self, data: str) -> None:
+        self.texts.append(data)
+
+    def values(self, attribute: str) -> list[str]:
+        return [attributes[attribute] or "" for _, attributes in self.elements if attribute in attributes]
+
+    def count(self, class_name: str) -> int:
+        return sum(class_name in classes.split() for classes in self.values("class"))
+
+
+def show(cluster: SampleCluster, url: str) -> Document:
+    request = parse_url(url)
+    return Document(cluster.view_for(request), request)
+
+
+def test_the_overview_lists_problems_before_the_nodes() -> None:
+    text = show(BROKEN, "/").text
+    problems = text[text.index("Needs attention 4") : text.index("5 of 6 ready")]
+    assert "Down w3 4 minutes ago heartbeat timeout" in problems
+    assert f"Degraded shop_web 5/6 {samples.NO_ROOM}" in problems
+    assert "Down shop_worker 0/2 task: non-zero exit (137): out of memory" in problems
+    assert "shop_api" not in problems, "a rolling update is no problem"
+    assert "Waiting for a node shop_web." in text
+
+
+def test_the_overview_reports_good_health_only_while_it_can_read_the_cluster() -> None:
+    healthy = samples.healthy_cluster()
+    assert "Nothing needs attention" in show(healthy, "/").text
+    unreadable = replace(healthy, view=replace(healthy.view, outage="no quorum"))
+    assert "Nothing needs attention" not in show(unreadable, "/").text
+
+
+@pytest.mark.parametrize(
+    ("url", "shown", "left_out"),
+    [
+        ("/?stack=ops", "ops_grafana.1", "shop_web"),
+        ("/services?stack=ops", "ops_grafana", "shop_web"),
+        ("/services?show=problems", "shop_worker", "shop_db"),
+        ("/services?q=POSTGRES", "shop_db", "shop_web"),
+        ("/services?q=nothing", "No services match", "shop_web"),
+        ("/services", "3/4 auto 2-10", "sha256"),
+        ("/services/gone", "There is no service gone", "Scale"),
+        ("/services/shop_web", "--reserve-memory 1G", "FITS"),
+        ("/services/shop_db", "Roll back", "Full explanation"),
+        ("/services/shop_worker?show=history", "out of memory", "No tasks"),
+        ("/services/shop_web?page=9", "Go to the first page", "shop_web.1"),
+        ("/services/shop_web?tab=spec", "env PASSWORD changed", "hunter2"),
+        ("/services/shop_web?tab=spec", "web:2.4.1-rc1 → registry", "swordfish"),
+        ("/services/shop_web?tab=why", "resources: needs 2GiB", "With history"),
+        ("/tasks/gone", "There is no task gone", "Open shell"),
+        ("/nodes?show=problems", "10.0.0.7", "10.0.0.2"),
+        ("/nodes?q=zone%3Db", "10.0.0.3", "10.0.0.2"),
+        ("/nodes/m1?tab=details", "Quorum held", "With history"),
+        ("/events?show=node", "DiskFull", "shop_worker"),
+        ("/events?q=failed", "out of memory", "DiskFull"),
+        ("/events", "image shop/web:2.4.0 → shop/web:2.4.1", "state.old"),
+        ("/audit?show=refused", "bob is a viewer", "stack.deploy"),
+        ("/search?q=redis", "shop_cache", "shop_web"),
+        ("/search?q=10.0.0.5", "w1", "w2"),
+        ("/search?q=zzz", "Nothing matches", "shop_web"),
+        ("/elsewhere", "Page not found", "shop_web"),
+    ],
+)
+def test_a_url_selects_what_is_shown(url: str, shown: str, left_out: str) -> None:
+    text = show(BROKEN, url).text
+    assert shown in text
+    assert left_out not in text
+
+
+def test_a_failed_task_shows_its_exit_code_and_offers_no_shell() -> None:
+    page = show(BROKEN, f"/tasks/{BROKEN.tasks[-1].id}")
+    assert "Exit code 137 (out of memory)" in page.text
+    assert "The task is not running." in page.values("title")
+    assert not [url for url in page.values("href") if url.startswith("/terminal")]
+
+
+def test_a_viewer_gets_disabled_actions_and_does_not_ask_for_the_audit_log() -> None:
+    cluster = replace(BROKEN, view=replace(BROKEN.view, viewer=Viewer("bob", UserRole.VIEWER)))
+    page = show(cluster, "/services/shop_db")
+    assert page.values("aria-disabled") == ["true"] * len(page.values("data-action")) != []
+    assert "s" not in page.values("data-shortcut")
+    assert "s" in show(BROKEN, "/services/shop_db").values("data-shortcut")
+    assert needs(cluster.view, Request("audit")) == []
+    assert "Only admins can read the audit log" in show(cluster, "/audit").text
+
+
+def test_search_asks_the_managers_only_for_what_could_be_a_task() -> None:
+    assert needs(BROKEN.view, Request("search", query="shop_w")) == []
+    assert needs(BROKEN.view, Request("search", query="shop_web.2")) == [WhyQuery("shop_web.2")]
+    cluster = replace(BROKEN, explanation=control_pb2.Explanation(kind="task", id="abc", name="shop_web.2"))
+    assert "/tasks/abc" in show(cluster, "/search?q=shop_web.2").values("href")
+
+
+def test_a_missing_sample_is_not_shown_as_zero() -> None:
+    page = show(BROKEN, "/nodes?q=w3")
+    assert page.values("aria-label").count("No sample: the node is not ready") == 3
+    assert "0%" not in page.text
+
+
+def test_usage_that_cannot_be_refreshed_is_not_shown_as_current() -> None:
+    view, query = BROKEN.view_for(Request("nodes")), UsageQuery(with_nodes=True)
+    stale = replace(view, results={**view.results, query: Result(view.result(query).value, "no leader")})
+    text = Document(stale, Request("nodes")).text
+    assert "Could not load resource usage. no leader" in text
+    assert "%" not in text
+
+
+@pytest.mark.parametrize("cluster", [BROKEN, samples.empty_cluster()], ids=["broken", "empty"])
+def test_every_page_reads_only_what_it_asks_for_and_renders_while_that_loads_or_fails(cluster: SampleCluster) -> None:
+    class Strict(dict[Query[Any], Result[Any]]):
+        def get(self, query: Query[Any]) -> Result[Any] | None:  # type: ignore[override]
+            return self[query]
+
+    for request in cluster.requests():
+        view = cluster.view_for(request)
+        page = Document(replace(view, results=Strict(view.results)), request)
+        assert page.count("loading") == 0
+        ids = page.values("id")
+        assert len(set(ids)) == len(ids)
+        assert set(page.fragments) - {"app"} <= set(ids)
+        assert not page.values("style")
+        assert "Could not" not in Document(cluster.view, request).text
+        if any(not isinstance(query, WhyQuery) for query in view.results):
+            failed = replace(view, results=dict.fromkeys(view.results, Result(error="no leader")))
+            assert "no leader" in Document(failed, request).text, request
+
+
+def test_a_page_at_rest_does_not_change_from_second_to_second() -> None:
+    for request in (Request("overview"), Request("service", "shop_web"), Request("events")):
+        view = BROKEN.view_for(request)
+        assert render(replace(view, now=view.now + 1), request) == render(replace(view, now=view.now + 2), request)
+
+
+def test_lists_are_paged_at_200_rows() -> None:
+    cluster = samples.large_cluster(230, service_count=1, replicas=230)
+    for url in ("/nodes", "/services/team0_app0"):
+        first, second = show(cluster, url), show(cluster, f"{url}?page=2")
+        assert "1 to 200 of 230" in first.text
+        assert "201 to 230 of 230" in second.text
+        assert len(first.values("data-row")) - len(second.values("data-row")) == 170
+        assert first.nodes <= DOM_NODES_MAX
+
+
+def test_nodes_become_cells_above_100() -> None:
+    most = show(samples.large_cluster(100, service_count=20, replicas=node_map.CHIPS_MAX // 20), "/")
+    assert (most.count("node"), most.count("chip")) == (100, node_map.CHIPS_MAX)
+    assert most.nodes <= DOM_NODES_MAX
+    more = samples.large_cluster(101, service_count=1, replicas=1)
+    assert show(more, "/").count("node") == 0
+    assert {f"/nodes/{id}" for id in more.view.nodes} <= set(show(more, "/").values("href"))
+    assert not [query for query in needs(more.view, Request()) if isinstance(query, TasksQuery)]
+
+
+@pytest.mark.long
+def test_no_page_exceeds_the_dom_limit_with_5000_nodes_and_150000_tasks() -> None:
+    cluster = samples.large_cluster(5000, service_count=2000, replicas=75)
+    cluster = replace(
+        cluster, events=cluster.events * 125, audit=replace(cluster.audit, records=cluster.audit.records * 333)
+    )
+    sizes = {request.url: Document(cluster.view_for(request), request).nodes for request in cluster.requests()}
+    assert 5000 < sizes["/"] <= max(sizes.values()) <= DOM_NODES_MAX, sizes
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_markup_in_any_field_stays_text(seed: int) -> None:
+    """Seed 0 puts markup into every text. The others leave some alone, so that pages still recognize their keywords."""
+
+    def with_markup(text: str) -> str:
+        rng = random.Random(f"{seed} {text}")
+        return text if seed and rng.random() < 0.4 else rng.choice(MARKUP) + text
+
+    cluster = _map_texts(BROKEN, with_markup)
+    cluster = replace(
+        cluster, revisions={task.revision_id: next(iter(cluster.revisions.values())) for task in cluster.tasks}
+    )
+    cluster = replace(cluster, view=replace(cluster.view, warnings=MARKUP))
+    filters = [Request(page, stack=text, show=text, query=text) for page in ("services", "search") for text in MARKUP]
+    pages = [Document(cluster.view_for(request), request) for request in cluster.requests() + filters]
+    pages.append(
+        Document(replace(cluster.view, results={UsageQuery(with_nodes=True): Result(error=MARKUP[0])}), Request())
+    )
+    for page in pages:
+        assert not [element for element in page.elements if "evil" in " ".join([element[0], *element[1]])]
+        assert not re.search("[\x1b\u202e]", "".join(page.fragments.values()))
+        assert all(url.startswith(("/", "http://10.0.")) and not url.startswith("//") for url in page.values("href"))
+    assert sum("<evil" in page.text for page in pages) > len(pages) / 2
+
+
+def _map_texts(value: Any, change: Callable[[str], str], *, keeps_keys: bool = False) -> Any:
+    """Return a copy with every text changed, at any depth."""
+    if isinstance(value, str):
+        return value if value in UNCHANGED else change(value)
+    if isinstance(value, Message):
+        return ParseDict(
+            _map_texts(MessageToDict(value), lambda text: text if text.isdigit() else change(text), keeps_keys=True),
+            type(value)(),
+        )
+    if isinstance(value, Struct):
+        return replace(value, **{name: _map_texts(item, change) for name, item in asdict(value).items()})
+    if isinstance(value, Mapping):
+        return {
+            key if keeps_keys else _map_texts(key, change): _map_texts(item, change, keeps_keys=keeps_keys)
+            for key, item in value.items()
+        }
+    if isinstance(value, tuple | list):
+        return type(value)(_map_texts(item, change, keeps_keys=keeps_keys) for item in value)
+    return value
+
+
+def test_any_url_parses_and_its_request_survives_a_round_trip() -> None:
+    rng = random.Random(0)
+    words = (
+        "/",
+        "/",
+        "services",
+        "nodes",
+        "tasks",
+        "?",
+        "&",
+        "q=",
+        "page=",
+        "tab=",
+        "2",
+        "9" * 30,
+        "²",
+        "%",
+        "%2F",
+        "é",
+        " ",
+    )
+    for _ in range(2000):
+        request = parse_url("".join(rng.choices(words, k=rng.randrange(9))))
+        assert parse_url(request.url) == request
+    assert parse_url("/services/a%2Fb?tab=logs&page=3") == Request("service", "a/b", "logs", page_number=3)
