@@ -1,14 +1,12 @@
 """Client for the Usage service. `channel` is a `ControlClient`'s."""
 
-import asyncio
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason, Unavailable
-from pyswarm.proto.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.v1 import usage_pb2 as pb
 
 _POLLS_PER_PERIOD: Final = 2
@@ -23,8 +21,18 @@ async def get_usage(channel: Any, request: pb.GetUsageRequest) -> pb.GetUsageRes
     return response
 
 
-async def watch_usage(channel: Any, request: pb.GetUsageRequest) -> AsyncIterator[pb.GetUsageResponse]:
-    """Yield the latest figures at once and then periodically, also across a change of leader."""
+async def watch_usage(
+    channel: Any, request: pb.GetUsageRequest, *, on_failure: Callable[[Unavailable], None] | None = None
+) -> AsyncIterator[pb.GetUsageResponse]:
+    """Yield the latest figures at once and then periodically, also across a change of leader.
+
+    `on_failure` is called before each retry. Raises Unavailable when no leader has answered for a minute.
+    """
+    # Not at the top: a single call works without asyncio, which is slow to import.
+    import asyncio
+
+    from pyswarm.proto.rpc.reconnect import ReconnectPolicy
+
     response, retry = await get_usage(channel, request), ReconnectPolicy()
     while True:
         yield response
@@ -35,6 +43,8 @@ async def watch_usage(channel: Any, request: pb.GetUsageRequest) -> AsyncIterato
                 response = await get_usage(channel, request)
                 break
             except Unavailable as failure:
+                if on_failure is not None:
+                    on_failure(failure)
                 await retry.wait_or_raise(failure)
 
 

@@ -1,0 +1,149 @@
+"""`service stats`, `node stats` and `top`: usage figures as rows (pure). An unknown figure is `--`, never zero."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from pyswarm.cli.view.table import SHORT_ID, Column, Row, column
+from pyswarm.common.values.human import binary_size, size
+from pyswarm.proto.v1 import usage_pb2 as pb
+
+UNKNOWN: Final = "--"
+NOTES_MAX: Final = 5
+
+_PRESSURE_COLUMN: Final = column("WAITING CPU/MEM/IO", "Pressure")
+_USAGE_COLUMNS: Final = (
+    column("CPU", "CPU"),
+    column("OF LIMIT", "CPUPerc"),
+    column("MEMORY", "MemUsage"),
+    column("OF LIMIT", "MemPerc"),
+    column("NET RX/TX", "NetIO"),
+    _PRESSURE_COLUMN,
+)
+SERVICE_COLUMNS: Final[Sequence[Column]] = (column("NAME", "Name"), column("TASKS", "Tasks"), *_USAGE_COLUMNS)
+TASK_COLUMNS: Final = (column("NAME", "Name"), column("NODE", "Node"), *_USAGE_COLUMNS)
+NODE_COLUMNS: Final = (
+    column("HOSTNAME", "Hostname"),
+    column("TASKS", "Tasks"),
+    column("CPU", "CPU"),
+    column("RESERVED", "CPUReserved"),
+    column("TOTAL", "CPUTotal"),
+    column("MEMORY", "MemUsage"),
+    column("RESERVED", "MemReserved"),
+    column("TOTAL", "MemTotal"),
+    column("DISK", "Disk"),
+    _PRESSURE_COLUMN,
+)
+
+_REASONS: Final = {
+    pb.MISSING_REASON_PENDING: "the first sample from {node} is due",
+    pb.MISSING_REASON_NODE_DOWN: "{node} is down",
+    pb.MISSING_REASON_OLD_AGENT: "{node} runs an older version; upgrade it",
+    pb.MISSING_REASON_STALE: "{node} is not reporting usage; see its worker's log",
+}
+
+
+def service_rows(response: pb.GetUsageResponse) -> list[Row]:
+    return [
+        {
+            "ID": service.service_id[:SHORT_ID],
+            "Name": service.name,
+            "Stack": service.stack,
+            "Tasks": f"{service.sampled_tasks}/{service.running_tasks}",
+            **_usage_fields(service.usage if service.HasField("usage") else None),
+        }
+        for service in response.services
+    ]
+
+
+def task_rows(response: pb.GetUsageResponse) -> list[Row]:
+    return [
+        {
+            "ID": task.task_id[:SHORT_ID],
+            "Name": task.name,
+            "Service": task.service_name,
+            "Node": task.hostname or task.node_id,
+            **_usage_fields(task.usage if task.HasField("usage") else None),
+        }
+        for task in response.tasks
+    ]
+
+
+def node_rows(response: pb.GetUsageResponse) -> list[Row]:
+    return [_node_row(node) for node in response.nodes]
+
+
+def notes(response: pb.GetUsageResponse) -> list[str]:
+    """Return what the table cannot show: why figures are missing, and OOM kills."""
+    lines = list(_all_notes(response))
+    return lines if len(lines) <= NOTES_MAX else [*lines[:NOTES_MAX], "Further notes are left out."]
+
+
+def _all_notes(response: pb.GetUsageResponse) -> Iterator[str]:
+    for missing in response.missing:
+        tasks = "1 task has" if missing.tasks == 1 else f"{missing.tasks} tasks have"
+        yield f"{tasks} no recent sample: {_explain(missing.reason, missing.hostname or missing.node_id)}."
+    for node in response.nodes:
+        if not node.HasField("usage"):
+            yield f"No recent sample: {_explain(node.missing_reason, node.hostname or node.node_id)}."
+    listed: Iterable[pb.ServiceUsage | pb.TaskUsage] = (*response.services, *response.tasks)
+    for each in listed:
+        if kills := each.usage.oom_kills:
+            processes = "1 process was" if kills == 1 else f"{kills} processes were"
+            yield f"{each.name}: {processes} killed for lack of memory."
+
+
+def _explain(reason: pb.MissingReason.ValueType, node: str) -> str:
+    return _REASONS.get(reason, "{node} has sent none").format(node=node)
+
+
+def _usage_fields(usage: pb.ResourceUsage | None) -> Row:
+    """The text of the columns, and then the plain numbers for scripts, which are None if unknown."""
+    if usage is None:
+        numbers = ("CPUCores", "MemBytes", "NetRxBytesPerSecond", "NetTxBytesPerSecond", "OOMKills")
+        return {each.key: UNKNOWN for each in _USAGE_COLUMNS} | dict.fromkeys(numbers)
+    has_network = usage.HasField("network")
+    received, sent = round(usage.network.received_bytes_per_second), round(usage.network.sent_bytes_per_second)
+    return {
+        "CPU": f"{usage.cpu_cores:.2f}",
+        "CPUPerc": _percent(usage.cpu_cores, usage.cpu_limit_cores),
+        "MemUsage": binary_size(usage.memory_bytes),
+        "MemPerc": _percent(usage.memory_bytes, usage.memory_limit_bytes),
+        "NetIO": f"{size(received)}/s / {size(sent)}/s" if has_network else UNKNOWN,
+        "Pressure": _pressure(usage),
+        "CPUCores": round(usage.cpu_cores, 4),
+        "MemBytes": usage.memory_bytes,
+        "NetRxBytesPerSecond": received if has_network else None,
+        "NetTxBytesPerSecond": sent if has_network else None,
+        "OOMKills": usage.oom_kills,
+    }
+
+
+def _node_row(node: pb.NodeUsage) -> Row:
+    usage, disk = node.usage, node.usage.disk
+    is_known, has_disk = node.HasField("usage"), disk.total_bytes > 0
+    return {
+        "ID": node.node_id,
+        "Hostname": node.hostname,
+        "Tasks": node.running_tasks,
+        "CPU": f"{usage.cpu_cores:.2f}" if is_known else UNKNOWN,
+        "CPUReserved": f"{node.cpu_reserved_cores:.2f}",
+        "CPUTotal": f"{node.cpu_total_cores:g}",
+        "MemUsage": binary_size(usage.memory_bytes) if is_known else UNKNOWN,
+        "MemReserved": binary_size(node.memory_reserved_bytes),
+        "MemTotal": binary_size(node.memory_total_bytes),
+        "Disk": f"{_percent(disk.used_bytes, disk.total_bytes)} of {size(disk.total_bytes)}" if has_disk else UNKNOWN,
+        "Pressure": _pressure(usage),
+        "CPUCores": round(usage.cpu_cores, 4) if is_known else None,
+        "MemBytes": usage.memory_bytes if is_known else None,
+        "DiskUsedBytes": disk.used_bytes if has_disk else None,
+        "DiskTotalBytes": disk.total_bytes if has_disk else None,
+    }
+
+
+def _percent(used: float, limit: float) -> str:
+    return f"{used / limit:.0%}" if limit else UNKNOWN
+
+
+def _pressure(usage: pb.ResourceUsage | pb.MachineUsage) -> str:
+    pressure = usage.pressure
+    return f"{pressure.cpu:.0%} / {pressure.memory:.0%} / {pressure.io:.0%}" if usage.HasField("pressure") else UNKNOWN
