@@ -23,13 +23,14 @@ from typing import Any, cast
 
 from lib.scale.agent_trust import AgentTrust
 from lib.scale.tasks import AgentStats, SimulatedTasks
+from lib.scale.usage import SimulatedSampler
 
 from pyswarm.common import log as logging
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.certificate_files import write_certificates
 from pyswarm.common.pki.csr import make_csr
-from pyswarm.common.rules.agent_features import ROOT_ROTATION
+from pyswarm.common.rules.agent_features import ROOT_ROTATION, USAGE_SAMPLES
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
@@ -81,6 +82,7 @@ class SimulatedAgent:
             addr="",
             on_message=self._on_message,
             contact=contact,
+            usage=SimulatedSampler(self.tasks.running_ids, lambda: sessions.period_seconds).latest,
         )
         self.tasks.is_on = True
         if isinstance(self._certificates, Path):
@@ -105,7 +107,7 @@ class SimulatedAgent:
         # Nothing is ever sent there.
         path = DataPath(address="198.18.0.1", mtu=1500, has_overlay=True, has_mesh=True)
         platform = Platform(architecture="x86_64", os="linux")
-        features = () if self._trust is None else (ROOT_ROTATION,)
+        features = (USAGE_SAMPLES,) if self._trust is None else (ROOT_ROTATION, USAGE_SAMPLES)
         return NodeDescription(
             hostname=self.name, platform=platform, resources=resources, data_path=path, features=features
         )

@@ -96,6 +96,9 @@ class SimulatedTasks:
     def statuses(self) -> dict[str, TaskStatus]:
         return {id: held.status for id, held in self._held.items() if held.status.state > TaskState.ASSIGNED}
 
+    def running_ids(self) -> list[str]:
+        return [id for id, held in self._held.items() if held.status.state is TaskState.RUNNING]
+
     def lose_power(self) -> None:
         """Nothing goes on, and no container is left when the node is back."""
         self.is_on = False
