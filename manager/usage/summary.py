@@ -133,7 +133,8 @@ def _reservation(snapshot: Snapshot, task: Task) -> tuple[int, int]:
 
 
 def _sum_rows(service: ServiceSummary) -> Steps[TaskRow]:
-    total, unlimited = TaskRow(), {}
+    total = TaskRow()
+    unlimited: dict[str, float] = {}
     for _, rows in service.chunks():
         columns = unpack_columns(rows)
         total = TaskRow._make(map(add, total, map(sum, columns.values())))

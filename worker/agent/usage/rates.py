@@ -21,7 +21,9 @@ class Reading(NamedTuple):
 
 
 def container_reading(container: runtime_pb2.Container, stats: runtime_pb2.ContainerStats, *, at: float) -> Reading:
-    has_pressure = all(map(stats.HasField, ("cpu_pressure", "memory_pressure", "io_pressure")))
+    has_pressure = (
+        stats.HasField("cpu_pressure") and stats.HasField("memory_pressure") and stats.HasField("io_pressure")
+    )
     pressures = (stats.cpu_pressure, stats.memory_pressure, stats.io_pressure) if has_pressure else ()
     # On the host's network the runtime returns the whole machine's traffic.
     is_on_host_network = container.config.network_namespace == HOST

@@ -45,6 +45,7 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
         self.is_silent = False
         self.must_end_on_report = False
         self.times: list[float] = []
+        self.usage: list[tuple[str, bytes]] = []
         self.is_duplicate = False
         self.refuses = False
         """Whether the node was removed."""
@@ -63,6 +64,7 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
             if (body := getattr(request, kind)).HasField("conditions"):
                 self.conditions.append((kind, [condition.type for condition in body.conditions.conditions]))
             self.times += [body.time] if body.time else []
+            self.usage += [(session_id, body.usage)] if kind != "open" and body.usage else []
             if request.HasField("open"):
                 opened = pb.SessionMessage(session_id=session_id, heartbeat_period_seconds=self.period)
                 yield pb.SessionResponse(session=opened)
@@ -130,7 +132,7 @@ class Node:
     def __init__(self, socket: Path) -> None:
         self.dispatcher, self.pool, self.reporter = Dispatcher(), Pool(socket), Reporter()
         self.conditions: tuple[NodeCondition, ...] = ()
-        self.agent, self.clock = NoTasks(), SettableClock()
+        self.agent, self.clock, self.usage = NoTasks(), SettableClock(), b""
         self.sessions = Sessions(
             pool=cast(ManagerPool, self.pool),
             agent=cast(Agent, self.agent),
@@ -141,6 +143,7 @@ class Node:
             on_message=self._on_message,
             contact=Contact(),
             conditions=lambda: self.conditions,
+            usage=lambda: self.usage,
             clock=self.clock,
         )
 
@@ -196,6 +199,15 @@ async def test_a_machine_that_is_refused_as_a_duplicate_gives_up_its_tasks(node:
     node.dispatcher.refuses = node.dispatcher.is_duplicate = True
     await eventually(lambda: bool(node.agent.taken))
     assert (node.dispatcher.sessions, node.agent.taken[0].is_complete) == (1, True)
+
+
+async def test_a_usage_sample_is_sent_once_in_each_session(node: Node):
+    node.usage = b"sample"
+    await eventually(lambda: node.dispatcher.beats.qsize() >= 4)
+    node.dispatcher.must_end_on_report = True
+    node.reporter.requeue({"t1": TaskStatus(state=TaskState.RUNNING)})
+    await eventually(lambda: node.dispatcher.reports.qsize() == 2)
+    assert node.dispatcher.usage == [("session1", b"sample"), ("session2", b"sample")]
 
 
 async def test_unchanged_conditions_are_not_sent_again(node: Node):
