@@ -2,11 +2,13 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final
+from operator import attrgetter
+from typing import Any, Final
 
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import overview_pb2 as pb
 
 PAGE_TASKS_MAX: Final = 5000
@@ -14,13 +16,11 @@ PAGE_TASKS_MAX: Final = 5000
 
 def task_page(snapshot: Snapshot, rights: Rights, request: pb.ListTaskPageRequest) -> tuple[list[Task], int]:
     """Return the requested tasks, and the length of the whole list."""
-    node_id = request.node_id
     tasks = [
         task
         for service, of_service in _candidates(snapshot, request)
         if rights.shows(service) and request.stack in ("", service.stack) and request.service_id in ("", service.id)
-        for slot in _slots(of_service)
-        for task in (slot if request.with_history or request.task_id else _current(slot, is_whole=not node_id))
+        for task in _listed(of_service, request)
     ]
     limit = min(request.limit or PAGE_TASKS_MAX, PAGE_TASKS_MAX)
     return tasks[request.offset : request.offset + limit], len(tasks)
@@ -31,7 +31,8 @@ def _candidates(snapshot: Snapshot, request: pb.ListTaskPageRequest) -> Iterator
     if request.task_id:
         task = snapshot.task(request.task_id)
         if task is not None and (service := snapshot.service(task.service_id)) is not None:
-            yield service, [each for each in snapshot.tasks_of_service(service.id) if _slot(each) == _slot(task)]
+            slot_of = _slot_key(task)
+            yield service, [each for each in snapshot.tasks_of_service(service.id) if slot_of(each) == slot_of(task)]
     elif request.node_id:
         by_service: defaultdict[str, list[Task]] = defaultdict(list)
         for task in snapshot.tasks_of_node(request.node_id):
@@ -46,18 +47,24 @@ def _by_name(services: Iterable[Service | None]) -> list[Service]:
     return sorted(filter(None, services), key=lambda service: service.spec.name.casefold())
 
 
-def _slots(tasks: Iterable[Task]) -> Iterator[list[Task]]:
-    """Yield each slot's tasks, the newest first."""
-    slots: defaultdict[int | str, list[Task]] = defaultdict(list)
-    for task in tasks:
-        slots[_slot(task)].append(task)
-    return (slot[::-1] for slot in slots.values())
+def _listed(tasks: Sequence[Task], request: pb.ListTaskPageRequest) -> list[Task]:
+    """Order one service's tasks by slot with the newest first, and leave out the history unless it is requested."""
+    if not tasks:
+        return []
+    slot_of, running = _slot_key(tasks[0]), TaskState.RUNNING
+    newest_first = reversed(tasks)
+    ordered = sorted(newest_first, key=slot_of)
+    if request.with_history or request.task_id:
+        return ordered
+    # Among the tasks of one node, a slot's newest may have been replaced on another node.
+    return [
+        task
+        for index, task in enumerate(ordered)
+        if task.status.state <= running
+        or ((index == 0 or slot_of(ordered[index - 1]) != slot_of(task)) and (task.is_wanted or not request.node_id))
+    ]
 
 
-def _slot(task: Task) -> int | str:
-    return task.slot or task.node_id
-
-
-def _current(slot: list[Task], *, is_whole: bool) -> list[Task]:
-    """If `slot` has only the tasks of one node, its newest may have been replaced on another."""
-    return [task for task in slot if (task is slot[0] and (is_whole or task.is_wanted)) or not task.state.is_terminal]
+def _slot_key(task: Task) -> "attrgetter[Any]":
+    """The slot of a global service's task is its node."""
+    return attrgetter("slot" if task.slot else "node_id")
