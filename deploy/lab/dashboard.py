@@ -43,7 +43,8 @@ async def _serve(lab: Lab, paths: NodePaths, options: Options) -> None:
 def _link_a_manager(lab: Lab, link: Path) -> bool:
     """Return whether a manager runs. The lab is loaded again, because a host that was rebooted is another process."""
     try:
-        hosts = Lab.load(lab.plan.name, labs=lab.directory.parent).hosts.values()
+        # Resolved, because a symbolic link below /proc/PID/root would lead out of the host's mounts.
+        hosts = Lab.load(lab.plan.name, labs=lab.directory.resolve().parent).hosts.values()
     except LabNotFound:
         return False
     for host in hosts:
