@@ -23,7 +23,9 @@ TASKS_PER_STEP: Final = 2_000
 STOPPING: Final = "stopping"
 """A task that was told to stop and has not reported its end. On a lost node, it stays stored as running."""
 
-NODE_STATES: Final = {state: state.name.lower() for state in NodeState if state is not NodeState.UNSET}
+NODE_STATES: Final[Mapping[NodeState, str]] = {
+    state: state.name.lower() for state in NodeState if state is not NodeState.UNSET
+}
 TASK_STATES: Final = (*(state.name.lower() for state in TaskState if state is not TaskState.REMOVE), STOPPING)
 
 _TASK_KEY: Final = attrgetter("service_id", "status.state", "desired_state")
