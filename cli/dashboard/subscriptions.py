@@ -6,11 +6,11 @@ from typing import Any, Final
 
 from pyswarm.cli.dashboard.mirror import error_text
 from pyswarm.cli.dashboard.records import Query, Result
-from pyswarm.proto.errors import PermissionDenied, SwarmError, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, NotLeader, PermissionDenied, SwarmError, Unavailable
 
 RETRY_SECONDS: Final = 2.0
 REFUSED_RETRY_SECONDS: Final = 60.0
-"""Each refused call is recorded in the audit log."""
+"""Each refused call is recorded in the audit log, also one that an older manager does not know."""
 
 
 class Subscriptions:
@@ -48,7 +48,8 @@ class Subscriptions:
             except SwarmError as error:
                 last = self.results.get(query) if isinstance(error, Unavailable) else None
                 self._publish(query, Result(last.value if last else None, error_text(error)))
-                seconds = REFUSED_RETRY_SECONDS if isinstance(error, PermissionDenied) else seconds
+                if isinstance(error, PermissionDenied | FailedPrecondition) and not isinstance(error, NotLeader):
+                    seconds = REFUSED_RETRY_SECONDS
             await asyncio.sleep(seconds)
 
     def _publish(self, query: Query[Any], result: Result[Any]) -> None:
