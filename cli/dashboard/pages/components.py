@@ -192,7 +192,9 @@ def loaded(result: Result[T], subject: str, show: Callable[[T], h.Node]) -> h.No
 
 
 def failure(summary: str, error: str) -> h.Node:
-    return h.p(".notice.status.warn")[h.span[h.strong[summary], " ", with_code(error)]] if error else None
+    if not error:
+        return None
+    return h.p(".notice.status.warn")[h.span[h.strong[summary], " ", with_code(error[0].upper() + error[1:])]]
 
 
 def empty(title: str, hint: h.Node = None) -> h.Node:

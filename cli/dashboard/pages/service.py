@@ -132,7 +132,7 @@ def _charts(view: ClusterView, row: ServiceRow) -> h.Node:
         ],
         h.p(".footnote")[
             h.span[f"Only {sampled_share(sample)}." if sample and is_partial else None],
-            h.span[h.i(".deploy-key"), "Deploy"],
+            h.span[h.i(".deploy-key"), "Deploy"] if history.value else None,
         ],
     ]
 

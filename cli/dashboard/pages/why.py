@@ -6,7 +6,7 @@ from typing import Final
 import htpy as h
 
 from pyswarm.cli.dashboard.pages.components import Column, card, loaded, table, table_row, with_code
-from pyswarm.cli.dashboard.pages.figures import age
+from pyswarm.cli.dashboard.pages.figures import clock_time
 from pyswarm.cli.dashboard.pages.status import Status
 from pyswarm.cli.dashboard.records import ClusterView, WhyQuery
 from pyswarm.cli.view.why import group_nodes_text
@@ -15,7 +15,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 _ENTRIES_MAX: Final = 50
 _SUMMARY_ENTRIES_MAX: Final = 3
 _GROUP_COLUMNS: Final = (Column("Nodes", "name"), Column("Fit"), Column("Reason", "wide"))
-_STEP_COLUMNS: Final = (Column("When", "time"), Column("What happened", "wide"), Column("Why", "wide"))
+_STEP_COLUMNS: Final = (Column("When", "time"), Column("What happened"), Column("Why", "wide"))
 
 
 def why_summary(view: ClusterView, object_id: str, status: Status, url: str) -> h.Node:
@@ -38,7 +38,9 @@ def why_panel(view: ClusterView, object_id: str) -> h.Node:
 def _explanation(explanation: pb.Explanation, now: float) -> h.Node:
     remedies = explanation.remedies[:_ENTRIES_MAX]
     steps = [
-        table_row(_STEP_COLUMNS, str(index), [age(step.at, now) if step.at else "earlier", step.what, step.cause])
+        table_row(
+            _STEP_COLUMNS, str(index), [clock_time(step.at, now) if step.at else "earlier", step.what, step.cause]
+        )
         for index, step in enumerate(explanation.steps[-_ENTRIES_MAX:])
     ]
     groups = [_group_row(index, group) for index, group in enumerate(explanation.groups[:_ENTRIES_MAX])]
@@ -49,7 +51,7 @@ def _explanation(explanation: pb.Explanation, now: float) -> h.Node:
             [h.h3["What would help"], _bullets(remedies)] if remedies else None,
         ],
         table(_GROUP_COLUMNS, groups) if groups else None,
-        table(_STEP_COLUMNS, steps) if steps else None,
+        table(_STEP_COLUMNS, steps, "log") if steps else None,
     ]
 
 

@@ -146,7 +146,7 @@ def test_usage_that_cannot_be_refreshed_is_not_shown_as_current() -> None:
     view, query = BROKEN.view_for(Request("nodes")), UsageQuery(with_nodes=True)
     stale = replace(view, results={**view.results, query: Result(view.result(query).value, "no leader")})
     text = Document(stale, Request("nodes")).text
-    assert "Could not load resource usage. no leader" in text
+    assert "Could not load resource usage. No leader" in text
     assert "%" not in text
 
 
@@ -167,7 +167,7 @@ def test_every_page_reads_only_what_it_asks_for_and_renders_while_that_loads_or_
         assert "Could not" not in Document(cluster.view, request).text
         if any(not isinstance(query, WhyQuery) for query in view.results):
             failed = replace(view, results=dict.fromkeys(view.results, Result(error="no leader")))
-            assert "no leader" in Document(failed, request).text, request
+            assert "No leader" in Document(failed, request).text, request
 
 
 def test_a_page_at_rest_does_not_change_from_second_to_second() -> None:
