@@ -40,7 +40,7 @@ from pyswarm.agent_runtime.service import RuntimeService
 from pyswarm.agent_runtime.shutdown import stop_all_containers
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.daemon.arguments import parse_arguments
+from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.free_memory import trim_heap_when_idle
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
 from pyswarm.common.entropy import SYSTEM_ENTROPY
@@ -63,7 +63,7 @@ _SERVER_STOP_GRACE_SECONDS = 1.0
 def main() -> None:
     shutdown_help = "for host shutdown: stop the node's tasks and containers gracefully within SECONDS, then exit"
     options = {"--end-containers": {"metavar": "SECONDS", "type": float, "help": shutdown_help}}
-    arguments = parse_arguments("pyswarm-runtime", "Images and containers of one node.", options)
+    arguments = read_arguments("pyswarm-runtime", "Images and containers of one node.", options)
     paths = NodePaths.from_environment(arguments.root)
     failure: BaseException | None = None
     try:

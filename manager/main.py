@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 import uvloop
 
 from pyswarm.common import log as logging
-from pyswarm.common.daemon.arguments import parse_arguments
+from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.pki.unlock_key import LOCKED_EXIT_STATUS, parse_unlock_key
@@ -51,7 +51,7 @@ thread; with Python's default of 5 ms, one such wait took as long as ten writes.
 def main() -> None:
     """Entry point of `pyswarm-manager`."""
     options = {"--unlock-keys-on-stdin": {"action": "store_true", "help": "read unlock keys, one per line, until EOF"}}
-    arguments = parse_arguments("pyswarm-manager", "the manager daemon; pyswarmd starts it on managers", options)
+    arguments = read_arguments("pyswarm-manager", "the manager daemon; pyswarmd starts it on managers", options)
     # gRPC must not be imported before its core's log output is redirected.
     core_log.install()
     from pyswarm.manager.daemon import ManagerDaemon

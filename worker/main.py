@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import uvloop
 
 from pyswarm.common import log as logging
-from pyswarm.common.daemon.arguments import parse_arguments
+from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.free_memory import trim_heap_when_idle
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
@@ -146,7 +146,7 @@ async def _run(paths: NodePaths, settings: NodeSettings) -> None:
 
 def main() -> None:
     """Entry point of `pyswarm-worker`."""
-    arguments = parse_arguments("pyswarm-worker", "the worker daemon; pyswarmd starts it on every node")
+    arguments = read_arguments("pyswarm-worker", "the worker daemon; pyswarmd starts it on every node")
     paths = NodePaths.from_environment(arguments.root)
     settings = load_startup_settings(paths, component="worker")
     gc.freeze()

@@ -19,7 +19,7 @@ import os
 import signal
 
 from pyswarm.common import log as logging
-from pyswarm.common.daemon.arguments import parse_arguments
+from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.node import lock_file
 from pyswarm.common.node.interpreter import check_interpreter
 from pyswarm.common.timeouts import repair_timeouts
@@ -88,7 +88,7 @@ def main() -> None:
         "--validate": {"action": "store_true", "help": "check config.toml and exit"},
         "--can-notify": {"action": "store_true", "help": "exit with status 0: this version supports sd_notify"},
     }
-    arguments = parse_arguments("pyswarmd", "the node supervisor", options)
+    arguments = read_arguments("pyswarmd", "the node supervisor", options)
     if arguments.can_notify:
         return
     if arguments.validate:

@@ -10,7 +10,7 @@ from types import MappingProxyType, SimpleNamespace
 from typing import Any
 
 
-def parse_arguments(
+def read_arguments(
     program: str, description: str, options: Mapping[str, Mapping[str, Any]] = MappingProxyType({})
 ) -> Any:
     """Return a namespace with `root` and `options`, which are argparse's keywords by flag. Absent ones are None."""

@@ -49,8 +49,8 @@ def test_the_runtime_starts_without_argparse_and_ca_certificates():
 import os, sys
 import pyswarm.agent_runtime.main
 from aiohttp import connector
-from pyswarm.common.daemon.arguments import parse_arguments
-arguments = parse_arguments("daemon", "", {"--end-containers": {}})
+from pyswarm.common.daemon.arguments import read_arguments
+arguments = read_arguments("daemon", "", {"--end-containers": {}})
 assert (arguments.root, arguments.end_containers, "argparse" in sys.modules) == ("/node", None, False)
 assert connector._SSL_CONTEXT_VERIFIED.cert_store_stats()["x509"] == 0
 assert os.environ.get("SSL_CERT_FILE") != os.devnull
