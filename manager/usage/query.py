@@ -1,4 +1,4 @@
-"""Answer `GetUsage` from a summary: select what the caller may see and has asked for, sort it and cut it (pure)."""
+"""Answer `GetUsage` from a summary: select what the caller may see and has asked for, sort it and cut it (no I/O)."""
 
 import heapq
 from collections import Counter

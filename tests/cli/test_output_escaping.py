@@ -153,6 +153,7 @@ RAW_WRITERS = {
     "cli/commands/images/transfer.py",  # an archive
     "cli/commands/images/commit_export.py",  # an archive
     "cli/commands/shared.py",  # templates
+    "cli/commands/usage.py",  # clears the screen
     "cli/output.py",
     "cli/progress/reporter.py",  # the redrawn progress
     "cli/view/logs.py",  # logs
