@@ -316,6 +316,7 @@ class ManagerDaemon:
             clock=self._clock,
             open_channel=self._open_api,
         )
+        mutual = LeaderForwarder(self._leadership, self._open_api, refusal=lambda: engine.removal)
         servicers = build_servicers(
             config,
             engine=engine,
@@ -323,6 +324,7 @@ class ManagerDaemon:
             writer=writer,
             broker=self._broker,
             audit=audit,
+            forwarder=mutual,
             signer=Signer(self._clock, own_certificates=partial(certificates_of, self._certificate_source)),
             clock=self._clock,
             check_time=self._clock_monitor.check_trusted,
@@ -331,7 +333,6 @@ class ManagerDaemon:
             fetch_report=self._fetch_report,
         )
         self._leaders_ca.local_renew = servicers.ca.renew
-        mutual = LeaderForwarder(self._leadership, self._open_api, refusal=lambda: engine.removal)
         bootstrap = LeaderForwarder(self._leadership, self._open_bootstrap, refusal=lambda: engine.removal)
         gate = partial(
             AuthInterceptor,

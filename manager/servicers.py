@@ -24,8 +24,10 @@ from pyswarm.manager.config import ManagerConfig
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.servicer import DispatcherServicer
 from pyswarm.manager.raft.engine import RaftEngine
+from pyswarm.manager.relay.servicer import RelayServicer
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.rpc.forward import LeaderForwarder
 from pyswarm.proto.rpc.server import (
     AddServicer,
 )
@@ -61,6 +63,7 @@ def build_servicers(
     writer: Writer,
     broker: LogBroker,
     audit: AuditServicer,
+    forwarder: LeaderForwarder,
     signer: Signer,
     clock: Clock,
     check_time: Callable[[], None],
@@ -89,8 +92,17 @@ def build_servicers(
     user_bootstrap = UserBootstrapServicer(
         store=store, writer=writer, consensus=engine, signer=signer, clock=clock, check_time=check_time
     )
+    relay = RelayServicer(
+        store=store,
+        consensus=engine,
+        broker=broker,
+        recorder=audit.recorder,
+        forwarder=forwarder,
+        entropy=SYSTEM_ENTROPY,
+    )
     shared: list[AddServicer] = [
         audit.add_to_server,
+        relay.add_to_server,
         OverviewServicer(store, engine, clock).add_to_server,
         lambda s: ca_pb2_grpc.add_CAStatusServicer_to_server(CAStatusServicer(store, signer), s),
         lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s),

@@ -141,6 +141,9 @@ WITHOUT_STACK = {
 }
 """They act on no stack's object. tests/manager/access searches responses for other stacks' names."""
 
+NEED_TASKS = {"Relay.Authorize", "Relay.ListProcesses", "Relay.Open"}
+"""They need a running container: tests/manager/relay/test_streams.py calls them in and out of a scope."""
+
 REQUESTS = READS | WRITES | NEED_NODES
 ACCESS = documented_access()
 SCOPED = {m.full_name.removeprefix("pyswarm.v1."): m for m in every_method() if ACCESS[path_of(m)].scoped}
@@ -172,7 +175,7 @@ async def respond(channel: grpc.aio.Channel, method: MethodDescriptor, request: 
 
 
 def test_every_method_for_scoped_users_is_covered():
-    assert SCOPED.keys() == REQUESTS.keys() | WITHOUT_STACK
+    assert SCOPED.keys() == REQUESTS.keys() | WITHOUT_STACK | NEED_TASKS
 
 
 @pytest.mark.parametrize("target", ["leader", "follower"])
