@@ -128,6 +128,7 @@ EXAMPLES: Mapping[str, str] = {
     "logout": "pyswarm logout registry.example",
     "events": "pyswarm events --since 10m",
     "audit": "pyswarm audit --since 1h --user alice",
+    "dashboard": "pyswarm dashboard --read-only",
     "why": "pyswarm why web.1",
     "doctor": "pyswarm doctor 10.0.0.1",
     "info": "pyswarm info",

@@ -55,6 +55,7 @@ _ALL: Mapping[str, Lazy] = {
     "logout": Lazy(f"{_COMMANDS}.images.login:logout", "Log out from a registry"),
     "events": Lazy(f"{_COMMANDS}.events:events", "Stream real-time events from the cluster"),
     "audit": Lazy(f"{_COMMANDS}.audit:audit", "Show who changed what, and what was refused"),
+    "dashboard": Lazy(f"{_COMMANDS}.dashboard:dashboard", "Show the cluster in a browser"),
     "why": Lazy(f"{_COMMANDS}.why:why", "Explain the state of a task, a service or a node"),
     "raft": Lazy(f"{_COMMANDS}.membership.raft:raft", "Show Raft status and rotate its encryption key"),
     "info": Lazy(f"{_COMMANDS}.info:info", "Show this node, its daemons and its cluster"),
