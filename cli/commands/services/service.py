@@ -8,6 +8,18 @@ from pyswarm.cli.lazy_group import Lazy
 _COMMANDS = "pyswarm.cli.commands"
 _LAZY = {
     "create": Lazy(f"{_COMMANDS}.services.create:create", "Create a new service and wait until its tasks are running."),
+    "attach": Lazy(
+        f"{_COMMANDS}.tasks.attach:attach",
+        "Attach local standard input, output, and error streams to a running task on any node.",
+    ),
+    "cp": Lazy(
+        f"{_COMMANDS}.tasks.cp:copy", "Copy files/folders between a running task on any node and the local filesystem."
+    ),
+    "exec": Lazy(f"{_COMMANDS}.tasks.exec:execute", "Execute a command in a running task on any node."),
+    "port-forward": Lazy(
+        f"{_COMMANDS}.tasks.port_forward:port_forward", "Forward local TCP ports to a task on any node, until Ctrl-C."
+    ),
+    "top": Lazy(f"{_COMMANDS}.tasks.top:top", "Display the running processes of a task on any node."),
     "logs": Lazy(f"{_COMMANDS}.services.logs:logs", "Fetch the logs of a service or task."),
     "rebalance": Lazy(
         f"{_COMMANDS}.services.rebalance:rebalance",
