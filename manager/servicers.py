@@ -27,6 +27,7 @@ from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.relay.servicer import RelayServicer
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.manager.usage.servicer import UsageServicer
 from pyswarm.proto.rpc.forward import LeaderForwarder
 from pyswarm.proto.rpc.server import (
     AddServicer,
@@ -104,6 +105,7 @@ def build_servicers(
         audit.add_to_server,
         relay.add_to_server,
         OverviewServicer(store, engine, clock).add_to_server,
+        UsageServicer(store=store, consensus=engine, clock=clock, dispatcher=dispatcher).add_to_server,
         lambda s: ca_pb2_grpc.add_CAStatusServicer_to_server(CAStatusServicer(store, signer), s),
         lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s),
         lambda s: layers_pb2_grpc.add_ClusterImagesServicer_to_server(images, s),

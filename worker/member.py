@@ -36,6 +36,7 @@ from pyswarm.worker.agent.logs import LogPublisher
 from pyswarm.worker.agent.relay.dialer import RelayDialer
 from pyswarm.worker.agent.role import NodeRole, RoleState
 from pyswarm.worker.agent.tasks.journal import Journal
+from pyswarm.worker.agent.usage.sampler import UsageSampler
 from pyswarm.worker.conditions.exits import report_exits
 from pyswarm.worker.conditions.monitor import ConditionMonitor
 from pyswarm.worker.conditions.probes import NodeProbes
@@ -128,7 +129,13 @@ class ClusterMember:
             network_conditions=network.conditions,
         )
         self._monitor = ConditionMonitor(probes.all())
-        self._sessions = Sessions(
+        self._usage = UsageSampler(
+            containers=self._agent.running_containers,
+            get_stats=runtime.stats,
+            data_directory=paths.runtime,
+            heartbeat_period_seconds=lambda: self._sessions.period_seconds,
+        )
+        self._sessions: Sessions = Sessions(
             pool=self._pool,
             agent=self._agent,
             reporter=self._reporter,
@@ -141,6 +148,7 @@ class ClusterMember:
             problems=self._network.problems,
             layers_port=self._layers.port,
             conditions=self._monitor.conditions,
+            usage=self._usage.latest,
             instance=Instance(paths),
         )
         self._trust = TrustFollower(
@@ -173,6 +181,7 @@ class ClusterMember:
                 group.create_task(self._relay.run(), name="relay")
                 group.create_task(self._role.run(), name="role")
                 group.create_task(self._monitor.run(), name="conditions")
+                group.create_task(self._usage.run(), name="usage")
                 exits = report_exits(self._journal, self._reporter, self._paths.containers, self._monitor.conditions)
                 group.create_task(exits, name="report-exits")
                 hold = partial(hold_image, ensure_image=self._agent.images.ensure, pool=self._pool)

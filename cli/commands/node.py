@@ -25,6 +25,7 @@ from pyswarm.cli.commands.shared import (
     run_for_each,
 )
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION, ROLE
+from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_nodes
@@ -37,9 +38,12 @@ from pyswarm.proto.model.states import Availability, Role
 
 NODE_FILTERS = ("id", "name", "role", "membership", "node.label", "label")
 _CHOICES = {"role": ("worker", "manager"), "membership": ("accepted", "pending")}
+_LAZY = {
+    "stats": Lazy("pyswarm.cli.commands.usage:node_stats", "Display the resource usage of all or the named nodes.")
+}
 
 
-@click.group(cls=CommandGroup, help="Manage the cluster's nodes.")
+@click.group(cls=CommandGroup, lazy=_LAZY, help="Manage the cluster's nodes.")
 def node() -> None:
     pass
 

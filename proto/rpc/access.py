@@ -25,6 +25,7 @@ from pyswarm.proto.v1 import (
     relay_pb2,
     root_rotation_pb2,
     runtime_pb2,
+    usage_pb2,
     users_pb2,
 )
 
@@ -44,6 +45,7 @@ _FILES = (
     relay_pb2,
     root_rotation_pb2,
     runtime_pb2,
+    usage_pb2,
     users_pb2,
 )
 _ROLE_NAMES = {"manager": Role.MANAGER, "worker": Role.WORKER}

@@ -192,6 +192,11 @@ class Agent:
         """Return every task's status: a new session reports those that the leader lacks (swarm mistake 48)."""
         return {id: c.status for id, c in self._controllers.items() if c.status.state > TaskState.ASSIGNED}
 
+    def running_containers(self) -> dict[str, pb.Container]:
+        """Return the containers of tasks that are running or paused, by task id."""
+        states = (pb.CONTAINER_RUNNING, pb.CONTAINER_PAUSED)
+        return {id: c for id, c in self._containers.items() if id in self._controllers and c.state in states}
+
     async def end_tasks(self) -> None:
         """Stop every task gracefully and start no new ones, for machine shutdown. The final states are journaled."""
         self._is_ending = True

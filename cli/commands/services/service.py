@@ -30,6 +30,10 @@ _LAZY = {
     "update": Lazy(f"{_COMMANDS}.services.update:update", "Update a service and wait for it to converge."),
     "ls": Lazy(f"{_COMMANDS}.services.ls:list_services", "List services."),
     "ps": Lazy(f"{_COMMANDS}.services.ps:ps", "List the tasks of one or more services."),
+    "stats": Lazy(
+        f"{_COMMANDS}.usage:service_stats",
+        "Display the resource usage of all services, or of the tasks of the named ones.",
+    ),
     "inspect": Lazy(f"{_COMMANDS}.services.inspect:inspect", "Display detailed information on one or more services."),
     "rm": Lazy(f"{_COMMANDS}.services.remove:remove", "Remove one or more services."),
 }

@@ -1,0 +1,43 @@
+"""`service stats`, `node stats` and `top`: their tables, and a real manager's answers."""
+
+import json
+from typing import Any
+
+from lib.builders import a_service
+from lib.user_cluster import user_cluster
+
+from pyswarm.cli.view.table import render_list
+from pyswarm.cli.view.usage import SERVICE_COLUMNS, notes, service_rows
+from pyswarm.manager.store.changes import Create
+from pyswarm.proto.v1 import usage_pb2 as pb
+
+
+def test_unknown_figures_are_dashes_with_a_reason():
+    usage = pb.ResourceUsage(cpu_cores=1.42, cpu_limit_cores=2, memory_bytes=612 << 20, oom_kills=2, network={})
+    response = pb.GetUsageResponse(
+        services=[
+            pb.ServiceUsage(name="web", running_tasks=6, sampled_tasks=5, usage=usage),
+            pb.ServiceUsage(name="db", running_tasks=1),
+        ],
+        missing=[pb.MissingSamples(hostname="w3", reason=pb.MISSING_REASON_NODE_DOWN, tasks=2)],
+    )
+    _, web, db = (" ".join(line.split()) for line in render_list(service_rows(response), SERVICE_COLUMNS).splitlines())
+    assert (web, db) == ("web 5/6 1.42 71% 612MiB -- 0B/s / 0B/s --", "db 0/1 -- -- -- -- -- --")
+    assert notes(response) == [
+        "2 tasks have no recent sample: w3 is down.",
+        "web: 2 processes were killed for lack of memory.",
+    ]
+    assert service_rows(response)[0].keys() == service_rows(response)[1].keys()
+
+
+def test_the_commands_print_once_without_a_terminal_and_refuse_bad_input(pyswarm: Any):
+    with user_cluster() as cluster:
+        pyswarm.paths = cluster.leader.paths
+        cluster.write(Create(a_service("web", replicas=0, version=0)))
+        row = json.loads(pyswarm.ok("service", "stats", "--format", "json", "--sort", "cpu"))
+        assert (row["Name"], row["Tasks"], row["CPUCores"]) == ("web", "0/0", None)
+        assert pyswarm.ok("node", "stats", "self", "--format", "{{.ID}} {{.CPU}}") == f"{cluster.leader.node_id} --\n"
+        assert pyswarm.ok("top").split()[:3] == ["NAME", "NODE", "CPU"]
+        assert "no such service: db" in pyswarm.fails("service", "stats", "db")
+        assert "do not apply to a container" in pyswarm.fails("top", "--sort", "cpu", "abcd")
+        assert pyswarm.run("top", "--nonsense").status != 0
