@@ -34,6 +34,7 @@ from pyswarm.manager.clock.monitor import ClockMonitor
 from pyswarm.manager.config import ManagerConfig
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.identity_guard import DuplicateFilter
+from pyswarm.manager.leader.autoscaler import Autoscaler
 from pyswarm.manager.leader.dead_nodes import remove_dead_nodes
 from pyswarm.manager.leader.leadership import during_leadership, follow_addresses
 from pyswarm.manager.leader.loop import lead
@@ -118,6 +119,7 @@ class ManagerDaemon:
         self._auditor = Auditor(store=self._store, logs=audit_logs, clock=self._clock, node_id=config.node_id)
         self._broker = LogBroker(store=self._store, entropy=SYSTEM_ENTROPY)
         self._edge: Dispatcher | None = None
+        self._autoscaler: Autoscaler | None = None
         self._engine: RaftEngine | None = None
         self._leaders_ca = LeadersCA(
             self._leadership, shown=lambda: self._certificate_source, open_api=self._open_api, clock=self._clock
@@ -331,6 +333,7 @@ class ManagerDaemon:
             dispatcher=lambda: self._edge,
             ping=self._ping,
             fetch_report=self._fetch_report,
+            autoscale_status=lambda id: self._autoscaler.statuses.get(id) if self._autoscaler else None,
         )
         self._leaders_ca.local_renew = servicers.ca.renew
         bootstrap = LeaderForwarder(self._leadership, self._open_bootstrap, refusal=lambda: engine.removal)
@@ -429,14 +432,16 @@ class ManagerDaemon:
         log.info("leading", term=term)
         parts: dict[str, Any] = {"store": self._store, "writer": writer, "clock": self._clock}
         edge = self._edge = Dispatcher(entropy=SYSTEM_ENTROPY, after_outage=after_outage, **parts)
+        decision_thread = DecisionThread("decisions")
+        self._autoscaler = Autoscaler(usage=edge.usage, offload=decision_thread, **parts)
         extra_loops = [
             edge.run,
+            self._autoscaler.run,
             lambda: follow_addresses(engine.watch_members(), writer),
             lambda: remove_dead_nodes(self._store, writer, engine, self._clock),
             lambda: raise_format(engine, self._store, writer, ping=self._ping),
             lambda: drive_root_rotation(self._store, writer, SYSTEM_ENTROPY),
         ]
-        decision_thread = DecisionThread("decisions")
         try:
             may_place = edge.nodes.until_states_valid
             await lead(
@@ -450,5 +455,5 @@ class ManagerDaemon:
         finally:
             decision_thread.close()
             log.info("no longer leading", term=term)
-            self._edge = None
+            self._edge = self._autoscaler = None
             self._broker.end_all()

@@ -9,6 +9,7 @@ from pyswarm.manager.api.audit import AuditServicer
 from pyswarm.manager.api.ca import BootstrapServicer, CAServicer, CAStatusServicer, LocalCAServicer
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.api.discovery import DiscoveryServicer
+from pyswarm.manager.api.explain import AutoscaleStatusOf
 from pyswarm.manager.api.images import ClusterImagesServicer
 from pyswarm.manager.api.logs import LogBroker, LogBrokerServicer, LogsServicer
 from pyswarm.manager.api.needs import NeedsServicer
@@ -71,11 +72,14 @@ def build_servicers(
     dispatcher: Callable[[], Dispatcher | None],
     ping: Callable[[str], Awaitable[raft_pb2.RaftPingResponse]],
     fetch_report: Callable[[str], Awaitable[raft_pb2.RaftMemberReport]],
+    autoscale_status: AutoscaleStatusOf,
 ) -> Servicers:
     """`dispatcher` returns this manager's own while it leads. `ping` and `fetch_report` call another manager."""
     parts: dict[str, Any] = {"store": store, "writer": writer, "clock": clock, "entropy": SYSTEM_ENTROPY}
     issuer_parts = {**parts, "check_time": check_time, "signer": signer}
-    control = ControlServicer(consensus=engine, runtime_socket=config.paths.runtime_socket, **parts)
+    control = ControlServicer(
+        consensus=engine, runtime_socket=config.paths.runtime_socket, autoscale_status=autoscale_status, **parts
+    )
     networks = NetworksServicer(store=store, writer=writer, consensus=engine, entropy=SYSTEM_ENTROPY)
     images = ClusterImagesServicer(store=store, writer=writer, consensus=engine, clock=clock, edge=dispatcher)
     membership = RaftMembershipServicer(consensus=engine, writer=writer, ping=ping)
