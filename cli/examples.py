@@ -14,6 +14,7 @@ EXAMPLES: Mapping[str, str] = {
     "backup": "pyswarm backup --key-file backup.key cluster-backup",
     "restore": "pyswarm restore --key-file backup.key cluster-backup",
     "leave": "pyswarm leave",
+    "metrics": "pyswarm metrics --listen 127.0.0.1:9324",
     "node demote": "pyswarm node demote m3",
     "node inspect": "pyswarm node inspect self",
     "node ls": "pyswarm node ls --filter role=manager",

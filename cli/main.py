@@ -58,6 +58,7 @@ _ALL: Mapping[str, Lazy] = {
     "dashboard": Lazy(f"{_COMMANDS}.dashboard:dashboard", "Show the cluster in a browser"),
     "top": Lazy(f"{_COMMANDS}.usage:top", "Show the cluster's busiest tasks, or a container's processes"),
     "why": Lazy(f"{_COMMANDS}.why:why", "Explain the state of a task, a service or a node"),
+    "metrics": Lazy(f"{_COMMANDS}.metrics:metrics", "Print or serve the cluster's metrics for Prometheus"),
     "raft": Lazy(f"{_COMMANDS}.membership.raft:raft", "Show Raft status and rotate its encryption key"),
     "info": Lazy(f"{_COMMANDS}.info:info", "Show this node, its daemons and its cluster"),
     "doctor": Lazy(f"{_COMMANDS}.doctor:doctor", "Check this machine and its connectivity to the managers"),

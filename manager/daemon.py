@@ -49,6 +49,7 @@ from pyswarm.manager.member.initial_objects import initial_objects_file, read_in
 from pyswarm.manager.member.leaders_ca import LeadersCA
 from pyswarm.manager.member.recover import undo_interrupted_replace
 from pyswarm.manager.member.root_trust import ManagerTrust
+from pyswarm.manager.metrics.counters import ManagerCounters
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import Kek, KeyFile, create_key_file, has_key_file, open_key_file
@@ -118,6 +119,7 @@ class ManagerDaemon:
         self._store = Store(clock=self._clock, audit=audit_logs.replicated)
         self._auditor = Auditor(store=self._store, logs=audit_logs, clock=self._clock, node_id=config.node_id)
         self._broker = LogBroker(store=self._store, entropy=SYSTEM_ENTROPY)
+        self._counters = ManagerCounters(self._store)
         self._edge: Dispatcher | None = None
         self._autoscaler: Autoscaler | None = None
         self._engine: RaftEngine | None = None
@@ -144,6 +146,7 @@ class ManagerDaemon:
                 group.create_task(trim_heap_when_idle(), name="memory")
                 group.create_task(self._stop_if_duplicate(), name="duplicate-check")
                 group.create_task(self._clock_monitor.run(engine), name="clock-monitor")
+                group.create_task(self._counters.run(engine), name="metrics")
                 if self._config.join_remote:
                     await self._admission.join(self._member, self._certificate_source)
                 writer = Writer(
@@ -326,6 +329,8 @@ class ManagerDaemon:
             writer=writer,
             broker=self._broker,
             audit=audit,
+            counters=self._counters,
+            open_channel=self._open_api,
             forwarder=mutual,
             signer=Signer(self._clock, own_certificates=partial(certificates_of, self._certificate_source)),
             clock=self._clock,
@@ -344,6 +349,7 @@ class ManagerDaemon:
             check_root=lambda pem: check_trusted(pem, certificates_of(self._certificate_source).root),
             users=users,
             on_refused=self._auditor.on_refused,
+            statuses=self._counters.requests,
             clock=self._clock,
         )
         duplicates = DuplicateFilter(lambda: self._edge.nodes.identities if self._edge is not None else None)

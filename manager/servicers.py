@@ -3,6 +3,8 @@
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
+import grpc.aio
+
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.audit import AuditServicer
@@ -24,6 +26,8 @@ from pyswarm.manager.ca.signer import Signer
 from pyswarm.manager.config import ManagerConfig
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.servicer import DispatcherServicer
+from pyswarm.manager.metrics.counters import ManagerCounters
+from pyswarm.manager.metrics.servicer import MetricsServicer
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.relay.servicer import RelayServicer
 from pyswarm.manager.store.store import Store
@@ -65,6 +69,8 @@ def build_servicers(
     writer: Writer,
     broker: LogBroker,
     audit: AuditServicer,
+    counters: ManagerCounters,
+    open_channel: Callable[[str], grpc.aio.Channel],
     forwarder: LeaderForwarder,
     signer: Signer,
     clock: Clock,
@@ -105,8 +111,16 @@ def build_servicers(
         forwarder=forwarder,
         entropy=SYSTEM_ENTROPY,
     )
+    metrics = MetricsServicer(
+        counters,
+        engine=engine,
+        dispatcher=dispatcher,
+        open_channel=open_channel,
+        relay_bytes=lambda: relay.relayed_bytes,
+    )
     shared: list[AddServicer] = [
         audit.add_to_server,
+        metrics.add_to_server,
         relay.add_to_server,
         OverviewServicer(store, engine, clock).add_to_server,
         UsageServicer(store=store, consensus=engine, clock=clock, dispatcher=dispatcher).add_to_server,

@@ -24,7 +24,7 @@ from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.model.objects import STACK_LABEL, Config, Network, Secret, Service
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import control_pb2 as pb
-from pyswarm.proto.v1 import logs_pb2, networks_pb2, overview_pb2, types_pb2, usage_pb2
+from pyswarm.proto.v1 import logs_pb2, metrics_pb2, networks_pb2, overview_pb2, types_pb2, usage_pb2
 from pyswarm.proto.v1.control_pb2_grpc import ControlStub
 
 pytestmark = pytest.mark.long
@@ -84,6 +84,7 @@ READS: dict[str, Callable[[Stack], Message]] = {
     "Control.Events": lambda s: pb.EventsRequest(since=s.service.created_at - 1, until=time.time()),
     "Control.Watch": lambda s: pb.WatchRequest(after_version=s.service.version - 1, service_id=s.service.id),
     "Control.PlanStack": Stack.deployment,
+    "Metrics.GetClusterMetrics": lambda _: metrics_pb2.GetClusterMetricsRequest(),
     "Networks.ListNetworks": lambda _: networks_pb2.ListNetworksRequest(),
     "Usage.GetUsage": lambda _: usage_pb2.GetUsageRequest(with_services=True, with_nodes=True, with_tasks=True),
     "Usage.GetUsageHistory": lambda s: usage_pb2.GetUsageHistoryRequest(services=[s.service.id]),
@@ -135,6 +136,7 @@ WITHOUT_STACK = {
     "Control.GetRemoteImage",
     "Control.ListNodes",
     "Control.ListRegistryLogins",
+    "Metrics.ListManagerMetrics",
     "Needs.ListPassedOver",
     "Needs.ListUnmetNeeds",
     "RaftOperations.GetStatus",
