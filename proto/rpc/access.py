@@ -1,55 +1,22 @@
-"""Authorization rules for each RPC, read from the options in the proto files (pure). No option means no access."""
+"""Authorization rules for each RPC, read from the options in the proto files (pure). No option means no access.
+
+Only the files that a process has imported count. It imports those of the services that it serves or calls, and all the
+others would cost each daemon a megabyte.
+"""
 
 from collections.abc import Mapping
-from functools import cache
+from contextlib import suppress
+from importlib import import_module
+from typing import Any
 
 from msgspec import Struct
 
+from pyswarm.proto import v1
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.rpc.identity import Caller
-from pyswarm.proto.v1 import (
-    audit_pb2,
-    build_pb2,
-    ca_pb2,
-    control_pb2,
-    dispatcher_pb2,
-    layers_pb2,
-    local_pb2,
-    logs_pb2,
-    metrics_pb2,
-    needs_pb2,
-    networks_pb2,
-    options_pb2,
-    overview_pb2,
-    raft_pb2,
-    relay_pb2,
-    root_rotation_pb2,
-    runtime_pb2,
-    usage_pb2,
-    users_pb2,
-)
+from pyswarm.proto.v1 import options_pb2
 
-_FILES = (
-    audit_pb2,
-    build_pb2,
-    ca_pb2,
-    control_pb2,
-    dispatcher_pb2,
-    layers_pb2,
-    local_pb2,
-    logs_pb2,
-    metrics_pb2,
-    needs_pb2,
-    networks_pb2,
-    overview_pb2,
-    raft_pb2,
-    relay_pb2,
-    root_rotation_pb2,
-    runtime_pb2,
-    usage_pb2,
-    users_pb2,
-)
 _ROLE_NAMES = {"manager": Role.MANAGER, "worker": Role.WORKER}
 _USER_ROLE_NAMES = {"viewer": UserRole.VIEWER, "operator": UserRole.OPERATOR, "admin": UserRole.ADMIN, "nobody": None}
 
@@ -81,29 +48,39 @@ class Rule(Struct, frozen=True):
 
 CLOSED = Rule()
 
-
-@cache
-def rules() -> Mapping[str, Rule]:
-    """Return {"/package.Service/Method": rule} for every method of the protocol that states its access."""
-    by_method = {}
-    for module in _FILES:
-        for service in module.DESCRIPTOR.services_by_name.values():
-            for method in service.methods:
-                options = method.GetOptions()
-                if options.HasExtension(options_pb2.access):
-                    access = options.Extensions[options_pb2.access]
-                    by_method[f"/{service.full_name}/{method.name}"] = Rule(
-                        roles=frozenset(_ROLE_NAMES[name] for name in access.roles),
-                        anonymous=access.anonymous,
-                        local=access.local,
-                        leader_only=options.Extensions[options_pb2.leader_only],
-                        only_looks=options.idempotency_level == options.NO_SIDE_EFFECTS,
-                        user=_USER_ROLE_NAMES[access.user or "nobody"],
-                        scoped=access.scoped,
-                    )
-    return by_method
+_known_rules: dict[str, Rule] = {}
 
 
 def rule_of(method: str) -> Rule:
     """Return the rule of a method by its full path; unknown methods are closed."""
-    return rules().get(method, CLOSED)
+    if method not in _known_rules:
+        with suppress(KeyError):
+            _add_rules(options_pb2.DESCRIPTOR.pool.FindServiceByName(method.rpartition("/")[0].removeprefix("/")))
+    return _known_rules.get(method, CLOSED)
+
+
+def rules() -> Mapping[str, Rule]:
+    """Import the whole protocol, and return {"/package.Service/Method": rule} for each method that has one."""
+    from pkgutil import iter_modules
+
+    for module in iter_modules(v1.__path__, f"{v1.__name__}."):
+        if module.name.endswith("_pb2"):
+            for service in import_module(module.name).DESCRIPTOR.services_by_name.values():
+                _add_rules(service)
+    return _known_rules
+
+
+def _add_rules(service: Any) -> None:
+    for method in service.methods:
+        options = method.GetOptions()
+        if options.HasExtension(options_pb2.access):
+            access = options.Extensions[options_pb2.access]
+            _known_rules[f"/{service.full_name}/{method.name}"] = Rule(
+                roles=frozenset(_ROLE_NAMES[name] for name in access.roles),
+                anonymous=access.anonymous,
+                local=access.local,
+                leader_only=options.Extensions[options_pb2.leader_only],
+                only_looks=options.idempotency_level == options.NO_SIDE_EFFECTS,
+                user=_USER_ROLE_NAMES[access.user or "nobody"],
+                scoped=access.scoped,
+            )
