@@ -16,6 +16,7 @@ from pyswarm.manager.api.images import ClusterImagesServicer
 from pyswarm.manager.api.logs import LogBroker, LogBrokerServicer, LogsServicer
 from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.networks import NetworksServicer
+from pyswarm.manager.api.node_storage import NodeStorageServicer
 from pyswarm.manager.api.overview import OverviewServicer
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.api.raft_status import CONFIRM_TIMEOUT_SECONDS, RaftOperationsServicer
@@ -122,6 +123,7 @@ def build_servicers(
         audit.add_to_server,
         metrics.add_to_server,
         relay.add_to_server,
+        NodeStorageServicer(store, relay.query_storage).add_to_server,
         OverviewServicer(store, engine, clock).add_to_server,
         UsageServicer(store=store, consensus=engine, clock=clock, dispatcher=dispatcher).add_to_server,
         lambda s: ca_pb2_grpc.add_CAStatusServicer_to_server(CAStatusServicer(store, signer), s),
