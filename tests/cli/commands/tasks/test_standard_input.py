@@ -16,6 +16,6 @@ async def test_input_is_read_to_its_end(platform: str, tmp_path: Path, monkeypat
     os.close(write_end)
     (tmp_path / "file").write_bytes(bytes(100_000))
     for source, expected in ((read_end, b"piped"), (tmp_path / "file", bytes(100_000)), (os.devnull, b"")):
-        with open(source, "rb") as stdin:  # noqa: ASYNC230
+        with open(source, "rb") as stdin:
             monkeypatch.setattr(terminal, "sys", SimpleNamespace(platform=platform, stdin=stdin))
             assert b"".join([data async for data in terminal.standard_input()]) == expected
