@@ -126,6 +126,12 @@ test-identity: test-prerequisites
 test-operations: long-prerequisites
 	@$(PYTEST) -q tests/e2e/operations/*.py $(OPTIONS)
 
+# The README's picture of the dashboard, from a lab: about two minutes, most of it waiting for usage history.
+.PHONY: screenshot
+screenshot: long-prerequisites
+	@deploy/install-prerequisites.sh fonts-inter
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/screenshot.py
+
 # Both simulators with new seeds, and both modes of the nemesis in full: about half an hour.
 .PHONY: test-thorough
 test-thorough:
