@@ -29,7 +29,8 @@ _COMMANDS = """# Commands
 
 `pyswarm --context NAME COMMAND` manages a cluster [from another machine](../guides/remote-access.md). On a manager,
 `pyswarm --host HOST COMMAND`, or `PYSWARM_HOST`, connects to another manager. Commands that act on a
-node's containers, images, volumes or daemons must run on that node.
+node's containers, images, volumes or daemons must run on that node, except that `exec`, `attach`, `cp`, `top`
+and `logs` also [reach tasks on other nodes](../guides/exec.md).
 
 `pyswarm deploy` has [its own page](../guides/deploying.md).
 
