@@ -25,4 +25,4 @@ def test_a_moderate_rate_causes_no_pressure_however_long_it_lasts():
 def test_the_pressure_of_a_high_rate_is_bounded_and_ends_soon_after_it():
     pressure, now = after(6 * SESSIONS, per_second=4 * MESSAGES_PER_SECOND)
     assert round(pressure.factor(now=now, sessions=SESSIONS), 6) == FACTOR_MAX
-    assert pressure.factor(now=now + 10.1, sessions=SESSIONS) == 1
+    assert pressure.factor(now=now + SESSIONS / MESSAGES_PER_SECOND + 0.1, sessions=SESSIONS) == 1
