@@ -4,14 +4,11 @@ import random
 import secrets
 from typing import Protocol
 
-from pyswarm.common.values.base36 import ALPHABET, encode_base36
+from pyswarm.common.values.base36 import ALPHABET, ID_LENGTH, encode_base36
 
 _DIGIT_OF_BYTE = (ALPHABET * 8).encode()[:256]
 _REJECTED_BYTES = bytes(range(256 - 256 % len(ALPHABET), 256))
 """Bytes that are discarded to avoid modulo bias towards the first digits."""
-
-ID_LENGTH = 25
-"""Characters of an object id: base 36, about 129 bits (SwarmKit identity/randomid.go)."""
 
 
 class Entropy(Protocol):

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
 from pyswarm.common.docker_api.shown_ids import shown_id
-from pyswarm.common.entropy import ID_LENGTH
 from pyswarm.common.rules.reference_resolution import (
     id_in,
     may_be_shown_id,
@@ -15,6 +14,7 @@ from pyswarm.common.rules.reference_resolution import (
     service_in,
     task_candidate,
 )
+from pyswarm.common.values.base36 import ID_LENGTH
 from pyswarm.manager.allocator.network_usage import present_networks
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, NotFound

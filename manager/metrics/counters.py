@@ -70,7 +70,8 @@ class ManagerCounters:
             with self._store.view_and_watch(("task", "service"))[1] as commits:
                 try:
                     while True:
-                        outcomes.record(await commits.next_batch())
+                        for commit in await commits.next_batch():
+                            outcomes.record(commit.events, commit.snapshot)
                         await asyncio.sleep(PAUSE_SECONDS)
                 except Overrun:
                     log.warning("the metrics fell behind the store; some failed tasks were not counted")

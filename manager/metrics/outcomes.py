@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
-from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import JobState, TaskState
 
@@ -24,16 +24,16 @@ class Outcomes:
         self.oom_kills: Counter[str] = Counter()
         self._succeeded_at: dict[str, float] = {}
 
-    def record(self, commits: Iterable[Commit]) -> None:
-        for commit in commits:
-            for event in commit.events:
-                subject = event.object
-                if isinstance(subject, Task):
-                    # A removed service's tasks end after it, and nothing would delete their counts.
-                    if subject.status.state in _FAILURES and _was_active(event) and _has_service(subject, commit):
-                        self._count(subject)
-                elif isinstance(subject, Service):
-                    self._note_service(subject, event)
+    def record(self, events: Iterable[Event], snapshot: Snapshot) -> None:
+        """Count the events of the commit that produced `snapshot`."""
+        for event in events:
+            subject = event.object
+            if isinstance(subject, Task):
+                # A removed service's tasks end after it, and nothing would delete their counts.
+                if subject.status.state in _FAILURES and _was_active(event) and snapshot.service(subject.service_id):
+                    self._count(subject)
+            elif isinstance(subject, Service):
+                self._note_service(subject, event)
 
     def succeeded_at(self, service: Service) -> float | None:
         """Return when a run of the job last completed, or None if none is known to have."""
@@ -58,7 +58,3 @@ def _was_active(event: Event) -> bool:
     if event.action == "update":
         return isinstance(event.old, Task) and not event.old.state.is_terminal
     return event.action == "create"
-
-
-def _has_service(task: Task, commit: Commit) -> bool:
-    return commit.snapshot.service(task.service_id) is not None

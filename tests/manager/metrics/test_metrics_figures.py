@@ -13,7 +13,6 @@ from pyswarm.manager.metrics.figures import TASKS_PER_STEP, fill_figures
 from pyswarm.manager.metrics.outcomes import Outcomes
 from pyswarm.manager.store.changes import Change, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.model.objects import ContainerStatus, JobStatus, Scale, TaskStatus, UpdateStatus
 from pyswarm.proto.model.spec import Autoscale
 from pyswarm.proto.model.states import JobState, NodeState, TaskState, UpdateState
@@ -29,7 +28,7 @@ def figures_of(snapshot: Snapshot) -> tuple[pb.ClusterMetrics, int]:
 
 def commit(outcomes: Outcomes, snapshot: Snapshot, change: Change) -> Snapshot:
     after, events = snapshot.step([change], version=snapshot.version + 1)
-    outcomes.record([Commit(after.version, events, after)])
+    outcomes.record(events, after)
     return after
 
 
