@@ -7,10 +7,10 @@ that assign new tasks, and the interval between a node's messages grows with its
 
 from typing import Final
 
-MESSAGES_PER_SECOND: Final = 320
+MESSAGES_PER_SECOND: Final = 500
 """Messages with new tasks, across all sessions, that cause no pressure however long they go on."""
 
-FACTOR_MAX: Final = 6.0
+FACTOR_MAX: Final = 4.0
 
 
 class PlacementPressure:
