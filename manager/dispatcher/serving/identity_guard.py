@@ -31,7 +31,7 @@ from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.errors import NodeRemoved, NotFound, PermissionDenied, Unavailable
 from pyswarm.proto.model.conditions import DUPLICATE_IDENTITY, NodeCondition
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.rpc.identity import Caller, current_caller
+from pyswarm.proto.rpc.identity import Caller, current_caller, host_of
 
 log = get_logger(__name__)
 
@@ -270,5 +270,5 @@ class DuplicateFilter(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
 
 def source_of(caller: Caller) -> str:
-    """Return the address that a call comes from; gRPC names a peer `ipv4:10.0.0.1:4242` or `ipv6:[fd00::1]:4242`."""
-    return caller.peer.partition(":")[2].rpartition(":")[0].strip("[]").removeprefix("::ffff:")
+    """Return the address that a call comes from. A dual-stack listener sees IPv4 peers as IPv4-mapped."""
+    return host_of(caller.peer).removeprefix("::ffff:")
