@@ -3,21 +3,28 @@
     python tests/bench/usage_cost.py [NODES]
 
 The leader's store, collector and query are the real ones, without connections: each sample is parsed out of a
-serialized heartbeat, so gRPC's cost for the longer message is excluded (tests/bench/scale.py includes it). The node's
-figure is the agent's share, with given counters; the runtime's reading of cgroups is not in it.
+serialized heartbeat, so gRPC's cost for the longer message is excluded (tests/bench/scale.py includes it).
+
+A node's cost is the whole CPU time of a real runtime daemon and of the real sampler, at its real period, with 100
+containers. The runtime rereads only some of the idle containers, so there is a second figure for containers that all
+run briefly in every period. Needs root.
 """
 
 import asyncio
 import json
+import os
 import random
 import sys
+import tempfile
 import time
-from collections.abc import Awaitable, Iterator, Sequence
+from collections.abc import Awaitable, Iterator
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
+from lib.images.busybox import make_rootfs
+from lib.runtime_host import RuntimeHost, runtime_host
 from lib.scale.sessions import leader_of
 from lib.scale.usage import sample_of
 
@@ -31,14 +38,18 @@ from pyswarm.manager.usage.history import STEP_SECONDS
 from pyswarm.manager.usage.query import UsageQuery
 from pyswarm.proto.model.objects import Object, Task
 from pyswarm.proto.model.spec import ClusterSpec
-from pyswarm.proto.v1 import dispatcher_pb2, runtime_pb2, usage_pb2
-from pyswarm.worker.agent.usage.sampler import UsageSampler
+from pyswarm.proto.v1 import dispatcher_pb2, usage_pb2
+from pyswarm.worker.agent.usage.sampler import FIRST_SAMPLE_SECONDS, UsageSampler
+from pyswarm.worker.runtime.client import RuntimeClient
 
 TASKS_PER_NODE, TASKS_PER_SERVICE = 30, 75
+SAMPLES = 6
+CONTAINER_SCRIPTS = {"idle": "exec sleep 3600", "active": "while sleep 4; do :; done"}
 
 
 async def measure(nodes: int = 5_000) -> dict[str, float]:
-    return await _measure_leader(nodes) | {"agent_core_percent_per_100_containers": await _measure_agent()}
+    node_figures = await _measure_node()  # first, while this process is as small as an agent
+    return await _measure_leader(nodes) | node_figures
 
 
 def _objects(node_count: int) -> Iterator[Object]:
@@ -99,23 +110,45 @@ async def _cost(work: Awaitable[object]) -> tuple[float, float]:
     return sum(turns), max(turns)
 
 
-async def _measure_agent(rounds: int = 50) -> float:
-    containers = {f"{number:025}": runtime_pb2.Container() for number in range(100)}
-    pressures = {f"{resource}_pressure": runtime_pb2.Pressure() for resource in ("cpu", "memory", "io")}
-    stats = [runtime_pb2.ContainerStats(id=id, memory_limit_bytes=1, **pressures) for id in containers]
-    response = runtime_pb2.GetStatsResponse(stats=stats).SerializeToString()
+async def _measure_node() -> dict[str, float]:
+    figures = {}
+    with tempfile.TemporaryDirectory(prefix="usage-") as folder:
+        make_rootfs(Path(folder) / "rootfs")
+        for kind, script in CONTAINER_SCRIPTS.items():
+            async with runtime_host(Path(folder) / "rootfs") as host:
+                agent, runtime = await _sampling_core_percents(host, script)
+            figures |= {
+                f"agent_core_percent_100_{kind}": round(agent, 3),
+                f"runtime_core_percent_100_{kind}": round(runtime, 3),
+                f"node_core_percent_100_{kind}": round(agent + runtime, 3),
+            }
+    return figures
 
-    async def get_stats(_: Sequence[str]) -> Sequence[runtime_pb2.ContainerStats]:
-        return runtime_pb2.GetStatsResponse.FromString(response).stats
 
+async def _sampling_core_percents(host: RuntimeHost, script: str) -> tuple[float, float]:
+    """Return the shares of a core that this process and the runtime use while 100 containers are sampled."""
+    assert host.daemon is not None
+    containers = {id: await host.start(id, "sh", "-c", script) for id in (f"{number:025}" for number in range(100))}
+    client, period = RuntimeClient(host.paths.runtime_socket), sample_period_seconds(0)
     sampler = UsageSampler(
-        containers=lambda: containers, get_stats=get_stats, data_directory=Path("/"), heartbeat_period_seconds=float
+        containers=lambda: containers, get_stats=client.stats, data_directory=host.root, heartbeat_period_seconds=float
     )
-    began = time.process_time()
+    pids = os.getpid(), host.daemon.pid
     async with asyncio.TaskGroup() as group:
-        for _ in range(rounds):
-            await sampler._sample(group)
-    return round(100 * (time.process_time() - began) / rounds / sample_period_seconds(0), 3)
+        sampling = group.create_task(sampler.run())
+        await asyncio.sleep(FIRST_SAMPLE_SECONDS + period / 2)  # the measurement begins and ends between two samples
+        before = [_cpu_seconds(pid) for pid in pids]
+        await asyncio.sleep(SAMPLES * period)
+        agent, runtime = (_cpu_seconds(pid) - earlier for pid, earlier in zip(pids, before, strict=True))
+        sampling.cancel()
+    await client.close()
+    assert usage_pb2.NodeSample.FromString(sampler.latest()).task_ids.split() == list(containers)
+    return 100 * agent / (SAMPLES * period), 100 * runtime / (SAMPLES * period)
+
+
+def _cpu_seconds(pid: int) -> float:
+    """Read the clock that clock_getcpuclockid(3) returns. /proc/PID/stat counts in ticks, which is too coarse."""
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 if __name__ == "__main__":
