@@ -16,6 +16,7 @@ from lib.complexity.growth import growth
 from lib.source import product_files, tree_of
 
 from pyswarm.cli.commands.shared import parse_filters
+from pyswarm.cli.dashboard.pages.urls import parse_url
 from pyswarm.cli.flags import networks, since, users, values, words
 from pyswarm.common import audit_record, compose, printable, procfs
 from pyswarm.common.backup import backup_file
@@ -177,6 +178,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "engine/http/target.py:read_target": lambda text: read_target(f"/{text}?{text}", (1, 44)),
     "cli/commands/shared.py:parse_filters": lambda text: parse_filters(text.split("\n"), ("name",)),
     "cli/flags/networks.py:long_form_fields": networks.long_form_fields,
+    "cli/dashboard/pages/urls.py:parse_url": lambda text: parse_url(f"/services/{text}?{text}&page={text}"),
     "cli/flags/networks.py:parse_network": networks.parse_network,
     "cli/flags/networks.py:parse_subnets": lambda text: networks.parse_subnets(
         ["10.0.0.0/8"], ranges=(), gateways=[text], auxiliary={}

@@ -22,6 +22,7 @@ from lib.shapes import (
     task_commands,
     trust_reports,
     updates,
+    usage,
 )
 from lib.shapes.parts import ALL, Shape
 
@@ -49,4 +50,5 @@ __all__ = [
     "task_commands",
     "trust_reports",
     "updates",
+    "usage",
 ]
