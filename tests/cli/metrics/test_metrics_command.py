@@ -9,6 +9,8 @@ from typing import Any
 import aiohttp
 import pytest
 from lib.builders import FakeClock
+from lib.pki.cfssl import Cfssl
+from lib.pki.imported_cas import make_ca
 from lib.timeouts import eventually
 from lib.user_cluster import user_cluster
 from msgspec.structs import replace
@@ -19,6 +21,7 @@ from pyswarm.cli.settings import Settings
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.rpc import access
 
 
 def values(text: str, name: str) -> list[float]:
@@ -91,6 +94,31 @@ async def test_the_server_caches_and_outlives_its_manager():
             assert [line for line in (await get()).splitlines() if line[0] != "#"] == ["pyswarm_up 0.0"]
             assert "failed to read the metrics" in messages[-1]
             serving.cancel()
+
+
+@pytest.mark.long
+def test_an_external_ca_is_reported_as_up_until_it_stops(pyswarm: Any, tmp_path: Path):
+    with user_cluster() as cluster, Cfssl(tmp_path / "cfssl", ca=make_ca("External")) as cfssl:
+        pyswarm.paths, stored = cluster.leader.paths, cluster.snapshot.cluster
+        assert values(pyswarm.ok("metrics"), "external_ca_up") == []
+        cluster.write(Update(replace(stored, root_ca=replace(stored.root_ca, external_cas=(cfssl.external_ca,)))))
+        assert f'pyswarm_external_ca_up{{url="{cfssl.url}"}} 1.0' in pyswarm.ok("metrics")
+        cfssl.stop()
+        text = pyswarm.ok("metrics")
+        assert (values(text, "external_ca_up"), values(text, "up")) == ([0], [1])
+
+
+def test_an_older_manager_gives_its_raft_status_and_the_advice_to_upgrade(pyswarm: Any, monkeypatch: Any):
+    for method in access.rules():
+        if method.startswith(("/pyswarm.v1.Metrics/", "/pyswarm.v1.Usage/", "/pyswarm.v1.CAStatus/")):
+            monkeypatch.setitem(access._known_rules, method, access.CLOSED)  # the rule of an unknown method
+    with user_cluster() as cluster:
+        pyswarm.paths = cluster.leader.paths
+        result = pyswarm.run("metrics")
+        assert (result.status, values(result.out, "up"), values(result.out, "manager_up")) == (1, [0], [1])
+        assert values(result.out, "nodes") == values(result.out, "manager_memory_bytes") == []
+        assert "Upgrade all managers" in result.err
+        assert "runs an older version" in pyswarm.fails("metrics", "--listen=0")
 
 
 def test_bad_input_is_refused(pyswarm: Any, tmp_path: Path):
