@@ -4,7 +4,7 @@ The caller yields to the event loop between steps, so that 150,000 tasks do not 
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from itertools import islice
 from operator import attrgetter
 from typing import Final
@@ -13,6 +13,7 @@ from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.metrics.outcomes import Outcomes
 from pyswarm.manager.operations.services import service_counts
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.usage.summary import Steps
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.states import NodeState, TaskState, UpdateState
 from pyswarm.proto.v1 import metrics_pb2 as pb
@@ -38,7 +39,7 @@ def fill_figures(
     rights: Rights,
     outcomes: Outcomes,
     certificate_expiry: Callable[[str], float | None],
-) -> Iterator[None]:
+) -> Steps[None]:
     """Add the rows and counts to `figures`, yielding after each step. `certificate_expiry` takes a node's id."""
     nodes_by_state = Counter(dict.fromkeys(NODE_STATES.values(), 0))
     for node in snapshot.nodes():

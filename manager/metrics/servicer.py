@@ -1,8 +1,7 @@
 """The Metrics service: the managers' counters, served with or without a quorum, and the leader's figures."""
 
 import asyncio
-from collections.abc import Callable, Iterator
-from time import thread_time
+from collections.abc import Callable
 from typing import Any
 
 import grpc.aio
@@ -18,6 +17,7 @@ from pyswarm.manager.metrics.counters import ManagerCounters
 from pyswarm.manager.metrics.figures import fill_figures
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
+from pyswarm.manager.usage.collector import run_sliced
 from pyswarm.proto.errors import NotLeader, SwarmError
 from pyswarm.proto.v1 import metrics_pb2 as pb
 from pyswarm.proto.v1 import metrics_pb2_grpc
@@ -76,7 +76,7 @@ class MetricsServicer(metrics_pb2_grpc.MetricsServicer):
                 outcomes=self._counters.outcomes,
                 certificate_expiry=dispatcher.nodes.clocks.certificate_expiry,
             )
-            await run_in_slices(steps)
+            await run_sliced(steps, slice_seconds=TIME_SLICE_SECONDS)
             return figures
 
     def _own_metrics(self) -> pb.ManagerMetrics:
@@ -93,12 +93,3 @@ class MetricsServicer(metrics_pb2_grpc.MetricsServicer):
             return None
         # Another manager may have taken over the address.
         return metrics if metrics.node_id == member.node_id else None
-
-
-async def run_in_slices(steps: Iterator[None]) -> None:
-    """Exhaust `steps`, and let other tasks run whenever a time slice is used up."""
-    slice_start = thread_time()
-    for _ in steps:
-        if thread_time() - slice_start >= TIME_SLICE_SECONDS:
-            await asyncio.sleep(0)
-            slice_start = thread_time()

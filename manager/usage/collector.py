@@ -77,9 +77,10 @@ class UsageCollector:
         return {} if service is None else await run_sliced(_means(service))
 
 
-async def run_sliced(steps: Steps[T]) -> T:
-    """Run all steps, and let the event loop do other work after every `SLICE_SECONDS`."""
-    pause_at = perf_counter() + SLICE_SECONDS
+async def run_sliced(steps: Steps[T], *, slice_seconds: float | None = None) -> T:
+    """Run all steps, and let the event loop do other work after every slice, by default `SLICE_SECONDS`."""
+    slice_seconds = slice_seconds or SLICE_SECONDS
+    pause_at = perf_counter() + slice_seconds
     while True:
         try:
             next(steps)
@@ -88,7 +89,7 @@ async def run_sliced(steps: Steps[T]) -> T:
             return result
         if perf_counter() >= pause_at:
             await asyncio.sleep(0)
-            pause_at = perf_counter() + SLICE_SECONDS
+            pause_at = perf_counter() + slice_seconds
 
 
 def _means(service: ServiceSummary) -> Steps[dict[str, MeanUsage]]:
