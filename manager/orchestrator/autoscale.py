@@ -109,6 +109,8 @@ def decide_scale(
         step = _Step(current, "no change without recent usage samples")
     elif largest.replicas > current:
         step = _step_up(service, load, largest, state, monotonic)
+    elif largest.replicas < current == autoscale.min_replicas:
+        step = _Step(current, f"not scaling down: {current} is the minimum")
     else:
         step = _step_down(service, load, state, monotonic)
 

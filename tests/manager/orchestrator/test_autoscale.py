@@ -100,6 +100,8 @@ def test_the_bounds_hold_and_are_named() -> None:
     assert change(decide([using(0.0)] * 4, autoscale)) == "4 → 3: CPU 0 cores, target 0.5 each; the minimum is 3"
     at_max = decide([using(2.0)] * 5, autoscale)
     assert (change(at_max), at_max.status.facts[-1]) == ("", "not scaling up: 5 is the maximum")
+    assert decide([using(0.0)] * 3, autoscale).status.facts[-1] == "not scaling down: 3 is the minimum"
+    assert "minimum" not in decide([using(0.5)] * 3, autoscale).status.facts[-1]
     assert "--autoscale max=N web" in at_max.status.remedies[0]
 
 
