@@ -46,7 +46,9 @@ def plot(series: Series, unit: Unit, *, now: float, deploys: Sequence[float] = (
     if not samples:
         return h.p(".plot-empty")["No samples yet"]
     step = max(series.step_seconds, 1.0)
-    end = max(samples[-1][0], math.ceil(now / step) * step)  # whole steps, or the chart would change every second
+    end = series.times[-1]
+    if now - end > _GAP_STEPS * step:  # until then the next point is merely due, and a gap would suggest a missing one
+        end = math.ceil(now / step) * step  # whole steps, or the chart would change every second
     minutes = next((each for each in _WINDOWS_MINUTES if end - each * 60 <= series.times[0]), _WINDOWS_MINUTES[-1])
     start = end - minutes * 60
     highest = max(value for _, value in samples)
@@ -69,7 +71,7 @@ def plot(series: Series, unit: Unit, *, now: float, deploys: Sequence[float] = (
             ]
             for time, value in shown
         ],
-        [_deploy_mark(x(time), figures.age(time, end)) for time in deploys if start <= time <= end],
+        [_deploy_mark(x(min(time, end)), figures.age(time, end)) for time in deploys if time >= start],
     ]
 
 

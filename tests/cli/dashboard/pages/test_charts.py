@@ -27,6 +27,13 @@ def test_a_missing_sample_is_a_gap_and_a_lone_sample_a_dot() -> None:
     assert line(chart([1, 2, math.nan, 1])) == "M75.0 50.0L83.3 0.0M100.0 50.0h0"
 
 
+def test_a_current_history_reaches_the_right_edge_and_an_old_one_does_not() -> None:
+    series = Series([NOW - 29, NOW + 1], [1, 1], 30)
+    current = str(plot(series, "cores", now=NOW + 40, deploys=[NOW + 20]))
+    assert (line(current), re.findall(r'cx="([^"]*)"', current)) == ("M91.7 0.0L100.0 0.0", ["100.00%"])
+    assert line(str(plot(series, "cores", now=NOW + 180))) == "M41.9 0.0L50.3 0.0"
+
+
 def test_without_samples_there_is_no_line() -> None:
     assert "No samples yet" in chart([math.nan] * 3)
     assert "No samples yet" in chart([])
