@@ -1,6 +1,6 @@
 """Take a sample of the node and its tasks in every period, and hold the latest for the session to send.
 
-What cannot be read is left out of the sample, and the rest is still sent.
+If the tasks or the disk cannot be read, the rest is still sent. Without the machine's own counters there is no sample.
 """
 
 import asyncio
