@@ -20,12 +20,18 @@ PHASES: Final = {TaskState.PREPARING: "preparing", TaskState.STARTING: "starting
 DETAIL: Final = "; last output: "
 """What follows this in a reason is for diagnosis only: it would look like an alarm in a table or a progress bar."""
 
+NOT_READY: Final = "not ready"
+CHECK_FAILS: Final = "check fails"
+UNHEALTHY: Final = "task: unhealthy container"
+"""In an agent's message or error, each of these three may be followed by ": " and the output of the failed check."""
+
 UNPACK_SECONDS_MAX: Final = 300.0
 """Unpacking reports no bytes, so it counts as progress for this long whatever the progress deadline is."""
 
 _MISSED_REPORTS_MAX: Final = 3
 _UNITS: Final = {"MB": 1_000_000, "kB": 1000}
 _PULLING: Final = re.compile(r"preparing: pulling \S+: (\d+) of \d+ (MB|kB)")
+_FAILED_CHECK: Final = re.compile(rf"(?:{NOT_READY}|its \w+ {CHECK_FAILS}|{UNHEALTHY}): (.*)", re.DOTALL)
 _UNPACKING: Final = re.compile(r"preparing: unpacking \S+: layer (\d+)")
 
 
@@ -39,7 +45,7 @@ def wait_reason(task: Task, *, with_detail: bool = False) -> str:
     if not task.is_wanted:
         return "waiting for its node to stop it" if task.state >= TaskState.ASSIGNED else ""
     if task.state is TaskState.RUNNING:
-        return status.message if status.is_shut and status.message.startswith("not ready") else ""
+        return status.message if status.is_shut and status.message.startswith(NOT_READY) else ""
     if task.state is TaskState.ASSIGNED:
         return "waiting for its node to accept it"
     if task.state is TaskState.READY and task.desired_state is TaskState.READY:
@@ -55,6 +61,13 @@ def reported_wait(task: Task, *, with_detail: bool = False) -> str:
     if phase != PHASES.get(task.state):
         return ""
     return reason if with_detail else reason.partition(DETAIL)[0]
+
+
+def check_output(task: Task) -> str:
+    """Return the output of the health or readiness check that the task fails; "" if its agent has reported none."""
+    text = task.status.err or task.status.message
+    match = _FAILED_CHECK.fullmatch(text)
+    return match[1] if match else reported_wait(task, with_detail=True).partition(DETAIL)[2]
 
 
 def update_wait_reason(service: Service, tasks: Sequence[Task]) -> str:

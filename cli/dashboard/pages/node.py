@@ -28,11 +28,11 @@ def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
     if node is None:
         return []
     tab = ui.current_tab(request, _TABS)
-    queries: list[Query[Any]] = [_usage_query(node), HistoryQuery(nodes=(node.id,))]
+    queries: list[Query[Any]] = [_usage_query(node)]
     if tab == "why" or node_status(node, view.tasks_of_node(node.id)).is_problem:
         queries.append(WhyQuery(node.id))
     if tab == "tasks":
-        queries += tasks.needs(tasks.tasks_query(request, node_id=node.id))
+        queries += [HistoryQuery(nodes=(node.id,)), *tasks.needs(tasks.tasks_query(request, node_id=node.id))]
     if tab == "events":
         queries.append(_events_query(node))
     if tab == "details" and node.manager_status is not None:
@@ -50,8 +50,9 @@ def content(view: ClusterView, request: Request) -> Content:
     sections = {
         "heading": [heading, _facts(view, node)],
         "problem": why_summary(view, node.id, status, node_url(node.id, "why")),
-        "charts": _charts(view, node),
+        "usage-failure": usage_failure(view.result(_usage_query(node))),
         "tabs": ui.tabs(request, tab, _TABS),
+        "charts": _charts(view, node) if tab == "tasks" else None,
         f"tab-{tab}": _panel(view, request, node, tab),
     }
     return Content(node_name(node), sections)
@@ -95,23 +96,20 @@ def _charts(view: ClusterView, node: Node) -> h.Node:
     result, counts = view.result(_usage_query(node)), view.tasks_of_node(node.id)
     gauges, history = node_gauges(node, counts, latest(result)), view.result(HistoryQuery(nodes=(node.id,)))
     cpu, memory, missing = gauges.cpu, gauges.memory, ui.no_sample(gauges.missing_reason)
-    return [
-        usage_failure(result),
-        h.div(".tiles.charts")[
-            tile(
-                "CPU",
-                missing if cpu.used is None else figures.cores(cpu.used),
-                f"of {figures.core_count(cpu.total)}, {cpu.reserved:.4g} reserved",
-                history_plot(history, "cores", now=view.now, capacity=cpu.total),
-            ),
-            tile(
-                "Memory",
-                missing if memory.used is None else figures.memory(memory.used),
-                f"of {figures.memory(memory.total)}, {figures.memory(memory.reserved)} reserved",
-                history_plot(history, "bytes", now=view.now, capacity=memory.total),
-            ),
-            tile("Tasks", f"{counts.running:,}", "running", history_plot(history, "tasks", now=view.now)),
-        ],
+    return h.div(".tiles.charts")[
+        tile(
+            "CPU",
+            missing if cpu.used is None else figures.cores(cpu.used),
+            f"of {figures.core_count(cpu.total)}, {cpu.reserved:.4g} reserved",
+            history_plot(history, "cores", now=view.now, capacity=cpu.total),
+        ),
+        tile(
+            "Memory",
+            missing if memory.used is None else figures.memory(memory.used),
+            f"of {figures.memory(memory.total)}, {figures.memory(memory.reserved)} reserved",
+            history_plot(history, "bytes", now=view.now, capacity=memory.total),
+        ),
+        tile("Tasks", f"{counts.running:,}", "running", history_plot(history, "tasks", now=view.now)),
     ]
 
 

@@ -1,4 +1,4 @@
-"""A service's page: its status and actions, charts with deploys marked, and its tabs."""
+"""A service's page: its status, its actions and its tabs. The first tab has charts with deploys marked."""
 
 from typing import Any, Final
 
@@ -35,15 +35,11 @@ def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
     if row is None:
         return []
     service, tab = row.service, ui.current_tab(request, _TABS)
-    queries: list[Query[Any]] = [
-        RestrictionQuery(service.id),
-        _usage_query(service),
-        _history_query(service),
-        _deploys_query(service),
-    ]
+    queries: list[Query[Any]] = [RestrictionQuery(service.id)]
     if tab == "why" or service_status(row, view.tasks_of_service(service.id)).is_problem:
         queries.append(WhyQuery(service.id))
     if tab == "tasks":
+        queries += [_usage_query(service), _history_query(service), _deploys_query(service)]
         queries += tasks.needs(tasks.tasks_query(request, service_id=service.id))
     if tab == "events":
         queries.append(EventsQuery(service=service.spec.name))
@@ -66,8 +62,8 @@ def content(view: ClusterView, request: Request) -> Content:
     sections = {
         "heading": [ui.heading(name, ui.badge(status), trail=trail, tools=buttons), _facts(view, row)],
         "problem": why_summary(view, service.id, status, service_url(name, "why")),
-        "charts": _charts(view, row),
         "tabs": ui.tabs(request, tab, _TABS),
+        "charts": _charts(view, row) if tab == "tasks" else None,
         f"tab-{tab}": _panel(view, request, row, tab),
     }
     return Content(name, sections)

@@ -1,8 +1,9 @@
-"""A task's page: its status, exit code and usage, its logs, and the earlier tasks of its slot."""
+"""A task's page: its status, exit code, check output, usage and logs, and the earlier tasks of its slot."""
 
 from typing import Any, Final
 
 import htpy as h
+from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages import figures
@@ -16,6 +17,7 @@ from pyswarm.cli.dashboard.pages.why import why_panel, why_summary
 from pyswarm.cli.dashboard.records import ClusterView, Query, RestrictionQuery, TasksQuery, UsageQuery, WhyQuery
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.table import SHORT_ID
+from pyswarm.common.rules.task_waits import DETAIL, check_output
 from pyswarm.common.values.human import size
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.model.objects import Task
@@ -43,15 +45,17 @@ def content(view: ClusterView, request: Request) -> Content:
         return ui.not_found("Task not found", explanation)
     task, listed = found
     name, tab = display_name(task, listed), ui.current_tab(request, _TABS)
-    status = task_status(task, view.nodes.get(task.node_id))
+    status, output = task_status(task, view.nodes.get(task.node_id)), check_output(task)
+    if output:
+        status = replace(status, detail=status.detail.removesuffix(DETAIL + output).removesuffix(f": {output}"))
     trail = [("Services", Request("services").url)]
     if (service := listed.services.get(task.service_id)) is not None:
         trail.append((service.spec.name, service_url(service.spec.name)))
-    # The detail of a task that is not ready ends with the output of its health check.
     progress = h.p(".callout.busy")[status.detail] if status.detail and not status.is_problem else None
     sections = {
         "heading": [ui.heading(name, ui.badge(status), trail=trail, tools=_shell(view, task)), _facts(view, *found)],
         "problem": why_summary(view, task.id, status, task_url(task.id, "why")) or progress,
+        "check": ui.card("Output of the last failed check", h.pre(".output")[output]) if output else None,
         "usage": _usage(view, task) if task.state is TaskState.RUNNING else None,
         "tabs": ui.tabs(request, tab, _TABS),
         f"tab-{tab}": _panel(view, task, listed, tab),

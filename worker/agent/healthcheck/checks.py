@@ -7,7 +7,7 @@ replaced, and the readiness check whether it gets new connections.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
-from pyswarm.common.rules.task_waits import DETAIL
+from pyswarm.common.rules.task_waits import CHECK_FAILS, DETAIL
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.healthcheck.probes import Prober, ProbeResult
@@ -107,11 +107,11 @@ class Checks:
         config, prober = (
             (self._readiness_config, self._readiness) if is_healthy else (self._health_config, self._health)
         )
-        check = "its readiness check" if is_healthy else "its health check"
-        reason = f"waiting for {check}"
+        kind = "readiness" if is_healthy else "health"
+        reason = f"waiting for its {kind} check"
         output = prober.health.output if prober is not None else ""
         if prober is not None and prober.health.failures:
-            return reason, f"{check} fails: {output}" if output else f"{check} fails"
+            return reason, f"its {kind} {CHECK_FAILS}" + (f": {output}" if output else "")
         if config is not None and config.start_period_seconds:
             reason += f" (start period {config.start_period_seconds:g} s)"
         return reason + (DETAIL + output if output else ""), ""

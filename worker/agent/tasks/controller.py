@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.image_retention import IMAGE_REMARK
 from pyswarm.common.rules.node_faults import node_condition_of
+from pyswarm.common.rules.task_waits import NOT_READY, UNHEALTHY
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.objects import TaskStatus
@@ -176,7 +177,7 @@ class TaskController:
                 self._record.record_readiness("ready again", is_shut=False, container=self._container.latest)
             case Step.SHUT:
                 await self._unpublish_ports()
-                message = f"not ready: {checks.failure_output}"
+                message = f"{NOT_READY}: {checks.failure_output}"
                 self._record.record_readiness(message, is_shut=True, container=self._container.latest)
             case Step.UNHEALTHY:
                 await self._stop_unhealthy(checks.failure_output)
@@ -266,7 +267,7 @@ class TaskController:
         await self._unpublish_ports()
         self._health.end()
         await self._container.end(self._record.accepted.spec.container_spec)
-        self._record_state(TaskState.FAILED, "failed", f"task: unhealthy container{f': {output}' if output else ''}")
+        self._record_state(TaskState.FAILED, "failed", f"{UNHEALTHY}: {output}" if output else UNHEALTHY)
 
     async def _record_exit(self, *, was_requested: bool) -> None:
         # The container may be removed while its ports are being closed; keep its exit status.

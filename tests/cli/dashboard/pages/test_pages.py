@@ -15,8 +15,18 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from pyswarm.cli.dashboard.pages import Request, needs, node_map, parse_url, render
-from pyswarm.cli.dashboard.records import ClusterView, Query, Result, TasksQuery, UsageQuery, Viewer, WhyQuery
-from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.cli.dashboard.records import (
+    ClusterView,
+    Query,
+    RestrictionQuery,
+    Result,
+    TasksQuery,
+    UsageQuery,
+    Viewer,
+    WhyQuery,
+)
+from pyswarm.proto.model.objects import STACK_LABEL, TaskStatus
+from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import control_pb2
 
@@ -119,6 +129,30 @@ def test_a_failed_task_shows_its_exit_code_and_offers_no_shell() -> None:
     assert not [url for url in page.values("href") if url.startswith("/terminal")]
 
 
+@pytest.mark.parametrize(
+    ("status", "summary"),
+    [
+        (TaskStatus(TaskState.STARTING, message="starting: waiting; last output: db: refused"), "waiting"),
+        (TaskStatus(TaskState.STARTING, err="its health check fails: db: refused"), "its health check fails"),
+        (TaskStatus(TaskState.RUNNING, message="not ready: db: refused", is_shut=True), "not ready"),
+        (TaskStatus(TaskState.FAILED, err="task: unhealthy container: db: refused"), "task: unhealthy container"),
+    ],
+)
+def test_the_output_of_a_failing_check_has_its_own_card(status: TaskStatus, summary: str) -> None:
+    task = replace(BROKEN.tasks[0], status=status)
+    page = show(replace(BROKEN, tasks=(task, *BROKEN.tasks[1:])), f"/tasks/{task.id}")
+    assert "Output of the last failed check db: refused" in page.text
+    assert (page.text.count("db: refused"), summary in page.texts) == (1, True)
+    assert "failed check" not in show(BROKEN, f"/tasks/{BROKEN.tasks[-1].id}").text
+
+
+@pytest.mark.parametrize("path", ["/services/shop_db", "/nodes/m1"])
+def test_charts_belong_to_the_first_tab_so_that_the_others_need_no_scrolling(path: str) -> None:
+    sections = list(show(BROKEN, path).fragments)
+    assert sections.index("tabs") < sections.index("charts")
+    assert (show(BROKEN, path).count("plot"), show(BROKEN, f"{path}?tab=why").count("plot")) == (3, 0)
+
+
 def test_a_viewer_gets_disabled_actions_and_does_not_ask_for_the_audit_log() -> None:
     cluster = replace(BROKEN, view=replace(BROKEN.view, viewer=Viewer("bob", UserRole.VIEWER)))
     page = show(cluster, "/services/shop_db")
@@ -165,7 +199,8 @@ def test_every_page_reads_only_what_it_asks_for_and_renders_while_that_loads_or_
         assert set(page.fragments) - {"app"} <= set(ids)
         assert not page.values("style")
         assert "Could not" not in Document(cluster.view, request).text
-        if any(not isinstance(query, WhyQuery) for query in view.results):
+        # Without a restriction's answer the buttons stay enabled, and the managers refuse the action itself.
+        if any(not isinstance(query, WhyQuery | RestrictionQuery) for query in view.results):
             failed = replace(view, results=dict.fromkeys(view.results, Result(error="no leader")))
             assert "No leader" in Document(failed, request).text, request
 
