@@ -150,6 +150,36 @@ def test_markup_in_any_field_stays_text(cluster: StillCluster, server: Dashboard
         assert tab.locator("xss-probe, img:not([src^='/static/']), [onerror], #app script").count() == 0, path
 
 
+def test_a_shell_starts_only_from_the_dashboards_own_buttons(server: Dashboard, browser: Any, expect: Any):
+    """This cluster has no relay, so each attempt to start a shell ends with an error."""
+    url, other_site = f"{server.origin}/terminal/shop_web-1", f"http://localhost:{server.port}/elsewhere"
+    with browser.new_context() as context:
+        context.route(other_site, lambda route: route.fulfill(content_type="text/html", body=f"<a href={url}>x</a>"))
+        page, sockets = context.new_page(), []
+        page.goto(server.link("/tasks/shop_web-1"))
+        with context.expect_page() as opening:
+            page.get_by_role("link", name="Open shell").click()
+        page = opening.value
+        wait_for_connection(page, "ended")
+
+        page.on("websocket", lambda socket: sockets.append(socket.url))
+        page.reload()
+        wait_for_connection(page, "idle")
+        page.goto(other_site)
+        page.get_by_role("link").click()
+        wait_for_connection(page, "idle")
+        page.goto(server.link("/terminal/shop_web-2"))  # as from a bookmark or a mail program
+        wait_for_connection(page, "idle")
+        expect(page.locator("#title")).to_have_text("Task shop_web-2")
+        assert sockets == []
+
+        for name in ("Open shell", "New shell"):
+            page.get_by_role("button", name=name).click()
+            wait_for_connection(page, "ended")
+            expect(page.locator("#message")).to_contain_text("older version")
+        assert len(sockets) == 2
+
+
 def test_the_page_is_greyed_while_it_is_not_live_and_resumes(
     cluster: StillCluster, server: Dashboard, browser: Any, expect: Any
 ):

@@ -35,8 +35,10 @@ def test_a_shell_in_the_browser_takes_input_is_resized_and_reports_its_exit_stat
     with (
         chromium() as browser,
         dashboard("--root", root, "dashboard") as server,
-        visit(browser, server, f"/terminal/{task_id}") as page,
+        visit(browser, server) as page,
     ):
+        page.goto(f"{server.origin}/terminal/{task_id}")
+        page.get_by_role("button", name="Open shell").click()
         screen = page.locator(".xterm-rows")
         expect(page.locator("#title")).to_contain_text("on w1")
         page.keyboard.type("seq 100000; echo \"<b>$((6 * 7))</b>\"; wide=$(stty size | cut -d' ' -f2); echo a$wide\n")
@@ -54,6 +56,7 @@ def test_a_shell_in_the_browser_takes_input_is_resized_and_reports_its_exit_stat
         expect(screen).to_contain_text("again3")
         small_cluster.until(lambda: "4321" in small_cluster.pyswarm("service", "top", task_id), "the shell's sleep")
         page.goto(f"{server.origin}/terminal/nosuchtask")
+        page.get_by_role("button", name="Open shell").click()
         expect(page.locator("#message")).to_contain_text("nosuchtask")
         small_cluster.until(lambda: "4321" not in small_cluster.pyswarm("service", "top", task_id), "the shell to end")
 

@@ -4,6 +4,14 @@ import { LOCKED, openSocket, redeemKey } from "/static/session.js";
 
 const INPUT_BYTES_MAX = 16 * 1024;
 const element = (id) => document.getElementById(id);
+const task = location.pathname.split("/").pop();
+let socket = null;
+
+/** Any site can link to this URL, but none can forge the referrer. A reload or a restored tab keeps the old one. */
+function wasOpenedFromDashboard() {
+  const [navigation] = performance.getEntriesByType("navigation");
+  return navigation?.type === "navigate" && document.referrer.startsWith(`${location.origin}/`);
+}
 
 /** Return null if xterm.js is not installed; the server then answers with the equivalent command. */
 function createTerminal() {
@@ -26,7 +34,8 @@ function createTerminal() {
 function setStatus(connection, text) {
   document.body.dataset.connection = connection;
   element("status").textContent = text;
-  element("again").hidden = connection !== "ended";
+  element("start").textContent = connection === "idle" ? "Open shell" : "New shell";
+  element("start").hidden = connection !== "idle" && connection !== "ended";
 }
 
 function fail(message, command = "") {
@@ -49,35 +58,49 @@ function handle(message, terminal) {
   }
 }
 
-function connect(socket, terminal) {
-  const send = (data) => socket.readyState === WebSocket.OPEN && socket.send(data);
-  const sendJson = (message) => send(JSON.stringify(message));
-  const sendInput = (bytes) => {
-    for (let start = 0; start < bytes.length; start += INPUT_BYTES_MAX) send(bytes.subarray(start, start + INPUT_BYTES_MAX));
-  };
-
-  socket.binaryType = "arraybuffer";
-  socket.addEventListener("message", ({ data }) => {
-    if (typeof data === "string") handle(JSON.parse(data), terminal);
-    else terminal.write(new Uint8Array(data), () => sendJson({ type: "ack", size: data.byteLength }));
-  });
-  socket.addEventListener("close", ({ code }) => {
-    if (code === LOCKED) fail("This browser is not signed in. Press Enter where `pyswarm dashboard` runs, and open the new link.");
-    else if (document.body.dataset.connection !== "ended") fail("The connection to the dashboard was lost.");
-  });
-
-  const task = location.pathname.split("/").pop();
-  sendJson({ type: "open", task, rows: terminal?.rows ?? 24, columns: terminal?.cols ?? 80 });
-  terminal?.onData((text) => sendInput(new TextEncoder().encode(text)));
-  terminal?.onBinary((text) => sendInput(Uint8Array.from(text, (character) => character.charCodeAt(0))));
-  terminal?.onResize(({ rows, cols }) => sendJson({ type: "resize", rows, columns: cols }));
+function failToConnect(error) {
+  fail(`Cannot connect: ${error.message}. Check that \`pyswarm dashboard\` is still running.`);
 }
 
-element("again").addEventListener("click", () => location.reload());
+function send(data) {
+  if (socket?.readyState === WebSocket.OPEN) socket.send(data);
+}
+
+function sendInput(bytes) {
+  for (let start = 0; start < bytes.length; start += INPUT_BYTES_MAX) send(bytes.subarray(start, start + INPUT_BYTES_MAX));
+}
+
+async function startShell(terminal) {
+  if (socket) socket.onmessage = socket.onclose = null; // its shell has ended, but it may not have closed yet
+  socket = null;
+  element("problem").hidden = true;
+  setStatus("connecting", "Connecting…");
+  terminal?.reset();
+
+  const opened = (socket = await openSocket("/terminal/socket"));
+  opened.binaryType = "arraybuffer";
+  opened.onmessage = ({ data }) => {
+    if (typeof data === "string") return handle(JSON.parse(data), terminal);
+    const ack = JSON.stringify({ type: "ack", size: data.byteLength });
+    terminal.write(new Uint8Array(data), () => socket === opened && send(ack));
+  };
+  opened.onclose = ({ code }) => {
+    if (code === LOCKED) fail("This browser is not signed in. Press Enter where `pyswarm dashboard` runs, and open the new link.");
+    else if (document.body.dataset.connection !== "ended") fail("The connection to the dashboard was lost.");
+  };
+  send(JSON.stringify({ type: "open", task, rows: terminal?.rows ?? 24, columns: terminal?.cols ?? 80 }));
+}
+
 const terminal = createTerminal();
+terminal?.onData((text) => sendInput(new TextEncoder().encode(text)));
+terminal?.onBinary((text) => sendInput(Uint8Array.from(text, (character) => character.charCodeAt(0))));
+terminal?.onResize(({ rows, cols }) => send(JSON.stringify({ type: "resize", rows, columns: cols })));
+element("title").textContent = `Task ${task}`;
+element("start").addEventListener("click", () => startShell(terminal).catch(failToConnect));
 try {
   await redeemKey();
-  connect(await openSocket("/terminal/socket"), terminal);
+  if (wasOpenedFromDashboard()) await startShell(terminal);
+  else setStatus("idle", "Not connected");
 } catch (error) {
-  fail(`Cannot connect: ${error.message}. Check that \`pyswarm dashboard\` is still running.`);
+  failToConnect(error);
 }
