@@ -51,7 +51,7 @@ async def receive_open(socket: web.WebSocketResponse) -> Open:
             message = await socket.receive()
     except TimeoutError:
         raise _invalid("no task was named") from None
-    opening = _decode(message.data) if message.type is WSMsgType.TEXT else None
+    opening = decode_message(message.data) if message.type is WSMsgType.TEXT else None
     if not isinstance(opening, Open):
         raise _invalid("no task was named")
     return opening
@@ -63,7 +63,8 @@ async def run_shell(socket: web.WebSocketResponse, relay: RelayClient, opening: 
     config = ExecConfig(args=SHELL, env=["TERM=xterm-256color"], tty=True, stdin=True, size=size)
     async with relay.execute(opening.task, config) as stream:
         task = stream.task
-        await socket.send_json({"type": "started", "task": task.name, "node": task.node_name, "cluster": cluster})
+        with suppress(ConnectionError):  # the session notices it too, and hangs up
+            await socket.send_json({"type": "started", "task": task.name, "node": task.node_name, "cluster": cluster})
         await _Session(socket, stream).run()
 
 
@@ -121,7 +122,7 @@ class _Session:
             if message.type is WSMsgType.BINARY:
                 self._queue(ExecInput(data=message.data))
             elif message.type is WSMsgType.TEXT:
-                match _decode(message.data):
+                match decode_message(message.data):
                     case Resize(rows, columns):
                         self._queue(ExecInput(resize=TerminalSize(rows=rows, columns=columns)))
                     case Ack(size):
@@ -143,7 +144,8 @@ class _Session:
             await self._stream.send(await self._inputs.get())
 
 
-def _decode(text: str) -> Open | Resize | Ack:
+def decode_message(text: str) -> Open | Resize | Ack:
+    """Raises InvalidArgument."""
     try:
         return _DECODER.decode(text)
     except (msgspec.DecodeError, RecursionError) as error:

@@ -1,5 +1,11 @@
-"""The terminal's WebSocket refuses a shell before it calls a manager. Real shells: e2e/operations/terminal.py."""
+"""The terminal's WebSocket refuses bad requests and leaves no shell behind. Real shells: e2e/operations/terminal.py."""
 
+import asyncio
+import json
+import random
+import shlex
+from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -10,8 +16,11 @@ from aiohttp.test_utils import TestClient, TestServer
 
 from pyswarm.cli.dashboard.records import Viewer
 from pyswarm.cli.dashboard.security import LOCKED, secure_application
-from pyswarm.cli.dashboard.terminal import routes
+from pyswarm.cli.dashboard.terminal import routes, shell
+from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.v1.relay_pb2 import RelayedTask
+from pyswarm.proto.v1.runtime_pb2 import ExecEnd, ExecInput, ExecOutput
 
 OPEN = '{"type": "open", "task": "abc", "rows": 24, "columns": 80}'
 
@@ -48,3 +57,74 @@ async def test_without_xterm_the_page_gets_the_equivalent_command(monkeypatch: p
 )
 async def test_an_invalid_request_is_explained(text: str):
     assert "invalid terminal request" in (await answer(Viewer(), text))["message"]
+
+
+def test_any_text_is_a_usable_message_or_is_refused():
+    generator, outcomes = random.Random(1), set()
+    valid = [json.loads(OPEN), {"type": "resize", "rows": 1, "columns": 65535}, {"type": "ack", "size": 0}]
+    values = [
+        -1,
+        0,
+        7,
+        65536,
+        2**64,
+        1.5,
+        float("nan"),
+        True,
+        None,
+        [],
+        {},
+        "",
+        "ack",
+        "a\n",
+        "-a",
+        "\ud800",
+        "a" * 257,
+    ]
+    pieces = [*'{}[]",:\\-.e09 \0é', "\\u", "9" * 5000, "[" * 5000]
+    for _ in range(5000):
+        fields = dict(generator.choice(valid))
+        fields[generator.choice([*fields, "other"])] = generator.choice(values)
+        characters = list(json.dumps(fields))
+        for _ in range(generator.randrange(3)):
+            start = generator.randrange(len(characters))
+            characters[start : start + generator.randrange(3)] = [generator.choice(pieces)]
+        try:
+            message = shell.decode_message("".join(characters))
+        except InvalidArgument:
+            outcomes.add(InvalidArgument)
+            continue
+        outcomes.add(type(message))
+        if isinstance(message, shell.Ack):
+            assert message.size >= 0
+        else:
+            assert all(type(cells) is int and 1 <= cells <= 65535 for cells in (message.rows, message.columns))
+        if isinstance(message, shell.Open):
+            assert shlex.quote(message.task) == message.task
+            assert message.task[0] != "-"
+    assert outcomes == {shell.Open, shell.Resize, shell.Ack, InvalidArgument}
+
+
+class ClosedSocket:
+    async def send_json(self, _: object) -> None:
+        raise ConnectionResetError
+
+    async def __aiter__(self) -> AsyncIterator[None]:
+        for message in ():
+            yield message
+
+
+async def test_a_shell_is_hung_up_if_its_tab_was_closed_while_it_started():
+    inputs: asyncio.Queue[ExecInput] = asyncio.Queue()
+    signals = []
+
+    async def outputs() -> AsyncIterator[ExecOutput]:
+        signals.append((await inputs.get()).signal)
+        yield ExecOutput(end=ExecEnd(exit_code=129))
+
+    stream = SimpleNamespace(task=RelayedTask(), send=inputs.put, process_outputs=outputs)
+    relay: Any = SimpleNamespace(execute=lambda *_: nullcontext(stream))
+    socket: Any = ClosedSocket()
+    with pytest.raises(ConnectionResetError):
+        await shell.run_shell(socket, relay, shell.Open("abc", 24, 80), cluster="prod")
+    assert signals == ["SIGHUP"]
