@@ -13,12 +13,15 @@ from pyswarm.cli.client.overview import get_overview
 from pyswarm.cli.dashboard.change_signal import ChangeSignal
 from pyswarm.cli.dashboard.cluster_state import ClusterState, updated
 from pyswarm.cli.dashboard.records import Viewer
+from pyswarm.common.backoff import Backoff
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import FailedPrecondition, Locked, NotLeader, PermissionDenied, SwarmError
 
 POLL_SECONDS: Final = 2.0
 RETRY_SECONDS: Final = 1.0
+REFUSED_RETRY_SECONDS: Final = 60.0
+"""Each refused call is recorded in the audit log, also one that an older manager does not know."""
 IDENTIFY_SECONDS: Final = 10.0
 """How often the viewer's role and the cluster's warnings are read."""
 RECOUNT_SECONDS: Final = 30.0
@@ -39,6 +42,16 @@ def pause_after(spent_seconds: float) -> float:
 def error_text(error: SwarmError) -> str:
     """Return an error's cause and remedy as two sentences."""
     return f"{error.message.rstrip('.')}. {error.remedy}".strip()
+
+
+def is_refusal(error: SwarmError) -> bool:
+    """Whether the call will keep failing until someone grants a right or upgrades the managers."""
+    return isinstance(error, PermissionDenied | FailedPrecondition) and not isinstance(error, NotLeader | Locked)
+
+
+def _retry_seconds(error: SwarmError, earlier_refusals: int) -> float:
+    """The first refusal is retried soon: it may only mean that the user's role has changed."""
+    return Backoff(RETRY_SECONDS, REFUSED_RETRY_SECONDS).delay_seconds(earlier_refusals if is_refusal(error) else 0, 1)
 
 
 class Mirror:
@@ -63,16 +76,20 @@ class Mirror:
         """Follow the cluster until cancelled. Call `refresh` first."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch())
-            events = self._events.count
+            events, refusals = self._events.count, 0
             while True:
-                await self._events.wait(events, timeout_seconds=RETRY_SECONDS if self.outage else POLL_SECONDS)
+                if not self.outage:
+                    await self._events.wait(events, timeout_seconds=POLL_SECONDS)
                 events, started = self._events.count, SYSTEM_CLOCK.monotonic()
                 try:
                     await self.refresh()
                 except SwarmError as error:
                     self.outage = error_text(error)
                     self._on_change()
+                    await asyncio.sleep(_retry_seconds(error, refusals))
+                    refusals += is_refusal(error)
                 else:
+                    refusals = 0
                     await asyncio.sleep(pause_after(SYSTEM_CLOCK.monotonic() - started))
 
     async def refresh(self) -> None:
@@ -96,13 +113,18 @@ class Mirror:
             self._on_change()
 
     async def _watch(self) -> None:
+        refusals = 0
         while True:
+            seconds = RETRY_SECONDS
             try:
                 async for _ in self._client.watch(kinds=("node", "service", "task")):
+                    refusals = 0
                     self._events.notify()
             except SwarmError as error:
                 log.debug("the watch ended; reconnecting", error=error.message)
+                seconds = _retry_seconds(error, refusals)
+                refusals += is_refusal(error)
             # The managers end a user's streams when the role or scope changes.
             self._identified_at = float("-inf")
             self._events.notify()
-            await asyncio.sleep(RETRY_SECONDS)
+            await asyncio.sleep(seconds)

@@ -4,13 +4,11 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Hashable, Iterable
 from typing import Any, Final
 
-from pyswarm.cli.dashboard.mirror import error_text
+from pyswarm.cli.dashboard.mirror import REFUSED_RETRY_SECONDS, error_text, is_refusal
 from pyswarm.cli.dashboard.records import Query, Result
-from pyswarm.proto.errors import FailedPrecondition, NotLeader, PermissionDenied, SwarmError, Unavailable
+from pyswarm.proto.errors import SwarmError, Unavailable
 
 RETRY_SECONDS: Final = 2.0
-REFUSED_RETRY_SECONDS: Final = 60.0
-"""Each refused call is recorded in the audit log, also one that an older manager does not know."""
 
 
 class Subscriptions:
@@ -48,7 +46,7 @@ class Subscriptions:
             except SwarmError as error:
                 last = self.results.get(query) if isinstance(error, Unavailable) else None
                 self._publish(query, Result(last.value if last else None, error_text(error)))
-                if isinstance(error, PermissionDenied | FailedPrecondition) and not isinstance(error, NotLeader):
+                if is_refusal(error):
                     seconds = REFUSED_RETRY_SECONDS
             await asyncio.sleep(seconds)
 

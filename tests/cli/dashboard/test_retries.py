@@ -1,0 +1,109 @@
+"""How often the dashboard repeats a call that fails, on virtual time. Managers record each refusal in the audit log."""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from lib.sim.virtual_time import VirtualLoop
+
+from pyswarm.cli.dashboard.fetchers import follow
+from pyswarm.cli.dashboard.mirror import Mirror
+from pyswarm.cli.dashboard.records import HistoryQuery, Query, TasksQuery, UsageQuery, Viewer
+from pyswarm.cli.dashboard.subscriptions import Subscriptions
+from pyswarm.proto.errors import NoLeader, NotLeader, PermissionDenied, Reason, SwarmError
+
+SECONDS = 600
+OLDER_MANAGER = partial(PermissionDenied, "it is open to nobody", reason=Reason.UNKNOWN_METHOD)
+
+
+class FailingClient:
+    """A `ControlClient` and its channel. The channel's calls fail, and the watch reports ten changes a second."""
+
+    def __init__(self, error: Callable[[], SwarmError], *, can_watch: bool = True) -> None:
+        self.channel = self
+        self.calls: Counter[str] = Counter()
+        self._error = error
+        self._can_watch = can_watch
+
+    def unary_unary(self, method: str, *_: Any, **__: Any) -> Callable[..., Awaitable[None]]:
+        async def call(*_: Any, **__: Any) -> None:
+            self.calls[method.rpartition("/")[2]] += 1
+            raise self._error()
+
+        return call
+
+    async def info(self) -> Any:
+        return SimpleNamespace(warnings=())
+
+    async def watch(self, **_: Any) -> AsyncIterator[None]:
+        self.calls["Watch"] += 1
+        while self._can_watch:
+            yield
+            await asyncio.sleep(0.1)
+        raise self._error()
+
+
+def run_for_ten_minutes(work: Callable[[], Awaitable[None]]) -> None:
+    async def bounded() -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SECONDS):
+                await work()
+
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        runner.run(bounded())
+
+
+def subscribe(client: Any, query: Query[Any]) -> str:
+    """Return the error that the page shows."""
+    shown: list[str] = []
+
+    async def work() -> None:
+        async with asyncio.TaskGroup() as group:
+            fetch = partial(follow, client=client, mirror=mirror_of(client))
+            subscriptions = Subscriptions(group, fetch, lambda: shown.append(subscriptions.results[query].error))
+            subscriptions.need("tab", [query])
+
+    run_for_ten_minutes(work)
+    return shown[-1]
+
+
+def mirror_of(client: Any) -> Mirror:
+    return Mirror(client, lambda: asyncio.sleep(0, Viewer()), lambda: None)
+
+
+@pytest.mark.parametrize("query", [UsageQuery(), HistoryQuery(), TasksQuery()])
+def test_a_query_that_an_older_manager_refuses_is_repeated_once_a_minute(query: Query[Any]):
+    client = FailingClient(OLDER_MANAGER)
+    assert "Upgrade all managers" in subscribe(client, query)
+    assert 10 <= client.calls.total() <= 11
+
+
+@pytest.mark.parametrize("error", [NoLeader, NotLeader])
+def test_a_query_is_repeated_soon_during_an_election(error: type[SwarmError]):
+    client = FailingClient(partial(error, "an election is under way"))
+    subscribe(client, TasksQuery())
+    assert client.calls.total() >= SECONDS / 2
+
+
+def test_the_mirror_backs_off_under_an_older_leader_however_often_the_cluster_changes():
+    mirror = mirror_of(client := FailingClient(OLDER_MANAGER))
+    run_for_ten_minutes(mirror.run)
+    assert "Upgrade all managers" in mirror.outage
+    assert 10 <= client.calls["GetOverview"] <= 16
+
+
+def test_the_watch_of_a_removed_user_backs_off():
+    client = FailingClient(partial(PermissionDenied, "the user was removed"), can_watch=False)
+    run_for_ten_minutes(mirror_of(client).run)
+    assert 10 <= client.calls["Watch"] <= 16
+
+
+def test_the_mirror_asks_once_a_second_without_a_quorum():
+    client = FailingClient(partial(NoLeader, "no quorum"))
+    run_for_ten_minutes(mirror_of(client).run)
+    assert SECONDS - 5 <= client.calls["GetOverview"] <= SECONDS + 1
