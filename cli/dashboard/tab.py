@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 from aiohttp import WSCloseCode, WSMsgType, web
@@ -40,10 +41,14 @@ class Tab:
         self._tasks: dict[type, asyncio.Task[None]] = {}
 
     async def run(self) -> None:
-        """Return when the socket is closed."""
+        """Return when the socket is closed and the actions that the user has confirmed are complete."""
+        async with asyncio.TaskGroup() as actions:
+            await self._serve(actions)
+
+    async def _serve(self, actions: asyncio.TaskGroup) -> None:
         try:
             async with asyncio.TaskGroup() as group:
-                await self._read_requests(group)
+                await self._read_requests(group, actions=actions)
                 for task in self._tasks.values():
                     task.cancel()
         except* (ConnectionError, TimeoutError):
@@ -51,7 +56,7 @@ class Tab:
         finally:
             self._backend.subscriptions.need(self, ())
 
-    async def _read_requests(self, group: asyncio.TaskGroup) -> None:
+    async def _read_requests(self, group: asyncio.TaskGroup, *, actions: asyncio.TaskGroup) -> None:
         async for message in self._socket:
             request = parse_message(message.data) if message.type is WSMsgType.TEXT else None
             if request is None:
@@ -59,7 +64,7 @@ class Tab:
                 return
             if isinstance(request, Act):
                 # Not cancelled with the tab or by the next request: the user has confirmed it.
-                group.create_task(self._act(request))
+                actions.create_task(self._act(request))
                 continue
             if previous := self._tasks.pop(type(request), None):
                 previous.cancel()
@@ -101,7 +106,8 @@ class Tab:
             result = ActionResult(await perform(self._backend.client, self._backend.viewer, action))
         except SwarmError as error:
             result = ActionResult(error_text(error), is_error=True)
-        await self._send(result)
+        with suppress(ConnectionError, TimeoutError):  # the script tells the user that the result is unknown
+            await self._send(result)
 
     async def _send(self, message: Outgoing) -> None:
         async with asyncio.timeout(SEND_SECONDS):

@@ -171,6 +171,24 @@ async def test_a_lost_quorum_is_shown_until_it_is_back(cluster: StillCluster, mo
         assert (await receive(socket, showing("meanwhile")))["outage"] == ""
 
 
+async def test_a_confirmed_action_is_completed_when_its_tab_is_gone(cluster: StillCluster):
+    service = cluster.service("shop_web")
+    scale = {"type": "act", "name": "scale", "target_id": service.id, "version": service.version, "replicas": 5}
+
+    class ClosingSocket:
+        async def __aiter__(self) -> AsyncIterator[aiohttp.WSMessage]:
+            yield aiohttp.WSMessage(aiohttp.WSMsgType.TEXT, json.dumps(scale), None)
+            raise ConnectionResetError
+
+        async def send_str(self, _: str) -> None:
+            raise ConnectionResetError
+
+    socket: Any = ClosingSocket()
+    async with open_backend(Settings(cluster.paths), Options()) as backend:
+        await tab.Tab(backend, socket).run()
+    assert cluster.service("shop_web").spec.mode.replicated.replicas == 5
+
+
 async def test_an_action_applies_only_to_the_version_that_the_user_saw(cluster: StillCluster):
     async with serve(cluster) as browser:
         socket, seen, node = await browser.socket(), cluster.service("shop_web"), cluster.store.view.node("w1")
