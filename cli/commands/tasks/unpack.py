@@ -13,7 +13,6 @@ import sys
 import tarfile
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path, PureWindowsPath
 from tempfile import TemporaryDirectory
 from typing import IO, Final
@@ -76,11 +75,23 @@ async def _extract_in_thread(archive: AsyncIterator[bytes], extractor: "_Extract
 
     with ThreadPoolExecutor(1) as threads:
         extracting = threads.submit(extract)
-        # A write fails only if the thread has. Blocking is harmless: nothing else waits.
-        with suppress(OSError), open(write_end, "wb") as pipe:  # noqa: ASYNC230
+        try:
             async for chunk in archive:
-                pipe.write(chunk)
+                if not _write_to_thread(write_end, chunk):
+                    break
+        finally:
+            os.close(write_end)
     extracting.result()
+
+
+def _write_to_thread(descriptor: int, data: bytes) -> bool:
+    """Return False if the thread has failed and closed its end. Blocking is harmless: nothing else waits."""
+    try:
+        while data:
+            data = data[os.write(descriptor, data) :]
+    except OSError:  # not only BrokenPipeError: Windows reports EINVAL
+        return False
+    return True
 
 
 class _Extractor:

@@ -113,6 +113,16 @@ async def test_a_conflict_of_kinds_copies_nothing(target: Path):
     assert os.listdir(target) == ["m"]
 
 
+async def test_a_download_that_fails_between_two_entries_copies_nothing(target: Path):
+    async def chunks() -> AsyncIterator[bytes]:
+        yield packed(TOP, ("conf/a", REGTYPE))[: tarfile.BLOCKSIZE]
+        raise ConnectionResetError
+
+    with pytest.raises(ConnectionResetError):
+        await unpack_untrusted(chunks(), "/etc/conf", target, keeps_owners=False)
+    assert os.listdir(target) == []
+
+
 async def test_random_and_damaged_archives_stay_inside_the_target(target: Path, outside: Path):
     generator, before = random.Random(7), state_of(outside)
     names = ("a", "b", "a/a", "a/file", "b/file", "a/a/file", ".", "../outside/file", "a/..")
