@@ -92,7 +92,7 @@ async def _execute_in_all(
 
         async def execute(task: Task) -> _Outcome:
             label = _label(task, listed)
-            if task.state is not TaskState.RUNNING:
+            if task.state < TaskState.STARTING:
                 remedy = f"`pyswarm why {service.spec.name}` shows why tasks are not running."
                 return _Outcome(label, EXIT_BROKEN_STREAM, f"not reached: it is {task.state.name.lower()}", remedy)
             async with slots:
@@ -106,14 +106,16 @@ async def _execute_in_all(
 async def _execute_in_one(
     relay: RelayClient, task_id: str, label: str, config: ExecConfig, stdin: IO[bytes] | None
 ) -> _Outcome:
+    is_authorized = False
     try:
         async with relay.execute(task_id, config) as stream, sending(_send_file(stream, stdin)):
+            is_authorized = True
             return await _print_output(stream, label)
     except StreamBroken as error:
         return _Outcome(label, EXIT_BROKEN_STREAM, f"lost the connection: {error.cause}", error.remedy)
-    except PermissionDenied:
-        raise  # it would be the same for every task
     except SwarmError as error:
+        if isinstance(error, PermissionDenied) and not is_authorized:
+            raise  # the managers would refuse every task, whereas each node has its own policy
         remedy = error.remedy or "Check the tasks with `pyswarm service ps`."
         return _Outcome(label, EXIT_BROKEN_STREAM, f"not reached: {error.message}", remedy)
 

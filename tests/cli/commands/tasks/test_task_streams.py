@@ -135,6 +135,30 @@ def test_all_names_the_tasks_that_failed_or_were_not_reached(pyswarm: Any, manag
     )
 
 
+def test_all_goes_on_when_one_node_refuses_and_stops_when_the_managers_do(
+    pyswarm: Any, managers: FakeControl, relay: FakeRelay
+):
+    scripts = {
+        "t1": responding(opened(), PermissionDenied("its node does not allow privileged processes")),
+        "t2": responding(opened(), printed(stdout=b"done\n"), exited(0)),
+    }
+    relay.script = lambda request, inputs: scripts[request.target](request, inputs)
+    managers.add(a_task("t2", slot=2, node="w1"))
+    result = pyswarm.run("service", "exec", "--all", "--privileged", "web", "x")
+    assert (result.status, result.out) == (125, "web.2@w1 | done\n")
+    assert "failed in 1 of 2 tasks:\n  web.1@w1: not reached: its node does not allow privileged" in result.err
+
+    relay.script = responding(PermissionDenied("it needs an admin", remedy="Ask one."))
+    assert pyswarm.fails("service", "exec", "--all", "web", "x") == "Error: it needs an admin\nAsk one.\n"
+
+
+def test_all_includes_a_task_that_waits_for_its_health_check(pyswarm: Any, managers: FakeControl, relay: FakeRelay):
+    managers.add(a_task("t2", slot=2, node="w1", state=TaskState.STARTING))
+    relay.script = responding(opened(), exited(0))
+    pyswarm.ok("service", "exec", "--all", "web", "x")
+    assert sorted(request.target for request in relay.requests) == ["t1", "t2"]
+
+
 def test_all_refuses_a_terminal_and_a_service_without_tasks(pyswarm: Any, managers: FakeControl, relay: FakeRelay):
     managers.add(a_service("idle", replicas=0))
     assert "cannot share a terminal" in pyswarm.fails("service", "exec", "--all", "-t", "web", "sh")
