@@ -29,12 +29,7 @@ from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.common.backoff import Backoff
 from pyswarm.common.printable import escape_line
 from pyswarm.common.retry import retry
-from pyswarm.proto.errors import (
-    FailedPrecondition,
-    ResourceExhausted,
-    SwarmError,
-    Unavailable,
-)
+from pyswarm.proto.errors import FailedPrecondition, ResourceExhausted, SwarmError, Unavailable
 from pyswarm.proto.v1.relay_pb2 import RelayedTask
 
 REPLACEMENT_SECONDS_MAX: Final = 600.0
@@ -43,6 +38,9 @@ CONNECTION_WAIT_SECONDS_MAX: Final = 30.0
 """How long a new connection waits for that task."""
 
 _RETRY: Final = Backoff(0.1, 2.0)
+_REOPEN: Final = Backoff(0.1, CONNECTION_WAIT_SECONDS_MAX)
+_SHORT_LIVED_SECONDS: Final = 2.0
+"""Streams that keep failing this soon are reopened ever more slowly, because each one commits an audit record."""
 _TEMPORARY: Final = (Unavailable, FailedPrecondition, ResourceExhausted)
 _RESET_ON_CLOSE: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 """SO_LINGER, on and with no time."""
@@ -93,9 +91,13 @@ class Forwarder:
             control = await self._open(stack)
             if not is_service_target(self._target, control.task):
                 self._target = f"{control.task.service_name}.{control.task.slot or control.task.node_id}"
+            loop, short_lived = asyncio.get_running_loop(), 0
             while True:
+                opened_at = loop.time()
                 await self._hold(control)
                 await stack.aclose()
+                short_lived = short_lived + 1 if loop.time() - opened_at < _SHORT_LIVED_SECONDS else 0
+                await asyncio.sleep(_REOPEN.delay_seconds(short_lived, 1.0))
                 control = await self._reopen(stack, control.task)
 
     async def _open(self, stack: AsyncExitStack) -> RelayStream:
@@ -126,8 +128,6 @@ class Forwarder:
             if asyncio.get_running_loop().time() > deadline:
                 raise error
 
-        # Also a stream that fails as soon as it is open must not make this a busy loop.
-        await asyncio.sleep(_RETRY.delay_seconds(0, 1.0))
         try:
             return await retry(partial(self._open, stack), on=_TEMPORARY, delay=_RETRY, report=give_up_when_late)
         except SwarmError as error:

@@ -7,10 +7,12 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from lib.fakes.relay import FakeRelay, opened
+from lib.sim.virtual_time import VirtualLoop
 from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.cli.client.relay import RelayClient, StreamBroken
@@ -115,6 +117,26 @@ async def test_a_removed_service_ends_the_forward(tmp_path: Path, monkeypatch: p
         assert raised.group_contains(StreamBroken, match="no such service: web")
         with pytest.raises(ConnectionRefusedError):
             await asyncio.open_connection("127.0.0.1", port)
+
+
+@pytest.mark.parametrize(("lifetime_seconds", "expected"), [(0.0, range(20, 31)), (59.0, range(10, 12))])
+def test_a_forward_that_fails_at_once_is_reopened_ever_more_slowly(lifetime_seconds: float, expected: range):
+    """Each opening commits an audit record. A node whose runtime is down accepts the stream, and then fails it."""
+    targets = []
+
+    async def fail() -> None:
+        await asyncio.sleep(lifetime_seconds)
+        raise Unavailable("the runtime does not answer")
+
+    @asynccontextmanager
+    async def forward(target: str, _: list[int]) -> AsyncIterator[Any]:
+        targets.append(target)
+        yield SimpleNamespace(task=opened().task, wait=fail)
+
+    relay: Any = SimpleNamespace(forward=forward)
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner, pytest.raises(TimeoutError):
+        runner.run(asyncio.wait_for(Forwarder(relay, "web", "127.0.0.1", []).run(), 600))
+    assert len(targets) in expected
 
 
 def test_a_port_in_use_and_a_bad_address_are_explained(pyswarm: Any, control: Any):
