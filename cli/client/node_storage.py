@@ -1,10 +1,11 @@
 """Client for the NodeStorage service: query many nodes through one manager, a few at a time."""
 
-import asyncio
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.common.dedicated_task import run_together
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, PermissionDenied, Reason, SwarmError, Unreachable
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
@@ -40,15 +41,12 @@ async def query_nodes(
 
     pending = iter(node_ids)
     try:
-        async with asyncio.TaskGroup() as group:
-            for _ in range(CONCURRENT_QUERIES):
-                group.create_task(query_each(pending))
-    except ExceptionGroup as errors:
-        error = errors.exceptions[0]
-        if isinstance(error, PermissionDenied) and error.reason == Reason.UNKNOWN_METHOD:
-            raise FailedPrecondition(
-                "a manager runs an older version, which cannot query the storage of other nodes",
-                remedy="Upgrade all managers (`pyswarm node ls` shows versions), or run the command on each node.",
-            ) from error
-        raise error from error.__cause__
+        await run_together(*(partial(query_each, pending) for _ in range(CONCURRENT_QUERIES)))
+    except PermissionDenied as error:
+        if error.reason != Reason.UNKNOWN_METHOD:
+            raise
+        raise FailedPrecondition(
+            "a manager runs an older version, which cannot query the storage of other nodes",
+            remedy="Upgrade all managers (`pyswarm node ls` shows versions), or run the command on each node.",
+        ) from error
     return results
