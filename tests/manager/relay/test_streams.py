@@ -20,7 +20,7 @@ from lib.runtime_host import runtime_host
 from lib.timeouts import eventually
 from lib.user_cluster import user_cluster
 
-from pyswarm.manager.relay import relay, streams
+from pyswarm.manager.relay import relay, servicer, streams
 from pyswarm.proto.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -400,6 +400,15 @@ async def test_a_stopped_agent_breaks_the_stream_and_an_old_one_must_be_upgraded
             await worker.stop_relay()
             worker.start_relay()
             await eventually(lambda: broker.can_relay(worker.node_id))
+
+
+async def test_an_older_leader_must_be_upgraded(root: Channel, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The follower then calls a method that the leader does not have.
+    monkeypatch.setattr(servicer, "_AUTHORIZE", "/pyswarm.v1.Relay/AuthorizeInALaterRelease")
+    with pytest.raises(FailedPrecondition, match=r"the leader runs an older version.*\nUpgrade all managers"):
+        await run(root, "shop_db", "true")
+    with pytest.raises(FailedPrecondition, match="the leader runs an older version"):
+        await relay_pb2_grpc.RelayStub(root).ListProcesses(pb.TopTaskRequest(target="shop_db"))
 
 
 @pytest.mark.long
