@@ -13,6 +13,11 @@ from pyswarm.proto.v1 import usage_pb2 as pb
 STEP_SECONDS: Final = 30.0
 POINTS_MAX: Final = 120
 
+SAMPLED_SHARE_MIN: Final = 0.9
+"""With fewer of its running tasks sampled, a service's point is missing: the sum would look like a drop in usage.
+Not all of them, because a large service nearly always has a task that has just started.
+"""
+
 _SLOTS: Final = POINTS_MAX + 1
 """One more than is read, so that a point can be written in steps while others are being read."""
 
@@ -57,7 +62,7 @@ class History:
 def _points(snapshot: Snapshot, summary: Summary) -> Iterable[tuple[str, Point]]:
     for id in snapshot.tables.of("service"):
         service = summary.services.get(id)
-        if service is not None and service.sampled:
+        if service is not None and len(service.sampled) >= max(1, SAMPLED_SHARE_MIN * service.running_tasks):
             yield id, (service.total.mean_cpu_cores, service.total.mean_memory_bytes, service.running_tasks)
         else:
             yield id, (nan, nan, 0 if service is None else service.running_tasks)

@@ -206,6 +206,17 @@ async def test_the_history_keeps_the_last_hour():
 
 
 @on_a_virtual_clock
+async def test_the_history_has_a_gap_while_many_tasks_lack_a_sample():
+    async with running_cluster() as cluster:
+        for node_id, task_id in (("n1", "web1"), ("n2", "web2")):
+            cluster.samples[node_id] = sample(**{task_id: TaskRow(mean_memory_bytes=100)})
+            await cluster.run(30)
+        await time_passes()
+        (web,) = (await cluster.history(services=["web"])).services
+        assert (math.isnan(web.memory_bytes[0]), web.memory_bytes[1], web.running_tasks) == (True, 200, [2, 2])
+
+
+@on_a_virtual_clock
 async def test_oom_kills_are_counted_once_and_outlive_their_task():
     async with running_cluster() as cluster:
         totals = []
