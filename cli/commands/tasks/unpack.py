@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path, PureWindowsPath
 from tempfile import TemporaryDirectory
-from typing import IO, Final
+from typing import IO, Final, Self
 
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
@@ -94,6 +94,19 @@ def _write_to_thread(descriptor: int, data: bytes) -> bool:
     return True
 
 
+class _StrictEntry(tarfile.TarInfo):
+    """`tarfile` takes a damaged or missing header for the end of the archive. Only the end marker is."""
+
+    @classmethod
+    def fromtarfile(cls, archive: tarfile.TarFile) -> Self:
+        try:
+            return super().fromtarfile(archive)
+        except tarfile.HeaderError as error:
+            if isinstance(error, tarfile.EOFHeaderError):  # type: ignore[attr-defined]
+                raise
+            raise tarfile.ReadError(str(error)) from error
+
+
 class _Extractor:
     """Extracts into an empty directory. Directories stay private and writable until `finish_directories`."""
 
@@ -107,7 +120,7 @@ class _Extractor:
 
     def extract(self, file: IO[bytes]) -> None:
         try:
-            with tarfile.open(fileobj=file, mode="r|") as archive:
+            with tarfile.open(fileobj=file, mode="r|", tarinfo=_StrictEntry) as archive:
                 for entry in archive:
                     self._extract_entry(archive, entry)
         except (tarfile.TarError, ValueError, OverflowError, RecursionError) as error:

@@ -144,3 +144,17 @@ def test_names_with_a_special_meaning_are_refused_on_windows(part: str):
     assert entry_parts(f"conf/{part}", "conf", is_windows=False) == ("conf", part)
     with pytest.raises(InvalidArgument, match="not a valid file name"):
         entry_parts(f"conf/{part}", "conf", is_windows=True)
+
+
+@pytest.mark.parametrize("damage", ["checksum", "cut in a header", "cut between entries"])
+async def test_an_archive_that_ends_early_copies_nothing(target: Path, damage: str):
+    whole = packed(TOP, ("conf/a", REGTYPE), ("conf/b", REGTYPE))
+    last = whole.index(b"conf/b")
+    damaged = {
+        "checksum": whole.replace(b"conf/b", b"conf/c"),
+        "cut in a header": whole[: last + 100],
+        "cut between entries": whole[:last],
+    }
+    with pytest.raises(InvalidArgument, match="damaged"):
+        await unpack(damaged[damage], target)
+    assert not list(target.iterdir())
