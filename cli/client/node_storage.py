@@ -4,9 +4,10 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.dedicated_task import run_together
-from pyswarm.proto.errors import FailedPrecondition, NoLeader, PermissionDenied, Reason, SwarmError, Unreachable
+from pyswarm.proto.errors import NoLeader, PermissionDenied, SwarmError, Unreachable
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
 CONCURRENT_QUERIES: Final = 16
@@ -40,13 +41,9 @@ async def query_nodes(
                 results.failures[node_id] = error
 
     pending = iter(node_ids)
-    try:
+    with requiring_upgraded_managers(
+        "a manager runs an older version, which cannot query the storage of other nodes",
+        alternative="run the command on each node",
+    ):
         await run_together(*(partial(query_each, pending) for _ in range(CONCURRENT_QUERIES)))
-    except PermissionDenied as error:
-        if error.reason != Reason.UNKNOWN_METHOD:
-            raise
-        raise FailedPrecondition(
-            "a manager runs an older version, which cannot query the storage of other nodes",
-            remedy="Upgrade all managers (`pyswarm node ls` shows versions), or run the command on each node.",
-        ) from error
     return results

@@ -3,10 +3,10 @@
 from typing import Any
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS
+from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason
 from pyswarm.proto.model.objects import Node, Revision, Service, Task
 from pyswarm.proto.v1 import overview_pb2 as pb
 
@@ -36,12 +36,5 @@ async def get_restriction(channel: Any, service_id: str) -> str:
 
 
 async def _call(channel: Any, method: str, request: Any) -> Any:
-    try:
+    with requiring_upgraded_managers("a manager runs an older version, which cannot serve the dashboard"):
         return await getattr(service_stub(channel, pb, "Overview"), method)(request, timeout=CALL_TIMEOUT_SECONDS)
-    except PermissionDenied as error:
-        if error.reason != Reason.UNKNOWN_METHOD:
-            raise
-        raise FailedPrecondition(
-            "a manager runs an older version, which cannot serve the dashboard",
-            remedy="Upgrade all managers (`pyswarm node ls` shows versions).",
-        ) from error

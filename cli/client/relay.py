@@ -10,14 +10,15 @@ This module prints nothing and touches no terminal. task_files.py builds on it f
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
 from functools import partial
 from typing import Any, Final
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
+from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason, SwarmError, Unavailable
+from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.v1 import relay_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 
@@ -222,14 +223,8 @@ def combine_data(inputs: list[runtime_pb2.ExecInput]) -> Iterator[runtime_pb2.Ex
         yield runtime_pb2.ExecInput(data=pending)
 
 
-@contextmanager
-def _requiring_relay_support() -> Iterator[None]:
-    try:
-        yield
-    except PermissionDenied as error:
-        if error.reason != Reason.UNKNOWN_METHOD:
-            raise
-        raise FailedPrecondition(
-            "a manager runs an older version, which cannot reach tasks on other nodes",
-            remedy="Upgrade all managers (`pyswarm node ls` shows versions), or run the command on the task's node.",
-        ) from error
+def _requiring_relay_support() -> AbstractContextManager[None]:
+    return requiring_upgraded_managers(
+        "a manager runs an older version, which cannot reach tasks on other nodes",
+        alternative="run the command on the task's node",
+    )

@@ -1,12 +1,13 @@
 """Client for the Usage service. `channel` is a `ControlClient`'s."""
 
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractContextManager
 from typing import Any, Final
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS
+from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason, Unavailable
+from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import usage_pb2 as pb
 
 _POLLS_PER_PERIOD: Final = 2
@@ -59,14 +60,5 @@ async def get_usage_history(
     return response
 
 
-@contextmanager
-def _requiring_usage_support() -> Iterator[None]:
-    try:
-        yield
-    except PermissionDenied as error:
-        if error.reason != Reason.UNKNOWN_METHOD:
-            raise
-        raise FailedPrecondition(
-            "a manager runs an older version, which collects no usage statistics",
-            remedy="Upgrade all managers (`pyswarm node ls` shows versions).",
-        ) from error
+def _requiring_usage_support() -> AbstractContextManager[None]:
+    return requiring_upgraded_managers("a manager runs an older version, which collects no usage statistics")

@@ -5,10 +5,10 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
+from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.codec.messages import check_understood, from_message, to_message
-from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason
 from pyswarm.proto.model.users import User, UserSpec
 from pyswarm.proto.v1 import users_pb2 as pb
 
@@ -61,12 +61,5 @@ async def connect_users(settings: Settings) -> AsyncIterator[UsersClient]:
 
 
 async def _call(method: Callable[..., Awaitable[T]], request: Any) -> T:
-    try:
+    with requiring_upgraded_managers("users are not available until all managers are upgraded"):
         return await method(request, timeout=CALL_TIMEOUT_SECONDS)
-    except PermissionDenied as error:
-        if error.reason != Reason.UNKNOWN_METHOD:
-            raise
-        raise FailedPrecondition(
-            "users are not available until all managers are upgraded",
-            remedy="Upgrade the managers that are left (`pyswarm node ls` shows versions), then try again.",
-        ) from error
