@@ -15,13 +15,13 @@ from pyswarm.cli.view.node_storage import (
     NODE_TOTALS_COLUMNS,
     NODE_VOLUME_COLUMNS,
     TYPES,
-    node_name,
     node_totals_rows,
     node_volume_rows,
 )
 from pyswarm.cli.view.table import natural, render_list
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.volume_json import FILTERS
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.v1 import node_storage_pb2 as pb

@@ -9,6 +9,7 @@ from pyswarm.cli.view.volumes import stored_volume, volume_row
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.volume_json import filter_volumes
 from pyswarm.common.rules.disk_totals import Totals
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.human import size
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.v1 import node_storage_pb2 as pb
@@ -26,10 +27,6 @@ TYPES: Final = ("images", "containers", "volumes", "build-cache")
 """The values of the filter `type`."""
 
 _TYPE_OF: Final = dict(zip(("Images", "Containers", "Local Volumes", "Build Cache"), TYPES, strict=True))
-
-
-def node_name(node: Node) -> str:
-    return node.spec.name or node.description.hostname or node.id
 
 
 def node_volume_rows(reports: Iterable[tuple[Node, pb.NodeStorageReport]], filters: Filters) -> list[Row]:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.rotation_waits import rotation_warnings
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
 from pyswarm.common.validation.specs import validate_node_spec
@@ -43,7 +44,6 @@ from pyswarm.manager.api.writes import (
 )
 from pyswarm.manager.ca.lifetimes import ca_expiry_warnings
 from pyswarm.manager.explain.explanation import task_name
-from pyswarm.manager.explain.verdicts import node_name
 from pyswarm.manager.leader.roles import check_demotion
 from pyswarm.manager.operations.nodes import remove_node
 from pyswarm.manager.orchestrator.rebalance import PlannedMove, check_can_be_rebalanced, rebalance

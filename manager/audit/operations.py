@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.audit_record import Operation
-from pyswarm.manager.explain.verdicts import node_name
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.store.changes import Change, Create, Delete, Expect, Update
 from pyswarm.manager.store.kinds import KINDS
 from pyswarm.manager.store.snapshot import Snapshot

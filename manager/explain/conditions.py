@@ -4,8 +4,9 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final, NamedTuple
 
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.silent_nodes import SILENT_REMEDY, describe_silent_nodes, is_silent
-from pyswarm.manager.explain.verdicts import condition_remedy, node_name
+from pyswarm.manager.explain.verdicts import condition_remedy
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import is_node_fault
 from pyswarm.proto.model.conditions import NodeCondition, Severity

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 
 from pyswarm.common.rules.image_retention import IMAGE_REMARK
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.task_waits import update_wait_reason, wait_reason
 from pyswarm.common.values.cron import next_run_time
 from pyswarm.manager.allocator.addresses import lacks_address
@@ -18,7 +19,7 @@ from pyswarm.manager.explain.conditions import conditions_of_node, conditions_of
 from pyswarm.manager.explain.history import Commits, HistoryStep, histories_of, history_of
 from pyswarm.manager.explain.networks import networks_of_node, networks_of_service, networks_of_task
 from pyswarm.manager.explain.restarts import EmptySlot, empty_slots, restart_limit_fact, utc_time
-from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, node_name, remedies, verdicts_on
+from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, remedies, verdicts_on
 from pyswarm.manager.explain.volume_waits import awaited_volume_nodes, data_remedies, volume_node_groups
 from pyswarm.manager.operations.services import service_counts
 from pyswarm.manager.orchestrator.autoscale import AutoscaleStatus

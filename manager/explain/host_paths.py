@@ -10,12 +10,12 @@ from itertools import islice
 
 from msgspec import Struct
 
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.log_settings import JOURNALD, SYSLOG, complete_log_driver_problems, log_settings
 from pyswarm.common.specs.privileges import privileges_of
 from pyswarm.common.specs.volume_options import LOCAL, PLUGIN_SOCKETS, binds
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.common.values.log_address import JOURNAL_SOCKET, SYSLOG_SOCKETS
-from pyswarm.manager.explain.verdicts import node_name
 from pyswarm.manager.scheduler.filters import CONSTRAINTS, PLATFORM, PRIVILEGES
 from pyswarm.manager.scheduler.node_index import NodeIndex
 from pyswarm.manager.scheduler.node_info import NodeInfo

@@ -9,10 +9,10 @@ from typing import Final
 
 from msgspec import Struct
 
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.network_address import derive_ipv6
 from pyswarm.manager.allocator.hosts import NETWORK_FULL_REMEDY, no_address_message
 from pyswarm.manager.allocator.network_usage import networks_of, tasks_on
-from pyswarm.manager.explain.verdicts import node_name
 from pyswarm.manager.store.kinds import addresses_held
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.network_support import NetworkRequirement, stored_ids, why_unsupported

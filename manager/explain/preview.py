@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.reconcile import reconcile
 from pyswarm.manager.scheduler.node_table import NodeTable
@@ -174,7 +175,7 @@ def _why_not(after: Snapshot, task_id: str) -> str:
 
 
 def _name(node: Node | None) -> str:
-    return "" if node is None else node.spec.name or node.description.hostname or node.id
+    return "" if node is None else node_name(node)
 
 
 def changed_specs(before: Snapshot, after: Snapshot, service_id: str) -> tuple[ServiceSpec, ServiceSpec] | None:

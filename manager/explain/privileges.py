@@ -7,9 +7,9 @@ from collections.abc import Collection, Iterable, Sequence
 
 from msgspec import Struct
 
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.formerly_ignored import parts_of, without
 from pyswarm.common.specs.privileges import Privilege, denial_reason, denied_privileges, privileges_of, remedy_for
-from pyswarm.manager.explain.verdicts import node_name
 from pyswarm.manager.scheduler.filters import CONSTRAINTS, PLATFORM
 from pyswarm.manager.scheduler.node_index import NodeIndex
 from pyswarm.manager.scheduler.node_info import NodeInfo

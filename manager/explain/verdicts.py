@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from pyswarm.common.rules.agent_features import required_features
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.silent_nodes import SILENT_REMEDY, is_silent
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.common.specs.privileges import privileges_of, remedy_for
@@ -213,7 +214,3 @@ def _constraint_remedy(text: str, node: str, service: str) -> str:
             f"Label a node: `pyswarm node update --label-add {constraint.label}={constraint.value} {node}`, or {drop}."
         )
     return f"Add a node with {text}, or drop the constraint: {drop}."
-
-
-def node_name(node: Node) -> str:
-    return node.spec.name or node.description.hostname or node.id

@@ -6,7 +6,8 @@ These tasks cannot run on any other node, so what other nodes would need is not 
 from collections.abc import Iterable
 from itertools import islice
 
-from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, node_name, remedies
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, remedies
 from pyswarm.manager.scheduler.volume_locations import VolumeLocations, reattach_command
 from pyswarm.manager.scheduler.volume_placement import VolumeNode, awaited_volume_nodes_of
 from pyswarm.manager.store.snapshot import Snapshot

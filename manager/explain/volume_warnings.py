@@ -16,8 +16,8 @@ from pyswarm.common.rules.mount_claims import (
     has_exclusive_mount,
     slot_values,
 )
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.template.placeholders import fields_used
-from pyswarm.manager.explain.verdicts import node_name
 from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, local_volumes, reattach_command
 from pyswarm.manager.scheduler.volume_placement import (
     Destination,

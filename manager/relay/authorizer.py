@@ -6,11 +6,11 @@ The leader keeps no state about streams, so a change of leader leaves the open o
 import asyncio
 from typing import Final
 
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.logs import LISTENING_SECONDS_MAX, LogBroker
 from pyswarm.manager.audit.recorder import Recorder
 from pyswarm.manager.explain.explanation import task_name
-from pyswarm.manager.explain.verdicts import node_name
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.relay.permissions import check_permitted, rule_of_request
 from pyswarm.manager.relay.targets import check_node_is_up, choose_task

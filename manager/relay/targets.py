@@ -6,9 +6,9 @@ A reference to a task follows common/rules/reference_resolution.py. This module 
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.api.selection import one_service, resolve_task
 from pyswarm.manager.explain.explanation import task_name
-from pyswarm.manager.explain.verdicts import node_name
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.objects import Node, Service, Task

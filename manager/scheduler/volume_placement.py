@@ -23,6 +23,7 @@ from pyswarm.common.rules.mount_claims import (
     has_writable_mount,
     slot_values,
 )
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.scheduler.filters import READY, is_ready, refusal
@@ -274,7 +275,7 @@ def _place_with_data(
 
 def _waits_for_writer(snapshot: Snapshot, holder: Writer, claim: Claim) -> str:
     node = snapshot.node(holder.node_id)
-    name = holder.node_id if node is None else node.spec.name or node.description.hostname or node.id
+    name = holder.node_id if node is None else node_name(node)
     storage = f"exclusive {claim.label}" if claim.is_exclusive else claim.label
     if is_lost(node):
         return (

@@ -11,12 +11,13 @@ from pyswarm.cli.dashboard.pages.components import Content
 from pyswarm.cli.dashboard.pages.events import event_list
 from pyswarm.cli.dashboard.pages.nodes import raft_card
 from pyswarm.cli.dashboard.pages.spec import field_list
-from pyswarm.cli.dashboard.pages.status import node_name, node_role, node_status
+from pyswarm.cli.dashboard.pages.status import node_role, node_status
 from pyswarm.cli.dashboard.pages.urls import Request, node_url
 from pyswarm.cli.dashboard.pages.usage import history_plot, latest, node_gauges, tile, usage_failure
 from pyswarm.cli.dashboard.pages.why import why_panel, why_summary
 from pyswarm.cli.dashboard.records import ClusterView, EventsQuery, HistoryQuery, Query, RaftQuery, UsageQuery, WhyQuery
 from pyswarm.cli.view.nodes import node_fields
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.objects import Node
 
 _TABS: Final = ("tasks", "events", "details", "why")

@@ -10,12 +10,13 @@ from markupsafe import Markup, escape
 from pyswarm.cli.dashboard.pages.charts import Series, sparkline
 from pyswarm.cli.dashboard.pages.components import badge, card, failure, page_of, pager, placeholder, shortcut
 from pyswarm.cli.dashboard.pages.figures import age, count, percent
-from pyswarm.cli.dashboard.pages.status import Status, node_name, node_role, node_status, task_status
+from pyswarm.cli.dashboard.pages.status import Status, node_role, node_status, task_status
 from pyswarm.cli.dashboard.pages.tasks import display_name
 from pyswarm.cli.dashboard.pages.urls import Request, node_url, task_url
 from pyswarm.cli.dashboard.pages.usage import gauge_bar, gauge_legend, node_gauges
 from pyswarm.cli.dashboard.records import ClusterView, HistoryQuery, Query, TasksQuery, Usage
 from pyswarm.cli.records import TaskList
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.states import NodeState
 

@@ -10,11 +10,12 @@ from pyswarm.cli.dashboard.pages import figures, node_map
 from pyswarm.cli.dashboard.pages.charts import meter
 from pyswarm.cli.dashboard.pages.components import Content, badge, card, heading, no_sample, stack_filter, with_code
 from pyswarm.cli.dashboard.pages.services import no_services
-from pyswarm.cli.dashboard.pages.status import Status, node_name, node_status, service_status
+from pyswarm.cli.dashboard.pages.status import Status, node_status, service_status
 from pyswarm.cli.dashboard.pages.urls import Request, node_url, service_url
 from pyswarm.cli.dashboard.pages.usage import Gauge, latest, tile, usage_failure
 from pyswarm.cli.dashboard.records import ClusterView, Query, Usage, UsageQuery
 from pyswarm.cli.records import ServiceRow
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.states import NodeState
 
 _USAGE: Final = UsageQuery(with_nodes=True)

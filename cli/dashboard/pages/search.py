@@ -9,11 +9,12 @@ from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages.components import Content
 from pyswarm.cli.dashboard.pages.nodes import node_matches
 from pyswarm.cli.dashboard.pages.services import image_name, service_matches
-from pyswarm.cli.dashboard.pages.status import node_name, node_role, node_status, service_status
+from pyswarm.cli.dashboard.pages.status import node_role, node_status, service_status
 from pyswarm.cli.dashboard.pages.urls import Request, node_url, service_url, task_url
 from pyswarm.cli.dashboard.records import ClusterView, Query, WhyQuery
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.table import SHORT_ID
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.objects import Node
 
 _RESULTS_PER_KIND: Final = 20

@@ -112,9 +112,5 @@ def node_status(node: Node, tasks: TaskCounts) -> Status:
 _READY: Final = Status("ok", "Ready")
 
 
-def node_name(node: Node) -> str:
-    return node.spec.name or node.description.hostname or node.id
-
-
 def node_role(node: Node) -> str:
     return "Leader" if node.manager_status is not None and node.manager_status.leader else node.role.name.title()
