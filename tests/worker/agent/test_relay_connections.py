@@ -54,7 +54,7 @@ async def forward(namespace: Path) -> list[pb.RelayOutput]:
     "listening", [OWN_ADDRESSES[:1], OWN_ADDRESSES[1:], ("::1", *OWN_ADDRESSES), ("127.0.0.1", "::1", *OWN_ADDRESSES)]
 )
 async def test_loopback_is_tried_first_and_then_the_tasks_own_addresses(namespace: Path, listening: tuple[str, ...]):
-    async def tell_address(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def send_address(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(writer.get_extra_info("sockname")[0].encode())
         writer.close()
 
@@ -62,7 +62,7 @@ async def test_loopback_is_tried_first_and_then_the_tasks_own_addresses(namespac
         for address in listening:
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
             listener = namespaces.within(namespace, partial(socket.create_server, (address, PORT), family=family))
-            servers.callback((await asyncio.start_server(tell_address, sock=listener)).close)
+            servers.callback((await asyncio.start_server(send_address, sock=listener)).close)
         assert await forward(namespace) == [pb.RelayOutput(data=listening[0].encode()), pb.RelayOutput(close=True)]
 
 

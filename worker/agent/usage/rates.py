@@ -39,7 +39,7 @@ def container_reading(container: runtime_pb2.Container, stats: runtime_pb2.Conta
 def extend_window(window: Sequence[Reading], reading: Reading) -> tuple[Reading, ...]:
     """Return the readings of about the last `MEAN_SECONDS`, ending with the new one. Rates need two of them.
 
-    If a counter has gone back, as when an interface is removed, the window starts anew.
+    If a counter has gone back, as when an interface is removed, the window starts again.
     """
     if not window or not _follows(window[-1], reading):
         return (reading,)
