@@ -198,11 +198,30 @@ def test_a_cluster_with_networks_and_volumes_keeps_serving_during_the_upgrade(
                 assert output.count("is unchanged") == 3, output
         assert walk.containers() == before
         assert [task.id for task in cluster.running("db")] == [database]
+        if step < len(hosts):
+            _check_operations_name_the_upgrade(walk, left=hosts[step:])
 
     cluster.until(lambda: _all_report_allocatable(walk), "format 3, and every node to describe itself in it")
     walk.typed(NEW, "service", "update", "-q", "--mount-add", "src=db,dst=/data,exclusive", "db")
     assert [task.host for task in cluster.running("db")] == ["w1"]
+    assert "across" in walk.typed(NEW, "service", "exec", "db", "busybox", "echo", "across")
+    cluster.until(lambda: "1/1" in walk.typed(NEW, "service", "stats", "--no-stream"), "a usage sample")
     _check_container_connectivity(walk)
+
+
+def _check_operations_name_the_upgrade(walk: UpgradeScenario, left: Sequence[str]) -> None:
+    """A new command works or asks for the upgrade. Which of the two can depend on the leader's version."""
+    has_old_manager = any(host.startswith("m") for host in left)
+    for words, must_fail in (
+        ("service exec db busybox true", "w1" in left),
+        ("volume ls --nodes", True),
+        ("service stats --no-stream", "m1" in left),
+        ("metrics", "m1" in left),
+        *([("service update -d --autoscale min=1,max=2,cpu=0.5 db", True)] if has_old_manager else []),
+    ):
+        done = walk.cluster.lab.host("m1").run(*NEW, *words.split(), check=False, timeout_seconds=90)
+        if must_fail or done.returncode != 0:
+            assert (done.returncode != 0, "pgrade" in done.stderr) == (True, True), done
 
 
 def _all_report_allocatable(walk: UpgradeScenario) -> bool:
