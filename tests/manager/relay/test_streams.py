@@ -30,7 +30,7 @@ from pyswarm.proto.errors import (
     Unavailable,
 )
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.rpc.client import open_channel
+from pyswarm.proto.rpc.client import open_channel, open_unix_channel
 from pyswarm.proto.rpc.relay import CHUNK_BYTES, STREAM_ID_KEY
 from pyswarm.proto.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import (
@@ -38,8 +38,11 @@ from pyswarm.proto.v1 import (
     audit_pb2_grpc,
     logs_pb2,
     logs_pb2_grpc,
+    node_storage_pb2,
+    node_storage_pb2_grpc,
     relay_pb2_grpc,
     runtime_pb2,
+    runtime_pb2_grpc,
     users_pb2,
     users_pb2_grpc,
 )
@@ -292,6 +295,23 @@ async def test_a_scoped_operator_enters_only_ordinary_tasks_of_the_stack_and_is_
         ("task.exec", f"shop_agent.1.{worker.running('shop_agent')[0].id}", "refused"),
     ]
     assert "hunter2" not in json.dumps(records)
+
+
+async def test_a_scoped_viewer_sees_only_the_stacks_volumes_of_a_node(worker: RelayWorker, root: Channel) -> None:
+    async with open_unix_channel(worker.host.paths.runtime_socket) as channel:
+        for name in ("shop_data", "blog_data"):
+            await runtime_pb2_grpc.RuntimeStub(channel).CreateVolume(runtime_pb2.CreateVolumeRequest(name=name))
+
+    async def volumes(channel: Channel, *, totals: bool = False) -> list[str]:
+        request = node_storage_pb2.GetNodeStorageRequest(node_id=worker.node_id, totals=totals)
+        report = await node_storage_pb2_grpc.NodeStorageStub(channel).GetNodeStorage(request)
+        return sorted(each.volume.name for each in report.volumes)
+
+    assert await volumes(root) == ["blog_data", "shop_data"]
+    async with as_user(worker, "vera", UserRole.VIEWER, stacks=("shop",)) as vera:
+        assert await volumes(vera) == ["shop_data"]
+        with pytest.raises(PermissionDenied, match="whole nodes"):
+            await volumes(vera, totals=True)
 
 
 async def test_a_viewer_cannot_exec(worker: RelayWorker) -> None:

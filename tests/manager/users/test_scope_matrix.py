@@ -145,8 +145,8 @@ WITHOUT_STACK = {
 }
 """They act on no stack's object. tests/manager/access searches responses for other stacks' names."""
 
-NEED_TASKS = {"Relay.Authorize", "Relay.ListProcesses", "Relay.Open"}
-"""They need a running container: tests/manager/relay/test_streams.py calls them in and out of a scope."""
+NEED_TASKS = {"NodeStorage.GetNodeStorage", "Relay.Authorize", "Relay.ListProcesses", "Relay.Open"}
+"""They need a running agent: tests/manager/relay/test_streams.py calls them in and out of a scope."""
 
 REQUESTS = READS | WRITES | NEED_NODES
 ACCESS = documented_access()
