@@ -269,7 +269,8 @@ def _describe_caller(caller: Caller | None) -> str:
 
 
 async def _no_such_method(_request: Any, _context: Any) -> None:
-    raise AssertionError("the gate rejects every call to an unknown method")
+    """Reached by callers whom the method's rule admits: the protocol has the method, but this listener does not."""
+    raise PermissionDenied("this daemon does not serve the method", reason=Reason.UNKNOWN_METHOD)
 
 
 _UNKNOWN_METHOD = grpc.stream_unary_rpc_method_handler(_no_such_method)
