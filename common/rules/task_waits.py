@@ -31,7 +31,6 @@ UNPACK_SECONDS_MAX: Final = 300.0
 _MISSED_REPORTS_MAX: Final = 3
 _UNITS: Final = {"MB": 1_000_000, "kB": 1000}
 _PULLING: Final = re.compile(r"preparing: pulling \S+: (\d+) of \d+ (MB|kB)")
-_FAILED_CHECK: Final = re.compile(rf"(?:{NOT_READY}|its \w+ {CHECK_FAILS}|{UNHEALTHY}): (.*)", re.DOTALL)
 _UNPACKING: Final = re.compile(r"preparing: unpacking \S+: layer (\d+)")
 
 
@@ -66,8 +65,13 @@ def reported_wait(task: Task, *, with_detail: bool = False) -> str:
 def check_output(task: Task) -> str:
     """Return the output of the health or readiness check that the task fails; "" if its agent has reported none."""
     text = task.status.err or task.status.message
-    match = _FAILED_CHECK.fullmatch(text)
-    return match[1] if match else reported_wait(task, with_detail=True).partition(DETAIL)[2]
+    for failure in (NOT_READY, UNHEALTHY):
+        if text.startswith(f"{failure}: "):
+            return text.removeprefix(f"{failure}: ")
+    failure, _, output = text.partition(": ")
+    if failure.startswith("its ") and failure.endswith(CHECK_FAILS):
+        return output
+    return reported_wait(task, with_detail=True).partition(DETAIL)[2]
 
 
 def update_wait_reason(service: Service, tasks: Sequence[Task]) -> str:
