@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from lib.scale.sessions import time_passes
 from lib.sim.virtual_time import VirtualLoop
 
 from pyswarm.cli.dashboard.fetchers import follow
@@ -44,7 +45,7 @@ class FailingClient:
         self.calls["Watch"] += 1
         while self._can_watch:
             yield
-            await asyncio.sleep(0.1)
+            await time_passes(0.1)
         raise self._error()
 
 

@@ -308,10 +308,10 @@ async def test_a_scoped_viewer_sees_only_the_stacks_volumes_of_a_node(worker: Re
         return sorted(each.volume.name for each in report.volumes)
 
     assert await volumes(root) == ["blog_data", "shop_data"]
-    async with as_user(worker, "vera", UserRole.VIEWER, stacks=("shop",)) as vera:
-        assert await volumes(vera) == ["shop_data"]
+    async with as_user(worker, "viola", UserRole.VIEWER, stacks=("shop",)) as viola:
+        assert await volumes(viola) == ["shop_data"]
         with pytest.raises(PermissionDenied, match="whole nodes"):
-            await volumes(vera, totals=True)
+            await volumes(viola, totals=True)
 
 
 async def test_a_viewer_cannot_exec(worker: RelayWorker) -> None:

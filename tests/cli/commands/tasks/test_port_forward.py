@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from lib.fakes.relay import FakeRelay, opened
+from lib.scale.sessions import time_passes
 from lib.sim.virtual_time import VirtualLoop
 from lib.timeouts import TIMEOUT_SECONDS
 
@@ -125,7 +126,7 @@ def test_a_forward_that_fails_at_once_is_reopened_ever_more_slowly(lifetime_seco
     targets = []
 
     async def fail() -> None:
-        await asyncio.sleep(lifetime_seconds)
+        await time_passes(lifetime_seconds)
         raise Unavailable("the runtime does not answer")
 
     @asynccontextmanager
