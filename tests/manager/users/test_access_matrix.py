@@ -32,7 +32,7 @@ from pyswarm.manager.ca.profile import Profile
 from pyswarm.manager.ca.root import certificate_to_pem
 from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import Internal, NotFound, PermissionDenied, SwarmError, Unreachable
+from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError, Unreachable
 from pyswarm.proto.model.objects import NodeTrust, RootCA
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.users import User, UserRole
@@ -237,7 +237,7 @@ async def _outcome(channel: grpc.aio.Channel, method: MethodDescriptor, identity
     except NotFound as error:
         return error.message
     except SwarmError as error:
-        if isinstance(error, Internal) and method.containing_service.name in OTHER_DAEMONS:
+        if error.message == "this daemon does not serve the method":
             return "not served"
         if isinstance(identity.refusal, str):
             is_expected = isinstance(error, PermissionDenied) and identity.refusal in error.message
