@@ -35,6 +35,12 @@ DB = a_service("db", labels={STACK_LABEL: "bank"})
 MACHINE = pb.MachineUsage(cpu_cores=3, memory_bytes=2 * GIB, disk=pb.DiskSpace(used_bytes=1, total_bytes=4))
 
 
+@pytest.fixture(autouse=True)
+def no_real_time(monkeypatch: pytest.MonkeyPatch):
+    """Otherwise a busy machine ends a slice, and a heartbeat of the same virtual instant overtakes the summary."""
+    monkeypatch.setattr(collector, "perf_counter", lambda: 0.0)
+
+
 def sample(**rows: TaskRow) -> bytes:
     return pack_sample(MACHINE, mean_cpu_cores=2.5, rows=rows)
 
