@@ -16,6 +16,7 @@ from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
+from unittest.mock import patch
 
 from lib.builders import a_cluster, a_service_spec
 from lib.cluster_sim.agent import BROKEN, UNWELL, AgentTask, SimAgent
@@ -538,6 +539,7 @@ def _short(subject: Any) -> str:
     return f"{type(subject).__name__} {subject.id[:6]} {where} {state} {desired}".strip()
 
 
+@patch("pyswarm.manager.usage.collector.perf_counter", lambda: 0.0)  # real time must not reorder callbacks
 def simulate(seed: int, kind: type[Simulation] = Simulation) -> Report:
     """Run one seed to its end. Raises Broken."""
     logging.disable(logging.CRITICAL)
