@@ -105,16 +105,19 @@ class Restic:
         await self.forget(snapshots, keep or {}, newest=backup)
         return backup
 
-    async def create_and_save_draft(self, directory: Path, names: Sequence[str]) -> BackupMessage:
-        """Do what `ensure_exists` and a single pass do, but usually with one restic process."""
+    async def create_and_save_draft(
+        self, directory: Path, names: Sequence[str], backup_pass: BackupPass = BackupPass.SINGLE
+    ) -> BackupMessage:
+        """Do what `ensure_exists` and `save_draft` do, but usually with one restic process."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 probe = tasks.create_task(self._probe_later())
-                draft = await self.save_draft(directory, names, BackupPass.SINGLE)
+                draft = await self.save_draft(directory, names, backup_pass)
                 probe.cancel()
             return draft
         except ExceptionGroup as errors:
-            if not isinstance(error := first_error(errors), RepositoryMissing):
+            # A full pass does not read earlier snapshots, so it can succeed although one of them is damaged.
+            if not isinstance(error := first_error(errors), RepositoryMissing | RepositoryDamaged):
                 raise error from None
         await self.ensure_exists()
         return await self.save_draft(directory, names, BackupPass.SINGLE)

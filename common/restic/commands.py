@@ -52,6 +52,8 @@ class BackupPass(Enum):
     FROZEN = auto()
     """Containers are waiting, so it has normal priority and gives up early on a failing store."""
     SINGLE = auto()
+    INCREMENTAL = auto()
+    """Skips the files whose times, size and inode are those in the latest snapshot."""
 
 
 VERSION: Final = ResticCommand(("version",))
@@ -69,6 +71,8 @@ def backup(names: Sequence[str], backup_pass: BackupPass, parent_id: str = "") -
         # Backdated, so that it is not `latest` even for a user who does not filter by tag.
         options = (f"--time={_WARM_UP_TIME}", f"--parent={parent_id}" if parent_id else "--force")
         return ResticCommand((*common, *options, "--", *names), 900.0, retries_max=None, success_statuses=(0, 3))
+    if backup_pass is BackupPass.INCREMENTAL:
+        return ResticCommand((*common, "--", *names), 900.0, retries_max=None)
     # Writes through a memory mapping may change neither mtime nor ctime, so every file is read.
     arguments = (*common, "--force", "--", *names)
     if backup_pass is BackupPass.FROZEN:

@@ -4,6 +4,7 @@ restic reads a `local` volume while its containers are frozen, and a cluster vol
 """
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, nullcontext
 from functools import partial
@@ -16,6 +17,7 @@ from pyswarm.agent_runtime.pool.snapshots import Frozen, Snapshotter
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume import DATA
 from pyswarm.agent_runtime.volume.backup import layout
+from pyswarm.agent_runtime.volume.backup.change_times import mark_recent_files
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
 from pyswarm.agent_runtime.volume.freeze import Freeze
 from pyswarm.agent_runtime.volume.volumes import Volumes
@@ -53,7 +55,8 @@ class _Source(NamedTuple):
         await self.save_draft(BackupPass.WARM_UP, backups[-1].id if backups else "")
 
     async def save_in_one_pass(self) -> BackupMessage:
-        return await self.restic.create_and_save_draft(self.folder, layout.SAVED_NAMES)
+        backup_pass = BackupPass.SINGLE if self.pool_directory is None else BackupPass.INCREMENTAL
+        return await self.restic.create_and_save_draft(self.folder, layout.SAVED_NAMES, backup_pass)
 
     async def save_draft(self, backup_pass: BackupPass, parent_id: str = "") -> BackupMessage:
         return await self.restic.save_draft(self.folder, layout.SAVED_NAMES, backup_pass, parent_id)
@@ -83,7 +86,12 @@ class VolumeBackups:
         """Back the volumes up as of one moment. No draft becomes a backup unless all of them were saved."""
         async with AsyncExitStack() as cleanup:
             sources = [await self._open_source(job, volume, cleanup) for volume in job.volumes]
+            began_at = time.time()  # the clock of file times
             drafts, pause_seconds = await self._capture(sources, is_live=job.is_live)
+            for source in sources:
+                if source.pool_directory is not None:
+                    action = f"back up volume {source.name}"
+                    await self._pool.on_disk(action, mark_recent_files, source.folder / DATA, began_at)
             drafts |= await _save_drafts(_Source.save_in_one_pass, [s for s in sources if s.name not in drafts])
             results = await _map_concurrently(
                 lambda source: _complete(job, source, drafts[source.name], pause_seconds), sources

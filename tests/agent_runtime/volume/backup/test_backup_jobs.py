@@ -13,10 +13,13 @@ from lib.backup_node import REPOSITORY, BackupNode, backup_node
 from lib.pool import job_volume
 
 from pyswarm.agent_runtime.kernel import btrfs
+from pyswarm.agent_runtime.volume.backup import change_times
 from pyswarm.agent_runtime.volume.freeze import FreezeBroken
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.agent_runtime.volume.volumes import Volume
+from pyswarm.common.restic import client
 from pyswarm.common.restic.failures import RepositoryDamaged, WrongPassword
+from pyswarm.common.restic.output import BackupMessage, parse_backup_message
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 
 
@@ -143,6 +146,44 @@ async def test_a_cluster_volume_is_restored_as_of_its_snapshot_or_from_before_it
     assert (await backed_up.fetch_into_pool("c3", backup_id=before_conversion.id) / "rows").read_text() == "old"
     assert (data / "rows").read_text() == "OLD"
     assert not any((backed_up.pool.root / "tmp").iterdir())
+
+
+@pytest.mark.long
+async def test_a_cluster_volumes_backup_skips_only_files_that_cannot_have_changed(
+    backed_up: BackupNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    skipped = []
+
+    def record(summary: bytes) -> BackupMessage | None:
+        skipped.append(msgspec.json.decode(summary)["files_unmodified"])
+        return parse_backup_message(summary)
+
+    monkeypatch.setattr(client, "parse_backup_message", record)
+    data, job = await backed_up.storage.create(job_volume("db")), backed_up.job(is_in_pool=True)
+    (data / "photo").write_text("static")
+    with (data / "rows").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
+        await backed_up.backups.backup(job)
+        monkeypatch.setattr(change_times, "WRITE_SECONDS_MAX", 0)  # from here on, no file is recent
+        for letter in (b"O", b"L"):
+            mapping.write(letter)
+            await backed_up.backups.backup(job)
+    assert skipped == [0, 0, 1]
+    restored = backed_up.restore_with_restic_alone() / "_data"
+    assert {file.name: file.read_text() for file in restored.iterdir()} == {"rows": "OLd", "photo": "static"}
+
+
+@pytest.mark.long
+async def test_a_cluster_volume_is_backed_up_at_its_limit_and_after_a_damaged_backup(backed_up: BackupNode) -> None:
+    data = await backed_up.storage.create(job_volume("db"))
+    (data / "rows").write_bytes(os.urandom(1 << 20))
+    btrfs.sync(data)
+    btrfs.set_limit(data, 1 << 19)
+    (snapshot,) = (backed_up.target / REPOSITORY).glob("snapshots/*")
+    snapshot.write_bytes(bytes(snapshot.stat().st_size))
+    made = (await backed_up.backups.backup(backed_up.job(is_in_pool=True))).volumes[0]
+    restored = await backed_up.fetch_into_pool("c2", backup_id=made.backup_id) / "rows"
+    assert restored.read_bytes() == (data / "rows").read_bytes()
+    assert restored.stat().st_mtime_ns == (data / "rows").stat().st_mtime_ns
 
 
 @pytest.mark.long
