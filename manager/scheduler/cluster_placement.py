@@ -156,7 +156,19 @@ class ClusterPlacement:
 
     def _creation_wait(self, volume: ManagedVolume) -> VolumeWait:
         begin = f"waits for cluster volume {volume.name}"
-        if failures := self._failed_creations.get(volume.id):
+        cluster, failures = cluster_of(volume), self._failed_creations.get(volume.id)
+        if (node := self._snapshot.node(cluster.awaited_node_id)) is not None and (is_lost(node) or not failures):
+            return VolumeWait(
+                f"{begin}: node {node_name(node)} may have an earlier volume of that name",
+                "The node's next reports decide that. If it is down, bring it back, or give its data up with "
+                f"`pyswarm node rm {node_name(node)}`.",
+            )
+        if cluster.awaits_reports:
+            return VolumeWait(
+                f"{VOLUME_WAIT}{volume.name}: the cluster was restored, and nodes have yet to report their volumes",
+                "It is created when every node has reported, has been connected for 15 s, or is down.",
+            )
+        if failures:
             remedy = f"{failures[-1].remedy} It is retried automatically.".lstrip()
             return VolumeWait(f"{begin}, which could not be created: {failures[-1].error}", remedy)
         if not volume.node_id and self._why_no_node:
@@ -191,7 +203,8 @@ def _state_wait(snapshot: Snapshot, volume: ManagedVolume) -> VolumeWait | None:
     if cluster.conflict:
         return VolumeWait(
             f"{begin}, whose copies are in conflict: {cluster.conflict}",
-            f"List them with `pyswarm volume history {name}`, and choose one: `pyswarm volume restore {name} ID`.",
+            f"List them with `pyswarm volume history {name}`, and choose one: `pyswarm volume restore {name} ID`. "
+            "`pyswarm volume ls --cluster` shows any other choices.",
         )
     if (availability := cluster_options(cluster.options).availability) != "active":
         return VolumeWait(

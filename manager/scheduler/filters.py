@@ -5,6 +5,7 @@ the node itself can alter (`FIXED`) are evaluated once for all tasks with the sa
 every task that is placed (`has_capacity`).
 """
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Protocol
@@ -162,6 +163,7 @@ HOST_PORT = ("host-mode port already in use", _host_port)
 MAX_REPLICAS = ("max replicas per node limit exceed", _max_replicas)
 
 _NOWHERE = "no suitable node ("
+_NODE_COUNT = re.compile(r" on \d+ nodes?\)?$")
 
 NO_POOL = "cluster volumes need btrfs-progs and a current agent"
 
@@ -243,4 +245,4 @@ def has_same_reasons(one: str, other: str) -> bool:
 
 
 def _reasons_in(sentence: str) -> frozenset[str]:
-    return frozenset([part.rpartition(" on ")[0] or part for part in sentence.removeprefix(_NOWHERE).split("; ")])
+    return frozenset([_NODE_COUNT.sub("", part) for part in sentence.removeprefix(_NOWHERE).split("; ")])

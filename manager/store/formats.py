@@ -69,6 +69,7 @@ SINCE: Final[Mapping[str, int]] = {
     "TaskSpec.networks": 2,
     "TaskStatus.is_shut": 2,
     "Cluster.logins": 3,
+    "Cluster.restored_at": 3,
     "ClusterImage.architecture": 3,
     "ContainerSpec.credential_spec": 3,
     "ContainerSpec.expand_variables": 3,

@@ -94,7 +94,7 @@ class _VolumeLoop:
             "available_bytes": self._pools.available_bytes(),
             "used_bytes": self._pools.used_bytes(self._store.view),
         }
-        delay_seconds = await self._commit(partial(plan_provisioning, **inputs))
+        delay_seconds = await self._commit(partial(plan_provisioning, pools=self._pools, **inputs))
         if self._clock.monotonic() >= self._moves_at:
             decide = partial(plan_automatic_moves, **inputs)
             self._moves_at = min(NODE_POLL_SECONDS, await self._commit(decide)) + self._clock.monotonic()

@@ -56,16 +56,26 @@ def commit(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Pla
     return enter(operation, OperationPhase.ACTIVATING, records, now=now)
 
 
-def fail(snapshot: Snapshot, operation: VolumeOperation, error: str, remedy: str, *, now: float) -> Plan:
+def fail(
+    snapshot: Snapshot,
+    operation: VolumeOperation,
+    error: str,
+    remedy: str,
+    *,
+    now: float,
+    changed: Iterable[ManagedVolume] = (),
+) -> Plan:
     """Give the operation up in any phase, and record the cleanup that its nodes owe.
 
     The cleanup is stored with the volumes, so that it outlives the operation if a node is down.
+    `changed` has records with other changes for the same write.
     """
     operation = replace(operation, error=error, remedy=remedy)
     message = f"{error}\n{remedy}".strip()
     is_sealed = operation.kind is OperationKind.MOVE and operation.phase >= OperationPhase.SEALING
-    records = []
-    for volume, record in records_of(snapshot, operation):
+    records, changed_by_id = [], {record.id: record for record in changed}
+    for volume, stored in records_of(snapshot, operation):
+        record = changed_by_id.get(stored.id, stored)
         if operation.kind is OperationKind.BACKUP:
             record = replace(record, status=replace(record.status, attempted_at=now, error=message))
         elif operation.kind is OperationKind.VERIFY:

@@ -16,6 +16,9 @@ from pyswarm.manager.scheduler.volume_locations import has_run, local_volumes
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.builders import start_create, with_options
+from pyswarm.manager.volumes.cluster.creation_holds import hold_changes, is_held
+from pyswarm.manager.volumes.cluster.pools import PoolReports
+from pyswarm.manager.volumes.cluster.state import is_new
 from pyswarm.manager.volumes.cluster_nodes import NO_FIGURES, ClusterNodes, retry_at
 from pyswarm.proto.model.objects import Node, VolumeHome
 from pyswarm.proto.model.states import TaskState
@@ -36,12 +39,16 @@ def plan_provisioning(
     new_id: Callable[[], str],
     available_bytes: Mapping[str, int] = NO_FIGURES,
     used_bytes: Mapping[str, int] = NO_FIGURES,
+    pools: PoolReports | None = None,
 ) -> Plan:
+    """A forecast has no `pools`, and leaves the stored holds as they are."""
     if changes := (*_policy_changes(snapshot, now), *_converted_homes(snapshot)):
         return Plan(changes, why="cluster volumes were configured or converted")
-    new = {volume.name: volume for volume in snapshot.all(ManagedVolume) if _is_new(volume)}
+    new = {volume.name: volume for volume in snapshot.all(ManagedVolume) if is_new(volume)}
     if not new:
         return Plan()
+    if pools is not None and (changes := tuple(hold_changes(snapshot, new.values(), pools, now=now))):
+        return Plan(changes, why="new cluster volumes begin or cease to wait for the nodes' pool reports")
     nodes = ClusterNodes(snapshot, available_bytes=available_bytes, used_bytes=used_bytes)
     if changes := tuple(_rolled_back_conversions(snapshot, new, nodes.users)):
         return Plan(changes, why="services mount volumes as `local` again, which were to be converted")
@@ -55,7 +62,7 @@ def plan_provisioning(
         volumes = [new.pop(each.name) for each in whole_set if each.name in new]
         users = nodes.active_users(volumes)
         is_busy = any(snapshot.ids_by(VolumeOperation, "volume", each.name) for each in whole_set)
-        if is_busy or not any(map(_is_waiting, users)):
+        if is_busy or any(map(is_held, whole_set)) or not any(map(_is_waiting, users)):
             continue
         failures = failures_by_id.get(volumes[0].id, [])
         if (due_at := retry_at(failures, now=now)) > now:
@@ -67,11 +74,6 @@ def plan_provisioning(
             plan += Plan(tuple(creation), why=f"cluster volume {name} is created")
             started += 1
     return plan
-
-
-def _is_new(volume: ManagedVolume) -> bool:
-    cluster = volume.cluster
-    return cluster is not None and not (cluster.epoch or cluster.is_removing or cluster.conflict)
 
 
 def _is_waiting(user: VolumeUser) -> bool:
@@ -87,7 +89,7 @@ def _node_for(
     if not node_ids:
         return nodes.choose(whole_set, failures=failures)
     node = snapshot.node(min(node_ids))
-    if node is None or len(node_ids) > 1 or nodes.storage_refusal(list(filter(_is_new, whole_set)), node):
+    if node is None or len(node_ids) > 1 or nodes.storage_refusal(list(filter(is_new, whole_set)), node):
         return None
     return node
 

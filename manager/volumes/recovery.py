@@ -7,6 +7,7 @@ Recorded cleanup stays valid: a node retires into a copy's id only once, and an 
 from msgspec.structs import replace
 
 from pyswarm.manager.store.changes import Plan, Update
+from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.state import (
     current_operation,
@@ -29,6 +30,8 @@ def end_after_cluster_restore(snapshot: Snapshot, *, now: float) -> Plan:
     A committed one continues: its record names the destination, where a task would start empty without the activation.
     """
     plan = Plan(tuple(Update(kept) for each in snapshot.all(ManagedVolume) if (kept := _kept(snapshot, each)) != each))
+    if snapshot.cluster is not None and can_store(snapshot, "Cluster.restored_at"):
+        plan += Plan((Update(replace(snapshot.cluster, restored_at=now)),))
     for operation in unfinished_operations(snapshot):
         if operation.phase in (OperationPhase.ACTIVATING, OperationPhase.REVERTING):
             continue

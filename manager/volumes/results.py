@@ -12,6 +12,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.jobs import PoolJob
 from pyswarm.manager.volumes.cluster.phases import after_activation
 from pyswarm.manager.volumes.cluster.results import after_comparison, after_pool_job, after_precopy, after_snapshot
+from pyswarm.manager.volumes.cluster.state import with_cluster
 from pyswarm.manager.volumes.copies import name_of_node, new_copy, with_copies, without_copy
 from pyswarm.manager.volumes.jobs import CleanupJob, OperationJob, assigned_jobs, copy_to_confirm, replaced_copy_id
 from pyswarm.manager.volumes.phases import (
@@ -66,6 +67,10 @@ def apply_result(snapshot: Snapshot, node_id: str, result: pb.VolumeJobResult, *
     if not error:
         return _after_success(snapshot, job, result, now)
     error = f"node {name_of_node(snapshot, node_id)}: {error}"
+    if job.action == pb.VolumeJob.CREATE:
+        # The node's next pool report shows whether the cause is an earlier volume of that name.
+        records = [with_cluster(record, awaited_node_id=node_id) for _, record in records_of(snapshot, operation)]
+        return fail(snapshot, operation, error, remedy, now=now, changed=records)
     if job.action != pb.VolumeJob.ACTIVATE:
         return fail(snapshot, operation, error, remedy, now=now)
     retrying = replace(operation, retry=_after_failure(operation.retry, error, now), error=error, remedy=remedy)

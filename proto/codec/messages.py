@@ -40,7 +40,7 @@ NOT_SENT: Final[Mapping[type[Struct], frozenset[str]]] = {
     RootCA: frozenset({"key_pem", "ticket_key_pem"}),
     RootRotation: frozenset({"key_pem"}),
     ExternalCA: frozenset({"key_pem"}),
-    Cluster: frozenset({"blacklist", "unlock_key", "older_certificates_until", "format", "logins"}),
+    Cluster: frozenset({"blacklist", "unlock_key", "older_certificates_until", "format", "logins", "restored_at"}),
     Service: frozenset({"logins"}),
     NodeStatus: frozenset({"has_left", "is_restarting"}),
     Node: frozenset({"agent_certificate_since", "manager_certificate_since"}),

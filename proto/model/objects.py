@@ -434,7 +434,8 @@ class Cluster(Struct, frozen=True, omit_defaults=True, gc=False, tag="cluster"):
 
     `unlock_key` wraps the key of the managers' state, and is b"" without autolock. Like the root CA's key, it exists
     only in the replicated store. `format` is the store format that all managers can read (manager/store/formats.py).
-    `logins` are those of `pyswarm login --cluster`; they never cross the API.
+    `logins` are those of `pyswarm login --cluster`; they never cross the API. `restored_at` is the time of the last
+    `pyswarm restore`.
     """
 
     id: str
@@ -448,6 +449,7 @@ class Cluster(Struct, frozen=True, omit_defaults=True, gc=False, tag="cluster"):
     older_certificates_until: float = 0.0
     format: int = 1
     logins: tuple[StoredLogin, ...] = ()
+    restored_at: float = 0.0
 
 
 class Secret(Struct, frozen=True, omit_defaults=True, gc=False, tag="secret"):

@@ -152,6 +152,10 @@ class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     """The sizes that the primary was last told to apply. A change of `options` is noticed by comparing them."""
     alerts: tuple[str, ...] = ()
     """The kinds of its problems. They are stored so that each change is an event."""
+    awaited_node_id: str = ""
+    """A node that may have an earlier volume of this name. A new volume is not created until that is ruled out."""
+    awaits_reports: bool = False
+    """The creation waits for the nodes' first pool reports after a restore of the managers."""
 
 
 class ManagedVolume(Struct, frozen=True, omit_defaults=True, gc=False, tag="volume"):

@@ -57,6 +57,8 @@ class PoolWorld(World):
         self.reports = PoolReports()
         self.failing: set[int] = set()
         """Actions that fail on every node."""
+        self.without_reports: set[str] = set()
+        """Nodes that send no pool report."""
         self.events: list[tuple[str, dict[str, str]]] = []
         self._woken: set[str] = set()
         self._results_in_flight: list[tuple[str, VolumeJobResult]] = []
@@ -160,7 +162,8 @@ class PoolWorld(World):
             elif job.action != VolumeJob.SERVE and not self.is_faulty():
                 self.results[id][job.id] = earlier.get(job.id) or self.run_job(id, job)
         self._results_in_flight += [(id, result) for result in self.results[id].values() if not self.is_faulty()]
-        self._reports_in_flight.setdefault(id, self.pools[id].report(self.now))
+        if id not in self.without_reports:
+            self._reports_in_flight.setdefault(id, self.pools[id].report(self.now))
 
     def _connect(self, node_id: str, job: VolumeJob) -> FakePool:
         """A real receiver waits for the peer's SERVE job, so one that is on its way counts."""
@@ -185,7 +188,7 @@ class PoolWorld(World):
                 self.apply(apply_report(self.snapshot, id, pool, now=now).changes)
         for operation in unfinished_operations(self.snapshot):
             self.apply(advance(self.snapshot, operation.id, leading_since=self.reports.since, now=now).changes)
-        for planner in (plan_provisioning, plan_automatic_moves, plan_schedule):
+        for planner in (partial(plan_provisioning, pools=self.reports), plan_automatic_moves, plan_schedule):
             self.apply(planner(self.snapshot, now=now, new_id=self.new_id).changes)
         self.apply(plan_standbys(self.snapshot, self.reports, now=now).changes)
         for volume in list(self.snapshot.all(ManagedVolume)):

@@ -6,9 +6,9 @@ from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.cluster.jobs import standby_interval
-from pyswarm.manager.volumes.cluster.pools import PoolReports
+from pyswarm.manager.volumes.cluster.pools import GRACE_SECONDS, PoolReports
 from pyswarm.manager.volumes.cluster.state import cluster_of, is_settled, with_cluster, with_job
-from pyswarm.manager.volumes.cluster.status import GRACE_SECONDS, volume_problems
+from pyswarm.manager.volumes.cluster.status import volume_problems
 from pyswarm.manager.volumes.copies import with_copies
 from pyswarm.manager.volumes.transitions import resumed
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, PoolAction

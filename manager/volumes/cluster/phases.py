@@ -58,6 +58,7 @@ def after_commit(
     else:
         volume = replace(with_cluster(volume, standby_since=cluster_of(volume).standby_since and now), policy_since=now)
     volume = with_cluster(with_next_epoch(volume, part.new_copy_id), is_missing=False, pool_error="")
+    volume = with_cluster(volume, awaited_node_id="", awaits_reports=False)
     return replace(volume, node_id=node_id, node_name=node_name)
 
 

@@ -1,11 +1,14 @@
 """The nodes' latest pool reports. The leader keeps them in memory; reconcile.py stores what must outlive it."""
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import ManagedVolume
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
+
+GRACE_SECONDS: Final = 15.0
+"""How long the leader may take to choose a standby, or after its election to get every node's report."""
 
 
 class PoolState(NamedTuple):
@@ -30,11 +33,13 @@ class PoolState(NamedTuple):
 class PoolReports:
     def __init__(self) -> None:
         self.by_node: dict[str, PoolState] = {}
+        self._unrecorded: dict[str, dict[str, pb.PoolVolumeReport]] = {}
+        """By node id and name. It is replaced and never changed, because listings read it in another thread."""
         self.since = 0.0
         """When this manager began to receive reports."""
 
     def reset(self, *, now: float) -> None:
-        self.by_node, self.since = {}, now
+        self.by_node, self._unrecorded, self.since = {}, {}, now
 
     def add(self, snapshot: Snapshot, node_id: str, report: pb.PoolReport, *, now: float) -> PoolState:
         previous = self.by_node.get(node_id)
@@ -47,7 +52,14 @@ class PoolReports:
             forgotten_ids = unrecorded_ids.intersection(() if previous is None else previous.unrecorded_ids)
             pool = pool._replace(unrecorded_ids=unrecorded_ids, forgotten_ids=forgotten_ids)
         self.by_node[node_id] = pool
+        entries = {volumes[id].name: volumes[id] for id in sorted(unrecorded_ids) if has_data(volumes[id])}
+        self._unrecorded = {id: names for id, names in (self._unrecorded | {node_id: entries}).items() if names}
         return pool
+
+    def earlier_volumes(self, snapshot: Snapshot, volume: ManagedVolume) -> dict[str, pb.PoolVolumeReport]:
+        """Return, by node id, the reported volumes that have this volume's name and no record."""
+        entries = ((id, names.get(volume.name)) for id, names in self._unrecorded.items() if snapshot.node(id))
+        return {id: entry for id, entry in entries if entry is not None and entry.volume_id != volume.id}
 
     def entry(self, volume: ManagedVolume, node_id: str) -> pb.PoolVolumeReport | None:
         pool = self.by_node.get(node_id)
@@ -73,3 +85,8 @@ class PoolReports:
         """By volume id."""
         entries = (self.entry(volume, volume.node_id) for volume in snapshot.all(ManagedVolume))
         return {entry.volume_id: entry.used_bytes for entry in entries if entry is not None}
+
+
+def has_data(entry: pb.PoolVolumeReport) -> bool:
+    """Whether a node has a replica, or a copy that tasks may have written to."""
+    return bool(entry.standby_epoch or (entry.epoch and entry.copy_ids))

@@ -11,14 +11,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.values.volume_name import is_volume_name
-from pyswarm.manager.store.changes import Change, Create, Plan, Update
+from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.volumes.cluster.pools import PoolState
+from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.manager.volumes.cluster.pools import PoolState, has_data
 from pyswarm.manager.volumes.cluster.state import (
     SNAPSHOTS_MAX,
     cluster_of,
     current_operation,
+    find_cluster_volume,
+    is_new,
     with_cluster,
     with_replicas,
     without_expiry,
@@ -46,6 +49,9 @@ _UNKNOWN: Final = "found on the node; the managers had no record of it"
 
 
 def apply_report(snapshot: Snapshot, node_id: str, pool: PoolState, *, now: float) -> Plan:
+    why = f"the pool of node {name_of_node(snapshot, node_id)} differs from the records"
+    if replacements := _replace_new_volumes(snapshot, node_id, pool, now):
+        return Plan(tuple(replacements), why=why)
     changes: list[Change] = [Create(volume) for volume in _forgotten_volumes(snapshot, node_id, pool, now)]
     for id in sorted({*snapshot.ids_by(ManagedVolume, "node", node_id), *pool.volumes}):
         volume = snapshot.find(ManagedVolume, id)
@@ -53,34 +59,59 @@ def apply_report(snapshot: Snapshot, node_id: str, pool: PoolState, *, now: floa
             continue
         if (changed := _reconciled(snapshot, volume, node_id, pool, now)) != volume:
             changes.append(Update(changed))
-    why = f"the pool of node {name_of_node(snapshot, node_id)} differs from the records"
     return Plan(tuple(changes[:RECORDS_PER_PLAN_MAX]), why=why if changes else "")
 
 
-def _forgotten_volumes(snapshot: Snapshot, node_id: str, pool: PoolState, now: float) -> Iterator[ManagedVolume]:
-    """Yield records for active copies that have none, so that a deploy does not put an empty volume in their place.
+def _replace_new_volumes(snapshot: Snapshot, node_id: str, pool: PoolState, now: float) -> list[Change]:
+    """Give the name and the options of a volume that has no data yet to the unrecorded one that the node has."""
+    changes: list[Change] = []
+    for entry in _forgotten_entries(snapshot, pool):
+        new = find_cluster_volume(snapshot, entry.name)
+        if new is None or not is_new(new) or current_operation(snapshot, new) or len(changes) >= RECORDS_PER_PLAN_MAX:
+            continue
+        # A failed creation is cleaned up first, because that needs its record.
+        if all(copy.state is CopyState.RETAINED or is_lost(snapshot.node(copy.node_id)) for copy in new.copies):
+            earlier, cluster = _record_of(snapshot, node_id, entry, now), cluster_of(new)
+            earlier = with_cluster(earlier, options=cluster.options, labels=cluster.labels)
+            changes += [Delete("volume", new.id, new.version), Create(earlier)]
+    return changes
 
-    They are in conflict, because only the user knows whether that data is the latest.
-    """
+
+def _forgotten_volumes(snapshot: Snapshot, node_id: str, pool: PoolState, now: float) -> Iterator[ManagedVolume]:
+    """Yield records for active copies that have none, so that a deploy does not put an empty volume in their place."""
     if not pool.forgotten_ids or not can_store(snapshot, ManagedVolume.__name__):
         return
-    entries = {entry.name: entry for id in sorted(pool.forgotten_ids) if _has_active_copy(entry := pool.volumes[id])}
     room = max(0, COPIES_MAX - len(snapshot.ids_by(ManagedVolume, "node", node_id)))
-    node_name = name_of_node(snapshot, node_id)
-    for name, entry in list(entries.items())[:room]:
-        is_recorded = snapshot.find(ManagedVolume, entry.volume_id) or snapshot.ids_by(ManagedVolume, "volume", name)
-        if is_recorded or nodes_with_volume(snapshot, name):
-            continue
-        cause = f"node {node_name} has its copy {entry.active_copy_id}, but the managers had no record of the volume"
+    for entry in list(filter(_has_active_copy, _forgotten_entries(snapshot, pool)))[:room]:
+        if not snapshot.ids_by(ManagedVolume, "volume", entry.name) and not nodes_with_volume(snapshot, entry.name):
+            yield _record_of(snapshot, node_id, entry, now)
+
+
+def _forgotten_entries(snapshot: Snapshot, pool: PoolState) -> list[pb.PoolVolumeReport]:
+    """Return the valid entries with data and without a record: one for each name, if possible an active one."""
+    ids = (id for id in sorted(pool.forgotten_ids) if _ID.fullmatch(id) and snapshot.find(ManagedVolume, id) is None)
+    by_name = {
+        entry.name: entry
+        for entry in sorted((pool.volumes[id] for id in ids), key=_has_active_copy)
+        if has_data(entry) and is_volume_name(entry.name) and max(entry.epoch, entry.standby_epoch) < _EPOCH_MAX
+    }
+    return list(by_name.values())
+
+
+def _record_of(snapshot: Snapshot, node_id: str, entry: pb.PoolVolumeReport, now: float) -> ManagedVolume:
+    """The volume is in conflict, because only the user knows whether this data is the latest."""
+    volume, node_name = ManagedVolume(entry.volume_id, created_at=now, name=entry.name), name_of_node(snapshot, node_id)
+    data = f"its copy {entry.active_copy_id}" if _has_active_copy(entry) else "a standby or an old copy"
+    cause = f"node {node_name} has {data}, but the managers had no record of the volume"
+    if _has_active_copy(entry):
         cluster = ClusterVolume(copy_id=entry.active_copy_id, epoch=entry.epoch, conflict=cause)
-        yield ManagedVolume(
-            entry.volume_id, created_at=now, name=name, node_id=node_id, node_name=node_name, cluster=cluster
-        )
+        return replace(volume, node_id=node_id, node_name=node_name, cluster=cluster)
+    epoch = max(entry.epoch, entry.standby_epoch)
+    return replace(volume, cluster=ClusterVolume(conflict=cause, highest_epoch=epoch, replica_node_ids=(node_id,)))
 
 
 def _has_active_copy(entry: pb.PoolVolumeReport) -> bool:
-    has_valid_ids = all(map(_ID.fullmatch, (entry.volume_id, entry.active_copy_id)))
-    return has_valid_ids and is_volume_name(entry.name) and 0 < entry.epoch < _EPOCH_MAX
+    return entry.epoch > 0 and bool(_ID.fullmatch(entry.active_copy_id))
 
 
 def _reconciled(snapshot: Snapshot, volume: ManagedVolume, node_id: str, pool: PoolState, now: float) -> ManagedVolume:

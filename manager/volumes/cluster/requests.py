@@ -163,7 +163,7 @@ def fail_over(snapshot: Snapshot, volume: ManagedVolume, *, pools: PoolReports, 
     volumes = cluster_set(snapshot, volume)
     for each in volumes:
         lookup.check_idle(snapshot, each.name, each.node_id)
-        if not cluster_of(each).epoch:
+        if not cluster_of(each).epoch and not cluster_of(each).conflict:
             lookup.check_usable(snapshot, each)
     if not any(may_fail_over(snapshot, each) for each in volumes):
         raise FailedPrecondition(

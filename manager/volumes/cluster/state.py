@@ -31,6 +31,12 @@ def with_cluster(volume: ManagedVolume, **fields: Any) -> ManagedVolume:
     return replace(volume, cluster=replace(cluster_of(volume), **fields))
 
 
+def is_new(volume: ManagedVolume) -> bool:
+    """Whether this is a cluster volume that has yet to get its first copy."""
+    cluster = volume.cluster
+    return cluster is not None and not (cluster.epoch or cluster.is_removing or cluster.conflict)
+
+
 def is_usable(volume: ManagedVolume) -> bool:
     """Whether tasks may start on the primary, unless an operation holds them."""
     cluster = cluster_of(volume)

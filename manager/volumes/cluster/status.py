@@ -7,7 +7,7 @@ from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.manager.scheduler.cluster_users import ClusterUsers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.manager.volumes.cluster.pools import PoolReports
+from pyswarm.manager.volumes.cluster.pools import GRACE_SECONDS, PoolReports
 from pyswarm.manager.volumes.cluster.standbys import cluster_set, failover_node, is_spread
 from pyswarm.manager.volumes.cluster.state import (
     cluster_of,
@@ -24,9 +24,6 @@ from pyswarm.proto.v1 import volumes_pb2 as pb
 OVERDUE_INTERVALS: Final = 3
 OVERDUE_SECONDS_MIN: Final = 60.0
 LIMIT_WARNING_PERCENT: Final = 80
-
-GRACE_SECONDS: Final = 15.0
-"""How long the leader may take to choose a standby, or after its election to get every node's report."""
 
 _ACTIVITIES: Final = {
     OperationKind.CREATE: "creating",
@@ -110,6 +107,14 @@ def volume_problems(
     ):
         remedy = f"Delete data, or raise the limit with `pyswarm volume update {name} --limit-bytes SIZE`."
         yield VolumeProblem("limit", f"it uses {percent}% of its limit", remedy)
+    for node_id, earlier in pools.earlier_volumes(snapshot, volume).items():
+        if earlier.active_copy_id and cluster_of(volume).epoch:
+            yield VolumeProblem(
+                "diverged",
+                f"node {name_of_node(snapshot, node_id)} has an earlier volume of this name, with other data",
+                f"It is listed, to be restored or removed, after `pyswarm volume rm {name}`. To keep the present data, "
+                f"first take a snapshot and run `pyswarm volume restore {name} ID --as NEW`.",
+            )
     for copy in volume.copies:
         if copy.is_diverged and copy.state is not CopyState.DISCARDING and snapshot.node(copy.node_id) is not None:
             yield VolumeProblem(
@@ -129,8 +134,8 @@ def primary_problem(snapshot: Snapshot, volume: ManagedVolume) -> VolumeProblem 
         if cluster.copy_id:
             remedy += f"; the copy that the managers know is {cluster.copy_id}."
         else:
-            remedy += f". If there is none, remove the volume with `pyswarm volume rm {name}`."
-        if cluster.standby_node_id:
+            remedy += f". To give the data up, remove the volume with `pyswarm volume rm {name}`."
+        if cluster.standby_node_id or (cluster.replica_node_ids and not cluster.copy_id):
             remedy += f" `pyswarm volume failover {name}` continues from the standby instead."
         return VolumeProblem("conflict", cluster.conflict, remedy)
     if not has_failed_primary(snapshot, volume):

@@ -98,6 +98,8 @@ class FakePool:
     def _build(self, job: VolumeJob, entry: JobVolume, volume: FakeVolume) -> None:
         match job.action:
             case VolumeJob.CREATE:
+                others = (each for each in self.volumes.values() if each is not volume and each.active)
+                _require(all(each.name != entry.name for each in others), "the node has an earlier volume")
                 _require(entry.name in self.local or not entry.pool.is_conversion, "the local volume is missing")
                 volume.copies.setdefault(entry.copy_id, list(self.local.get(entry.name, ())))
             case VolumeJob.RECEIVE | VolumeJob.PROMOTE:

@@ -111,7 +111,7 @@ def test_enumerations_mean_the_same_by_every_number(name: str) -> None:
 
 
 def test_only_what_is_listed_stays_in_the_store() -> None:
-    of_cluster = {"blacklist", "unlock_key", "older_certificates_until", "format", "logins"}
+    of_cluster = {"blacklist", "unlock_key", "older_certificates_until", "format", "logins", "restored_at"}
     of_node = {"agent_certificate_since", "manager_certificate_since"}
     of_nodes = {NodeStatus: {"has_left", "is_restarting"}, Node: of_node}
     of_services = {Service: {"logins"}, Task: {"attempt"}}
