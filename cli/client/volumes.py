@@ -8,7 +8,7 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, conn
 from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.managed_volumes import VolumeReport
+from pyswarm.cli.view.managed_volumes import RestorePlan, VolumeReport
 from pyswarm.common.clients.cluster_volumes import ClusterVolumesClient
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.volumes import ManagedVolume, VolumeOperation
@@ -49,10 +49,23 @@ class VolumesClient:
         request = pb.VerifyVolumeRequest(volume=await self._selector(name, node))
         return from_message(await _call(self._stub.VerifyVolume, request), VolumeOperation)
 
-    async def restore(self, name: str, *, node: str, id: str, new_name: str, to_node: str) -> VolumeOperation:
-        request = pb.RestoreVolumeRequest(
-            volume=await self._selector(name, node), id=id, new_name=new_name, to_node=await self.resolve_self(to_node)
-        )
+    async def plan_restore(self, name: str, *, node: str, id: str, to_node: str, only: bool) -> RestorePlan:
+        selector, to_node = await self._selector(name, node), await self.resolve_self(to_node)
+        request = pb.RestoreVolumeRequest(volume=selector, id=id, to_node=to_node, only=only)
+        plan = await _call(self._stub.PlanVolumeRestore, request)
+        sources = []
+        for part in plan.volumes:
+            reports = await self.reports(part.name, with_backups=bool(id))
+            unrecorded = VolumeReport(ManagedVolume(part.volume_id, name=part.name, node_id=node))
+            report = next((each for each in reports if each.volume.id == part.volume_id), unrecorded)
+            sources.append((report, part.backup_id))
+        return RestorePlan(tuple(sources), tuple(plan.unchanged))
+
+    async def restore(
+        self, name: str, *, node: str, id: str, new_name: str, to_node: str, only: bool
+    ) -> VolumeOperation:
+        selector, to_node = await self._selector(name, node), await self.resolve_self(to_node)
+        request = pb.RestoreVolumeRequest(volume=selector, id=id, new_name=new_name, to_node=to_node, only=only)
         return from_message(await _call(self._stub.RestoreVolume, request), VolumeOperation)
 
     async def move(self, name: str, *, node: str, to_node: str) -> VolumeOperation:

@@ -75,6 +75,17 @@ class VolumeReport(Struct, frozen=True):
         return [copy for copy in self.volume.copies if copy.state is not CopyState.DISCARDING]
 
 
+class RestorePlan(Struct, frozen=True):
+    """`sources` has each volume of a restore, the named one first, with the id to restore: "" for the latest backup."""
+
+    sources: tuple[tuple[VolumeReport, str], ...]
+    unchanged: tuple[str, ...]
+
+    @property
+    def volumes(self) -> list[ManagedVolume]:
+        return [report.volume for report, _ in self.sources]
+
+
 def select_volume(reports: Sequence[VolumeReport], name: str, *, node: str) -> VolumeReport:
     """Return the volume of this name; `node` is a name, an id or an id's prefix. Raises NotFound, InvalidArgument."""
     named = [report for report in reports if report.volume.name == name]

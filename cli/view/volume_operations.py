@@ -1,9 +1,9 @@
 """What commands say about an operation on volumes: before it starts, in each phase, and when it has ended (pure)."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from pyswarm.cli.view.managed_volumes import HistoryEntry, VolumeReport
+from pyswarm.cli.view.managed_volumes import HistoryEntry, RestorePlan, VolumeReport, select_history_entry
 from pyswarm.cli.view.table import SHORT_ID
 from pyswarm.common.values.human import ago, length, size
 from pyswarm.proto.errors import FailedPrecondition
@@ -116,31 +116,43 @@ def describe_entry(entry: HistoryEntry, now: float) -> str:
     return f"{'live ' if entry.is_live else ''}backup {entry.id[:SHORT_ID]} (made {created})"
 
 
-def describe_latest_backup(report: VolumeReport, now: float) -> str:
+def restore_notice(plan: RestorePlan, *, to_node: str, now: float) -> Iterator[str]:
+    """Yield the lines that state what a restore replaces."""
+    (report, id), *others = plan.sources
+    name, node, source = report.volume.name, report.node, _describe_source(report, id, now)
+    entry = select_history_entry(report.volume, id) if id else None
+    if isinstance(entry, VolumeCopy) and entry.node_id != report.volume.node_id:
+        to_node = to_node or entry.node_name  # a copy is restored on the node that has it
+    if report.is_node_lost:
+        yield f"This restores volume {name} on {to_node or 'another node'} from {source}."
+        yield f"Its node {node} is down or removed. The data there is not deleted, but services will no longer use it."
+    else:
+        destination = f" The restored volume will be on {to_node}." if to_node else ""
+        yield f"This replaces the data of volume {name} on {node} with {source}.{destination}"
+        yield "Its tasks are stopped for the switch. The current data is kept as a retained copy."
+    if others:
+        yield "The volumes that are mounted with it are restored too (--only leaves them as they are):"
+        yield from (f"  {other.volume.name}, from {_describe_source(other, id, now)}" for other, id in others)
+    if plan.unchanged:
+        yield f"Not restored: {', '.join(plan.unchanged)}. The tasks will have data from different moments."
+
+
+def lost_volumes_notice(plans: Sequence[RestorePlan], *, to_node: str, now: float) -> Iterator[str]:
+    yield f"This restores the following volumes on {to_node or 'other nodes'}:"
+    for plan in plans:
+        for index, (report, id) in enumerate(plan.sources):
+            prefix = "    together with " if index else "  "
+            yield f"{prefix}{report.volume.name} of {report.node}, from {_describe_source(report, id, now)}"
+    yield "The data on the lost nodes is not deleted, but services will no longer use it."
+
+
+def _describe_source(report: VolumeReport, id: str, now: float) -> str:
     """The repository decides which is the latest: it may have newer backups than a restored cluster knows of."""
+    if id:
+        entry = select_history_entry(report.volume, id)
+        return f"backup {id}" if entry is None else describe_entry(entry, now)
     backups = report.volume.backups
     return "its latest backup" + (f", last known to be {describe_entry(backups[-1], now)}" if backups else "")
-
-
-def restore_notice(report: VolumeReport, *, source: str, to_node: str) -> str:
-    """State what a restore replaces. `source` describes the backup or copy."""
-    name, node = report.volume.name, report.node
-    if report.is_node_lost:
-        return (
-            f"This restores volume {name} on {to_node or 'another node'} from {source}.\n"
-            f"Its node {node} is down or removed. The data there is not deleted, but services will no longer use it."
-        )
-    destination = f" The restored volume will be on {to_node}." if to_node else ""
-    notice = (
-        f"This replaces the data of volume {name} on {node} with {source}.{destination}\n"
-        "Its tasks are stopped for the switch. The current data is kept as a retained copy."
-    )
-    if report.cluster_status and (others := [each for each in report.cluster_status.set if each != name]):
-        notice += (
-            f"\nThe tasks then start with the current data of {', '.join(others)}. To restore all their volumes first, "
-            f"keep them stopped with `pyswarm volume update --availability drain {name}`."
-        )
-    return notice
 
 
 def _volume_names(operation: VolumeOperation) -> str:

@@ -111,12 +111,23 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
 
         return await self._start(verify, request.volume)
 
+    async def PlanVolumeRestore(self, request: pb.RestoreVolumeRequest, context: Any) -> pb.VolumeRestorePlan:
+        from pyswarm.manager.volumes.lookup import one_volume
+        from pyswarm.manager.volumes.restore_request import restore, unchanged_volumes
+
+        await self._consensus.read_barrier()
+        snapshot, now = self._store.view, self._clock.now()
+        volume = one_volume(snapshot, request.volume.name, request.volume.node)
+        plan = restore(snapshot, volume, now=now, new_id=self._entropy.new_id, **_restore_options(request))
+        operation = plan.written(VolumeOperation, snapshot.version)
+        assert operation is not None
+        parts = to_message(operation, pb.VolumeOperation).volumes
+        return pb.VolumeRestorePlan(volumes=parts, unchanged=unchanged_volumes(snapshot, volume, operation))
+
     async def RestoreVolume(self, request: pb.RestoreVolumeRequest, context: Any) -> pb.VolumeOperation:
         from pyswarm.manager.volumes.restore_request import restore
 
-        return await self._start(
-            restore, request.volume, id=request.id, new_name=request.new_name, to_node=request.to_node
-        )
+        return await self._start(restore, request.volume, **_restore_options(request))
 
     async def MoveVolume(self, request: pb.MoveVolumeRequest, context: Any) -> pb.VolumeOperation:
         from pyswarm.manager.volumes.requests import move
@@ -176,6 +187,10 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
             version, plan = await self._writer.update(decide)
         log.info("volume request committed", why=plan.why)
         return version, plan
+
+
+def _restore_options(request: pb.RestoreVolumeRequest) -> dict[str, Any]:
+    return {"id": request.id, "new_name": request.new_name, "to_node": request.to_node, "only": request.only}
 
 
 def _written_volume(version: int, plan: Plan) -> pb.ManagedVolume:

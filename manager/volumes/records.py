@@ -103,6 +103,19 @@ def node_refusal(snapshot: Snapshot, volume: ManagedVolume) -> FailedPreconditio
     )
 
 
+def backup_mismatch(volumes: Sequence[ManagedVolume], backup_ids: Sequence[str]) -> tuple[str, str] | None:
+    """Return the error and the remedy if these backups, one for each volume, are known to be from different moments."""
+    operation_ids = [{backup.id: backup.operation_id for backup in volume.backups} for volume in volumes]
+    if len({known.get(id, "") for known, id in zip(operation_ids, backup_ids, strict=True)}) == 1:
+        return None
+    shared = set(operation_ids[0].values()).intersection(*(known.values() for known in operation_ids)) - {""}
+    remedy = "If the volumes need not match, restore each alone with --only."
+    if ids := [id for id, operation_id in operation_ids[0].items() if operation_id in shared]:
+        remedy = f"`pyswarm volume restore {volumes[0].name} {ids[-1]}` restores the last ones that were. {remedy}"
+    names = ", ".join(volume.name if volume.backups else f"{volume.name} (it has none)" for volume in volumes)
+    return f"the same tasks mount {names}, and their latest backups were not made together", remedy
+
+
 def part_of(volume: ManagedVolume) -> OperationVolume:
     """Return a volume's entry in an operation."""
     return OperationVolume(volume.id, volume.name, volume_repository(volume.name, volume.id))

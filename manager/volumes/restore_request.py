@@ -1,8 +1,6 @@
-"""Plan a request to restore a volume: from which backup, snapshot or retained copy, and on which node (pure)."""
+"""Plan a request to restore a volume or its set, and choose the node (pure). restore_origins.py finds the data."""
 
-import re
-from collections.abc import Callable
-from typing import Final, NamedTuple
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
@@ -10,6 +8,7 @@ from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.manager.api.selection import one_node
+from pyswarm.manager.scheduler.volume_holds import volumes_on_node
 from pyswarm.manager.store.changes import Change, Plan
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
@@ -21,23 +20,19 @@ from pyswarm.manager.volumes.cluster.state import (
     find_cluster_volume,
     has_failed_primary,
     is_healthy,
-    matching_snapshots,
 )
 from pyswarm.manager.volumes.records import new_operation, part_of, starting
-from pyswarm.manager.volumes.sets import choose_destination, nodes_with_volume, refusal_of_destination, volume_set
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.manager.volumes.restore_origins import Origin, find_origin, matching_ids, restored_together
+from pyswarm.manager.volumes.sets import (
+    choose_destination,
+    nodes_with_volume,
+    refusal_of_destination,
+    tasks_using,
+    volume_set,
+)
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.model.volumes import BackupTarget, CopyState, ManagedVolume, OperationKind, VolumeOperation
-
-_SNAPSHOT_ID: Final = re.compile(r"[0-9a-f]{8,64}")
-
-
-class _Origin(NamedTuple):
-    """A backup in a `target`, the latest without an `id`; or a snapshot or copy on `node_id`."""
-
-    id: str = ""
-    target: str = ""
-    node_id: str = ""
+from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationVolume, VolumeOperation
 
 
 def restore(
@@ -47,13 +42,17 @@ def restore(
     id: str = "",
     new_name: str = "",
     to_node: str = "",
+    only: bool = False,
     now: float,
     new_id: Callable[[], str],
 ) -> Plan:
-    """Restore one volume in place of its data, or beside it as `new_name`."""
+    """Restore the volume's set in place, or `only` the volume; or restore the volume beside its data as `new_name`."""
     lookup.check_is_directory(snapshot, volume.name, volume.node_id)
     lookup.check_idle(snapshot, volume.name, volume.node_id)
-    origin = _named_origin(snapshot, volume, id) if id else _latest_backup(snapshot, volume)
+    origin = find_origin(snapshot, volume, id)
+    volumes = [volume] if only or new_name else restored_together(snapshot, volume, origin)
+    for other in volumes[1:]:
+        lookup.check_idle(snapshot, other.name, other.node_id)
     node_id = one_node(snapshot, to_node).id if to_node else origin.node_id
     if origin.node_id and node_id != origin.node_id:
         raise InvalidArgument(
@@ -61,43 +60,57 @@ def restore(
             remedy="Leave --to out, and use `pyswarm volume move` afterwards.",
         )
     why = f"a restore of volume {volume.name} was requested"
+    parts = [
+        replace(part_of(each), backup_id=id) for each, id in zip(volumes, matching_ids(volumes, origin), strict=True)
+    ]
     if volume.cluster is not None:
-        return Plan(_restore_in_pool(snapshot, volume, origin, node_id, new_name, now, new_id), why=why)
-    part = replace(part_of(volume), backup_id=origin.id, new_copy_id=new_id())
+        return Plan(_restore_in_pool(snapshot, volumes, parts, origin, node_id, new_name, now, new_id), why=why)
     if new_name:
         _check_unused(snapshot, new_name)
         node_id = node_id or _default_node(snapshot, volume, [new_name])
         _check_node(snapshot, volume, node_id)
-        part = replace(part, name=new_name)
+        parts = [replace(parts[0], name=new_name, new_copy_id=new_id())]
     else:
         node_id = node_id or _default_node(snapshot, volume, [volume.name])
-        _check_replacement(snapshot, volume, node_id)
-        part = replace(part, old_copy_id=new_id(), displaced_copy_id=new_id())
+        _check_replacement(snapshot, volumes, node_id)
+        parts = [
+            replace(each, new_copy_id=new_id(), old_copy_id=new_id(), displaced_copy_id=new_id()) for each in parts
+        ]
     operation = replace(
-        new_operation(OperationKind.RESTORE, new_id(), [volume], now=now),
-        volumes=(part,),
+        new_operation(OperationKind.RESTORE, new_id(), volumes, now=now),
+        volumes=tuple(parts),
         destination_node_id=node_id,
         target=origin.target,
     )
-    return Plan(starting(snapshot, operation, [volume]), why=why)
+    return Plan(starting(snapshot, operation, volumes), why=why)
+
+
+def unchanged_volumes(snapshot: Snapshot, volume: ManagedVolume, operation: VolumeOperation) -> list[str]:
+    """Return the names of the volumes, of any driver, that the same tasks mount and the restore leaves as they are."""
+    restored = {each.name for each in operation.volumes}
+    names = set(volume_set(snapshot, volume.name, volume.node_id))
+    for task in tasks_using(snapshot, restored, volume.node_id):
+        if (revision := snapshot.revision_of(task)) is not None:
+            names.update(volumes_on_node(revision, task.slot, snapshot.node(volume.node_id)))
+    return sorted(names - restored)
 
 
 def _restore_in_pool(
     snapshot: Snapshot,
-    volume: ManagedVolume,
-    origin: _Origin,
+    volumes: Sequence[ManagedVolume],
+    sources: Sequence[OperationVolume],
+    origin: Origin,
     node_id: str,
     new_name: str,
     now: float,
     new_id: Callable[[], str],
 ) -> tuple[Change, ...]:
     """With `new_name`, the operation is on a new record, which reserves the name and is removed after a failure."""
-    cluster, restored = cluster_of(volume), volume
+    volume, cluster, restored = volumes[0], cluster_of(volumes[0]), volumes
     if new_name:
         _check_unused(snapshot, new_name)
-        restored = new_cluster_volume(
-            new_name, {"limit-bytes": cluster.options.get("limit-bytes", "")}, {}, now, new_id
-        )
+        options = {"limit-bytes": cluster.options.get("limit-bytes", "")}
+        restored = [new_cluster_volume(new_name, options, {}, now, new_id)]
     elif not origin.id and has_failed_primary(snapshot, volume) and _is_ready(snapshot, cluster.standby_node_id):
         raise FailedPrecondition(
             f"volume {volume.name} has a standby, which may have newer data than the latest backup",
@@ -111,78 +124,22 @@ def _restore_in_pool(
             remedy="Install btrfs-progs there, or choose another node with --to.",
         )
     if not new_name and node_id != volume.node_id:
-        if is_healthy(snapshot, volume):
-            _check_replacement(snapshot, volume, node_id)
+        if all(is_healthy(snapshot, each) for each in volumes):
+            _check_replacement(snapshot, volumes, node_id)
         else:
-            lookup.check_destination(snapshot, [volume], node_id)
-    operation = replacing_operation(OperationKind.RESTORE, [restored], node_id, now, new_id)
-    part = replace(
-        operation.volumes[0],
-        repository=part_of(volume).repository,
-        backup_id=origin.id,
-        source_volume_id=volume.id if new_name else "",
+            lookup.check_destination(snapshot, volumes, node_id)
+    operation = replacing_operation(OperationKind.RESTORE, restored, node_id, now, new_id)
+    source_id = volume.id if new_name else ""
+    parts = tuple(
+        replace(part, repository=source.repository, backup_id=source.backup_id, source_volume_id=source_id)
+        for part, source in zip(operation.volumes, sources, strict=True)
     )
-    return starting(snapshot, replace(operation, volumes=(part,), target=origin.target), [restored])
+    return starting(snapshot, replace(operation, volumes=parts, target=origin.target), restored)
 
 
 def _is_ready(snapshot: Snapshot, node_id: str) -> bool:
     node = snapshot.node(node_id)
     return node is not None and node.status.state is NodeState.READY
-
-
-def _latest_backup(snapshot: Snapshot, volume: ManagedVolume) -> _Origin:
-    """The node takes the latest from the repository, which may have more than the record lists."""
-    if volume.backups:
-        return _Origin(target=lookup.one_target(snapshot, volume.backups[-1].target or volume.policy.target).id)
-    if not _may_be_outdated(snapshot, volume):
-        raise FailedPrecondition(
-            f"volume {volume.name} has no backups",
-            remedy=f"`pyswarm volume history {volume.name}` lists its retained copies; restore one by its ID.",
-        )
-    return _Origin(target=lookup.one_target(snapshot, volume.policy.target).id)
-
-
-def _named_origin(snapshot: Snapshot, volume: ManagedVolume, id: str) -> _Origin:
-    # Records have restic's short ids, and users may give its long ones.
-    backups = [each for each in volume.backups if each.id.startswith(id) or id.startswith(each.id)]
-    copies = [each for each in volume.copies if each.id.startswith(id)]
-    in_pool = _pool_origins(snapshot, volume, id)
-    if (count := len(backups) + len(copies) + len(in_pool)) > 1:
-        raise InvalidArgument(f"{id} is ambiguous: it matches {count} backups and copies", remedy="Use the full ID.")
-    if in_pool:
-        return in_pool[0]
-    if backups:
-        return _Origin(backups[0].id, lookup.one_target(snapshot, backups[0].target or volume.policy.target).id)
-    if copies and copies[0].state is not CopyState.RETAINED:
-        state = "is being deleted" if copies[0].state is CopyState.DISCARDING else "is still in use there"
-        raise FailedPrecondition(
-            f"copy {copies[0].id} on node {copies[0].node_name} {state}",
-            remedy=f"Restore one that `pyswarm volume history {volume.name}` shows as retained.",
-        )
-    if copies:
-        return _Origin(copies[0].id, node_id=copies[0].node_id)
-    if _SNAPSHOT_ID.fullmatch(id) and _may_be_outdated(snapshot, volume):
-        return _Origin(id, lookup.one_target(snapshot, lookup.target_name_of(volume)).id)
-    raise NotFound(
-        f"volume {volume.name} has no backup{', snapshot' if volume.cluster else ''} or retained copy {id}",
-        remedy=f"`pyswarm volume history {volume.name}` lists them.",
-    )
-
-
-def _pool_origins(snapshot: Snapshot, volume: ManagedVolume, id: str) -> list[_Origin]:
-    """Return a cluster volume's matching snapshots, which the standby has too, and in a conflict its own copy."""
-    if (cluster := volume.cluster) is None:
-        return []
-    node_id = (has_failed_primary(snapshot, volume) and cluster.standby_node_id) or volume.node_id
-    origins = [_Origin(each.id, node_id=node_id) for each in matching_snapshots(volume, id)]
-    if cluster.conflict and cluster.copy_id.startswith(id):
-        origins.append(_Origin(cluster.copy_id, node_id=volume.node_id))
-    return origins
-
-
-def _may_be_outdated(snapshot: Snapshot, volume: ManagedVolume) -> bool:
-    """Whether the cluster may have been restored from a state that is older than the volume's backups."""
-    return is_lost(snapshot.node(volume.node_id)) or any(target.is_paused for target in snapshot.all(BackupTarget))
 
 
 def _default_node(snapshot: Snapshot, volume: ManagedVolume, names: list[str]) -> str:
@@ -202,18 +159,19 @@ def _default_node(snapshot: Snapshot, volume: ManagedVolume, names: list[str]) -
     )
 
 
-def _check_replacement(snapshot: Snapshot, volume: ManagedVolume, node_id: str) -> None:
+def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], node_id: str) -> None:
+    volume, names = volumes[0], {each.name for each in volumes}
     if node_id == volume.node_id:
-        lookup.check_available(snapshot, [volume])
+        lookup.check_available(snapshot, volumes)
         return
     if not is_lost(snapshot.node(volume.node_id)):
-        lookup.check_available(snapshot, [volume])
-        if others := [each.name for each in lookup.whole_set(snapshot, volume)[1:]]:
+        lookup.check_available(snapshot, volumes)
+        if others := [each.name for each in lookup.whole_set(snapshot, volume) if each.name not in names]:
             raise FailedPrecondition(
                 f"volume {volume.name} must stay on one node with {', '.join(others)}, which the same tasks mount",
                 remedy=f"Move them all with `pyswarm volume move {volume.name}` first, or restore with --as NEW.",
             )
-    lookup.check_destination(snapshot, [volume], node_id)
+    lookup.check_destination(snapshot, volumes, node_id)
 
 
 def _check_node(snapshot: Snapshot, volume: ManagedVolume, node_id: str) -> None:

@@ -22,6 +22,7 @@ from pyswarm.manager.volumes.phases import (
     is_beside,
     records_of,
 )
+from pyswarm.manager.volumes.records import backup_mismatch
 from pyswarm.manager.volumes.sets import relocated
 from pyswarm.manager.volumes.transitions import RETRY_SECONDS_MAX, destination_conflict
 from pyswarm.proto.codec.messages import from_message
@@ -133,6 +134,8 @@ def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobRe
     ]
     if operation.phase is OperationPhase.RUNNING:
         return enter(operation, OperationPhase.SUCCEEDED, records, now=now)
+    if len(records) > 1 and (mismatch := backup_mismatch(records, [each.backup_id for each in volumes])):
+        return fail(snapshot, operation, *mismatch, now=now, changed=records)
     phase = OperationPhase.ACTIVATING if is_beside(snapshot, operation) else OperationPhase.STOPPING
     return enter(operation, phase, records, now=now)
 
@@ -140,10 +143,12 @@ def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobRe
 def _after_repository_job(
     operation: VolumeOperation, volume: ManagedVolume, result: pb.JobVolumeResult, now: float
 ) -> ManagedVolume:
-    """Replace the list of this target's backups. A repository does not record the pause, so that is carried over."""
+    """Replace the list of this target's backups. What the node's listing lacks is carried over."""
     known = {backup.id: backup for backup in volume.backups if backup.target == operation.target}
     if operation.kind is OperationKind.BACKUP:
-        known[result.backup_id] = Backup(size_bytes=result.size_bytes, pause_seconds=operation.pause_seconds)
+        known[result.backup_id] = Backup(
+            size_bytes=result.size_bytes, pause_seconds=operation.pause_seconds, operation_id=operation.id
+        )
         volume = replace(volume, status=BackupStatus(attempted_at=now, succeeded_at=now))
     elif operation.kind is OperationKind.VERIFY:
         volume = replace(volume, verified_at=now, verify_error="")
@@ -158,6 +163,7 @@ def _after_repository_job(
                 target=operation.target,
                 size_bytes=backup.size_bytes or stored.size_bytes,
                 pause_seconds=stored.pause_seconds or backup.pause_seconds,
+                operation_id=(backup.operation_id or stored.operation_id)[:_ID_LENGTH_MAX],
             )
         )
     backups.sort(key=lambda backup: backup.created_at)

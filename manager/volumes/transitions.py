@@ -89,6 +89,14 @@ def cancel(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Pla
             f"cannot cancel {subject}: it is committed, and node {node} is activating the new copy",
             remedy="Wait for it to finish. The previous data is kept: see `pyswarm volume history`.",
         )
+    is_set_in_place = len(operation.volumes) > 1 and operation.source_node_id == operation.destination_node_id
+    is_committed = operation.phase is OperationPhase.ACTIVATING
+    if is_committed and is_set_in_place and not is_cluster_operation(snapshot, operation):
+        node = name_of_node(snapshot, operation.destination_node_id)
+        raise FailedPrecondition(
+            f"cannot cancel {subject}: node {node} may have switched only some of the volumes",
+            remedy="Repair the node, which then finishes the restore. If it is lost, remove it with `pyswarm node rm`.",
+        )
     return fail(snapshot, operation, f"{subject} was cancelled", "", now=now)
 
 

@@ -57,6 +57,8 @@ class Backup(Struct, frozen=True, omit_defaults=True, gc=False):
     size_bytes: int = 0
     pause_seconds: float = 0.0
     is_live: bool = False
+    operation_id: str = ""
+    """Equal for the backups of a set that were made together. Empty if it is not known."""
 
 
 class JobRetry(Struct, frozen=True, omit_defaults=True, gc=False):

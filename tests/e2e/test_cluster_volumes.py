@@ -1,4 +1,4 @@
-"""Real databases are converted to cluster volumes, follow a drain, and fail over to their standby."""
+"""Real databases are converted to cluster volumes, follow a drain, fail over, and return to a snapshot."""
 
 import os
 
@@ -22,6 +22,8 @@ def test_databases_survive_a_conversion_a_drain_and_a_failover(tmp_path_factory:
             databases.wait_for_rows("the conversion")
             assert (databases.node(), cluster_status(cluster, "pg").state) == (first, "in use")
             assert any(databases.directory(first, "pg").iterdir())
+            in_snapshot = databases.acknowledged()
+            cluster.pyswarm("volume", "snapshot", "pg", "converted")
 
             cluster.pyswarm("node", "update", "--availability", "drain", "--wait", first, timeout_seconds=120)
             databases.wait_for_rows("the drain")
@@ -36,3 +38,6 @@ def test_databases_survive_a_conversion_a_drain_and_a_failover(tmp_path_factory:
         cluster.pyswarm("volume", "failover", "--yes", "pg", timeout_seconds=120)
         assert databases.node() == first
         databases.check(replicated)
+
+        databases.restore_and_check("converted", rows=in_snapshot)
+        assert max(replicated[1]) not in databases.sqlite.stored()

@@ -30,6 +30,8 @@ def test_databases_survive_a_drain_and_the_loss_of_their_node(tmp_path_factory: 
             databases.wait_for_rows("the backup")
             assert [each.id for each in cluster.running("db")] == [task[0].id]
         databases.check(databases.acknowledged())
+        backup_id = cluster.pyswarm("volume", "history", "-q", "pg").split()[0]
+        databases.restore_and_check(backup_id, rows=backed_up)
 
         cluster.pyswarm("node", "update", "--availability", "active", first)
         lab.kill(second)

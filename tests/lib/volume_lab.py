@@ -102,6 +102,16 @@ class Databases:
     def acknowledged(self) -> tuple[set[int], set[int]]:
         return set(self.postgres.acknowledged), set(self.sqlite.acknowledged)
 
+    def restore_and_check(self, *id: str, rows: tuple[set[int], set[int]]) -> None:
+        """Restore `pg`, and assert that one restart takes both databases back to before their last rows."""
+        tasks = set(self.cluster.pyswarm("service", "ps", "-q", "db").split())
+        assert "lite, from" in self.cluster.refused("volume", "restore", "pg", *id, on="m1")
+        self.cluster.pyswarm("volume", "restore", "--yes", "pg", *id, timeout_seconds=120)
+        self.check(rows)
+        for database in (self.postgres, self.sqlite):
+            assert max(database.acknowledged) not in database.stored()
+        assert len(set(self.cluster.pyswarm("service", "ps", "-q", "db").split()) - tasks) == 1
+
     def check(self, acknowledged: tuple[set[int], set[int]]) -> None:
         """Assert that both databases have these rows, and pass their own checks."""
         self.cluster.until(lambda: self.postgres.is_ready() and self.sqlite.is_ready(), "the databases to answer", 90)

@@ -1,4 +1,4 @@
-"""`pyswarm volume restore`: one volume from a backup or a retained copy, or all volumes of lost nodes."""
+"""`pyswarm volume restore`: a volume's set from a backup or a retained copy, or all volumes of lost nodes."""
 
 from typing import Final
 
@@ -18,14 +18,14 @@ from pyswarm.cli.commands.volumes.operations import (
 )
 from pyswarm.cli.failure import error_text
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.managed_volumes import VolumeReport, select_history_entry
+from pyswarm.cli.view.managed_volumes import RestorePlan
 from pyswarm.cli.view.table import natural
-from pyswarm.cli.view.volume_operations import describe_entry, describe_latest_backup, restore_notice
+from pyswarm.cli.view.volume_operations import lost_volumes_notice, restore_notice
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.model.volumes import VolumeCopy
+from pyswarm.proto.model.volumes import ManagedVolume
 
 UNKNOWN_NODE_SECONDS_MAX: Final = 120.0
 
@@ -34,7 +34,8 @@ UNKNOWN_NODE_SECONDS_MAX: Final = 120.0
     cls=Command,
     help=(
         "Restore a volume from a backup, a snapshot or a retained copy. ID is an id or a label from "
-        "`volume history` (default: the latest backup). The data that is replaced is kept until `volume discard`."
+        "`volume history` (default: the latest backup). Volumes that tasks mount together are restored together, "
+        "from the same moment. The data that is replaced is kept until `volume discard`."
     ),
 )
 @click.option("--as", "new_name", metavar="NAME", help="Restore into a new volume, and leave this one as it is")
@@ -46,6 +47,7 @@ UNKNOWN_NODE_SECONDS_MAX: Final = 120.0
     help="Node to restore on (default: the volume's, or another if that is down or removed)",
 )
 @click.option("--all-lost", is_flag=True, help="Restore every volume whose node is down or removed")
+@click.option("--only", is_flag=True, help="Restore a volume alone, even if tasks mount it together with others")
 @node_option
 @yes_option
 @detach_option
@@ -57,6 +59,7 @@ def restore(
     new_name: str | None,
     to_node: str,
     all_lost: bool,
+    only: bool,
     node: str,
     yes: bool,
     detach: bool,
@@ -70,73 +73,91 @@ def restore(
     if all_lost:
         if name is not None or new_name or node:
             raise click.UsageError("--all-lost cannot be combined with VOLUME, --as or --node")
-        _restore_all_lost(settings, to_node=to_node, yes=yes, detach=detach)
+        _restore_all_lost(settings, to_node=to_node, only=only, yes=yes, detach=detach)
         return
     if name is None:
         raise click.UsageError("give a VOLUME, or --all-lost")
-    report = find_volume(settings, name, node=node)
+    volume = find_volume(settings, name, node=node).volume
     if new_name is None:
-        confirm(_notice(report, id, to_node=to_node), yes=yes)
-    _restore(settings, report, id=id or "", new_name=new_name or "", to_node=to_node, detach=detach)
+        plan = _plan(settings, volume, id=id or "", to_node=to_node, only=only)
+        confirm("\n".join(map(escape_line, restore_notice(plan, to_node=to_node, now=SYSTEM_CLOCK.now()))), yes=yes)
+    _restore(settings, volume, id=id or "", new_name=new_name or "", to_node=to_node, only=only, detach=detach)
 
 
-def _notice(report: VolumeReport, id: str | None, *, to_node: str) -> str:
-    now = SYSTEM_CLOCK.now()
-    if id is None:
-        return restore_notice(report, source=describe_latest_backup(report, now), to_node=to_node)
-    entry = select_history_entry(report.volume, id)
-    if isinstance(entry, VolumeCopy) and entry.node_id != report.volume.node_id:
-        to_node = to_node or entry.node_name  # a copy is restored on the node that has it
-    source = f"backup {id}" if entry is None else describe_entry(entry, now)
-    return restore_notice(report, source=source, to_node=to_node)
+def _plan(settings: Settings, volume: ManagedVolume, *, id: str = "", to_node: str, only: bool) -> RestorePlan:
+    return call(
+        settings,
+        lambda client: client.plan_restore(volume.name, node=volume.node_id, id=id, to_node=to_node, only=only),
+    )
 
 
 def _restore(
-    settings: Settings, report: VolumeReport, *, id: str = "", new_name: str = "", to_node: str, detach: bool
+    settings: Settings,
+    volume: ManagedVolume,
+    *,
+    id: str = "",
+    new_name: str = "",
+    to_node: str,
+    only: bool,
+    detach: bool,
 ) -> None:
-    volume = report.volume
+    name, node = volume.name, volume.node_id
     run_operation(
         settings,
-        lambda client: client.restore(volume.name, node=volume.node_id, id=id, new_name=new_name, to_node=to_node),
+        lambda client: client.restore(name, node=node, id=id, new_name=new_name, to_node=to_node, only=only),
         detach=detach,
     )
 
 
-def _restore_all_lost(settings: Settings, *, to_node: str, yes: bool, detach: bool) -> None:
+def _restore_all_lost(settings: Settings, *, to_node: str, only: bool, yes: bool, detach: bool) -> None:
     call(settings, _wait_for_unknown_nodes)
     lost = [report for report in call(settings, lambda client: client.reports()) if report.is_data_lost]
     restorable = []
     for report in sorted(lost, key=lambda report: (natural(report.volume.name), report.node)):
         if report.volume.policy.target or report.volume.backups:
-            restorable.append(report)
+            restorable.append(report.volume)
         else:
             echo_warnings([f"volume {report.volume.name} of {report.node} has no backup target, and is not restored"])
     if not restorable:
         echo_stderr("Nothing to restore: no volume with a backup target is on a node that is down or removed.")
         return
-    now = SYSTEM_CLOCK.now()
-    lines = [
-        f"This restores the following volumes on {to_node or 'other nodes'}:",
-        *(f"  {each.volume.name} of {each.node}, from {describe_latest_backup(each, now)}" for each in restorable),
-        "The data on the lost nodes is not deleted, but services will no longer use it.",
-    ]
-    confirm("\n".join(map(escape_line, lines)), yes=yes)
-    failed = []
-    for index, report in enumerate(restorable):
+    plans, failed = _plan_sets(settings, restorable, to_node=to_node, only=only)
+    count = len(failed) + sum(len(plan.volumes) for plan in plans)
+    if plans:
+        lines = lost_volumes_notice(plans, to_node=to_node, now=SYSTEM_CLOCK.now())
+        confirm("\n".join(map(escape_line, lines)), yes=yes)
+    for index, plan in enumerate(plans):
         try:
-            _restore(settings, report, to_node=to_node, detach=detach)
+            _restore(settings, plan.volumes[0], to_node=to_node, only=only, detach=detach)
         except SwarmError as error:
             echo_stderr(error_text(error))
-            failed.append(report.volume.name)
+            failed += [volume.name for volume in plan.volumes]
         except KeyboardInterrupt:
-            if remaining := [each.volume.name for each in restorable[index + 1 :]]:
+            if remaining := [volume.name for each in plans[index + 1 :] for volume in each.volumes]:
                 echo_stderr(f"Not started: {', '.join(remaining)}. Run the command again to restore them.")
             raise
     if failed:
         raise FailedPrecondition(
-            f"failed to restore {len(failed)} of {len(restorable)} volumes: {', '.join(failed)}",
+            f"failed to restore {len(failed)} of {count} volumes: {', '.join(failed)}",
             remedy="Fix the causes above, and run the command again: it skips the volumes that were restored.",
         )
+
+
+def _plan_sets(
+    settings: Settings, volumes: list[ManagedVolume], *, to_node: str, only: bool
+) -> tuple[list[RestorePlan], list[str]]:
+    """Return a plan for each set, and the names of the volumes that cannot be restored. The causes are printed."""
+    plans, refused, planned_ids = [], [], set[str]()
+    for volume in volumes:
+        if volume.id in planned_ids:
+            continue
+        try:
+            plans.append(_plan(settings, volume, to_node=to_node, only=only))
+            planned_ids.update(each.id for each in plans[-1].volumes)
+        except SwarmError as error:
+            echo_stderr(error_text(error))
+            refused.append(volume.name)
+    return plans, refused
 
 
 async def _wait_for_unknown_nodes(client: VolumesClient) -> None:

@@ -46,6 +46,7 @@ class ScriptedVolumes(volumes_pb2_grpc.VolumesServicer):
         self.script: list[Phase | SwarmError | signal.Signals] = []
         self.requests: list[Any] = []
         self.operation = OPERATION
+        self.set: list[str] = []
 
     async def ListManagedVolumes(self, request: Any, context: Any) -> Any:
         volumes = [volume for volume in self.volumes if request.name in ("", volume.name)]
@@ -70,6 +71,17 @@ class ScriptedVolumes(volumes_pb2_grpc.VolumesServicer):
 
     async def MoveVolume(self, request: Any, context: Any) -> Any:
         return self._start(request, kind=OperationKind.MOVE, phase=Phase.STOPPING)
+
+    async def PlanVolumeRestore(self, request: Any, context: Any) -> Any:
+        name = request.volume.name
+        if name == "mismatched":
+            raise FailedPrecondition("the backups were not made together")
+        others = [each for each in self.set if each != name and name in self.set]
+        plan = pb.VolumeRestorePlan(unchanged=others if request.only else [])
+        ids = {volume.name: volume.id for volume in self.volumes}
+        for each in [name] if request.only else [name, *others]:
+            plan.volumes.add(volume_id=ids[each], name=each, backup_id=request.id)
+        return plan
 
     async def RestoreVolume(self, request: Any, context: Any) -> Any:
         if request.volume.name == "damaged":
@@ -157,15 +169,25 @@ def test_a_restore_needs_confirmation_unless_it_replaces_nothing(
     assert [(each.volume.node, each.new_name) for each in volumes.requests] == [("id-w1", "old"), ("id-w1", "")]
 
 
+def test_a_restore_states_what_happens_to_the_rest_of_the_set_before_it_asks(pyswarm: Any, volumes: ScriptedVolumes):
+    volumes.volumes.append(replace(SHOP_DATA, id="v2", name="shop_log"))
+    volumes.set = ["shop_data", "shop_log"]
+    assert "  shop_log, from backup 4f1c4f1c4f1c" in pyswarm.fails("volume", "restore", "shop_data", "4f1c")
+    assert "Not restored: shop_log." in pyswarm.run("volume", "restore", "--only", "-y", "shop_data").err
+    assert [each.only for each in volumes.requests] == [True]
+
+
 def test_all_lost_continues_past_a_failure_and_names_volumes_without_a_target(pyswarm: Any, volumes: ScriptedVolumes):
     assert "Nothing to restore" in pyswarm.run("volume", "restore", "--all-lost").err
     lost = replace(SHOP_DATA, node_id="gone")
-    volumes.volumes += [replace(lost, name=name) for name in ("damaged", "wiki")]
-    volumes.volumes.append(replace(lost, name="scratch", policy=BackupPolicy(), backups=()))
+    volumes.volumes += [replace(lost, id=name, name=name) for name in ("damaged", "mismatched", "wiki", "wiki_log")]
+    volumes.set = ["wiki", "wiki_log"]
+    volumes.volumes.append(replace(lost, id="scratch", name="scratch", policy=BackupPolicy(), backups=()))
     error = pyswarm.fails("volume", "restore", "--all-lost", "--yes")
     assert "volume scratch of w1 has no backup target" in error
     assert "the repository is damaged" in error
-    assert "failed to restore 1 of 2 volumes: damaged" in error
+    assert "failed to restore 2 of 4 volumes: mismatched, damaged" in error
+    assert "together with wiki_log of w1, from its latest backup" in error
     assert [each.volume.name for each in volumes.requests] == ["wiki"]
 
 

@@ -1,7 +1,5 @@
 """What lists, `doctor`, `volume history` and `volume failover` say about cluster volumes."""
 
-from copy import deepcopy
-
 import pytest
 from lib.backup_samples import CLUSTER_VOLUMES, NOW, TROUBLED_BACKUPS, cluster_report
 from msgspec.structs import replace
@@ -12,7 +10,6 @@ from pyswarm.cli.view.backup_problems import BackupOverview
 from pyswarm.cli.view.cluster_volumes import cluster_volume_rows, failover_notice
 from pyswarm.cli.view.managed_volumes import history_rows, select_history_entry
 from pyswarm.cli.view.node_storage import with_managed_volumes
-from pyswarm.cli.view.volume_operations import restore_notice
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.proto.errors import FailedPrecondition
 
@@ -34,14 +31,6 @@ def test_the_list_shows_usage_and_what_a_standby_lacks():
 )
 def test_filters_apply_and_no_cluster_volume_is_dangling(key: str, value: str, count: int):
     assert len(cluster_volume_rows(CLUSTER_VOLUMES, {}, Filters({key: (value,)}), now=NOW)) == count
-
-
-def test_a_restore_names_the_volumes_of_the_set_that_it_leaves_as_they_are():
-    report = deepcopy(ORDERS)
-    assert report.cluster_status is not None
-    assert "drain" not in restore_notice(report, source="a snapshot", to_node="")
-    report.cluster_status.set[:] = ["orders", "wal"]
-    assert "the current data of wal." in restore_notice(report, source="a snapshot", to_node="")
 
 
 def test_a_converted_volume_is_listed_beside_its_old_directory():

@@ -74,6 +74,7 @@ class FakePool:
                 outcome = result.volumes.add(name=entry.name, has_replaced=entry.copy_id in volume.copies)
                 for number in range(len(self.repositories.get(entry.repository, ()))):
                     outcome.backups.add(id=f"{number:08}", created_at=number)
+                    outcome.backup_id = entry.backup_id or f"{number:08}"
         except (JobFailed, KeyError) as error:
             result.error = repr(error)
         return result

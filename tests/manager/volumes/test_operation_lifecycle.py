@@ -182,20 +182,39 @@ def test_the_volumes_of_a_lost_node_are_restored_on_one_node_before_the_task_sta
     if is_removed:
         cluster.remove_node("n1")
     cluster.clock.advance(100)
-    node_id = cluster.operation(cluster.request(restore)).destination_node_id
+    node_id = cluster.operation(cluster.request(restore, only=True)).destination_node_id
     for step, action in enumerate([VolumeJob.FETCH, VolumeJob.ACTIVATE] * 2):
         if step == steps_before_second:
-            assert cluster.operation(cluster.request(restore, "wal")).destination_node_id == node_id
+            assert cluster.operation(cluster.request(restore, "wal", only=True)).destination_node_id == node_id
         assert not [task for task in cluster.tasks("db") if task.node_id not in ("", "n1")]
         cluster.report(node_id, action, backups=("b1",))
     assert [task.node_id for task in cluster.running("db") if task.is_wanted] == [node_id]
+
+
+@pytest.mark.parametrize("node_id", ["n1", "n3"])
+def test_a_set_is_restored_by_one_operation(node_id: str):
+    cluster = Cluster(LOCAL, LOG)
+    id = cluster.request(restore, id="b1", to_node=node_id)
+    assert [(each.name, each.backup_id) for each in cluster.operation(id).volumes] == [("pg", "b1"), ("wal", "b1")]
+    cluster.report(node_id, VolumeJob.FETCH, backups=("b1",))
+    cluster.report(node_id, VolumeJob.ACTIVATE, has_replaced=True)
+    assert (cluster.nodes_of("db"), len(cluster.tasks("db"))) == ([node_id], 2)
+
+
+def test_a_set_that_may_be_half_activated_in_place_is_not_released_to_its_task():
+    cluster = Cluster(LOCAL, LOG)
+    id = cluster.request(restore)
+    cluster.report("n1", VolumeJob.FETCH, backups=("b1",))
+    cluster.report("n1", VolumeJob.ACTIVATE, error="I/O error")
+    with pytest.raises(FailedPrecondition, match="only some of the volumes"):
+        cluster.cancel(id)
 
 
 def test_the_second_volume_is_not_restored_apart_from_the_first():
     cluster = Cluster(LOCAL, LOG)
     cluster.kill("n1")
     cluster.remove_node("n1")
-    cluster.request(restore, to_node="n3")
+    cluster.request(restore, to_node="n3", only=True)
     cluster.report("n3", VolumeJob.FETCH, backups=("b1",))
     cluster.report("n3", VolumeJob.ACTIVATE)
     cluster.drain("n3")

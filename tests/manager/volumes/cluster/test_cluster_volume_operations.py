@@ -269,7 +269,6 @@ def test_a_restored_cluster_gets_backups_that_are_newer_than_its_state():
     world.until(lambda: world.volume().backups)
     world.kill("n1")
     world.restore_managers(state)
-    world.start(restore, "wal")
     world.perform(restore)
     assert (world.data(), task_nodes(world)) == ([1], ["n2"])
 
@@ -335,7 +334,7 @@ def test_the_availability_drain_keeps_the_task_stopped_while_its_set_is_restored
     world.data("wal").append(2)
     world.apply(update(world.snapshot, world.volume(), {"availability": "drain"}, now=world.now).changes)
     for name in ("pg", "wal"):
-        world.perform(restore, name, id="before")
+        world.perform(restore, name, id="before", only=True)
         assert not task_nodes(world)
     world.apply(update(world.snapshot, world.volume(), {"availability": "active"}, now=world.now).changes)
     world.steps()

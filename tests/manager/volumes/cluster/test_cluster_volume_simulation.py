@@ -113,7 +113,7 @@ class Simulation(PoolWorld):
             cluster = cluster_of(volume)
             ids = [cluster.copy_id] if cluster.epoch and not cluster.is_missing else [c.id for c in volume.copies]
             if ids and (cluster.conflict or cluster.is_missing):
-                self.start(restore, volume.name, id=self.random.choice(ids))
+                self.start(restore, volume.name, id=self.random.choice(ids), only=self.random.random() < 0.5)
 
     def run_job(self, node_id: str, job: VolumeJob) -> VolumeJobResult:
         if not self.was_restored and job in jobs_on(self.snapshot, node_id):
