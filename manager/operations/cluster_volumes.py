@@ -120,7 +120,8 @@ class _Deployment:
         changed = {step.volume.name for step in steps}
         for name in self._volumes:
             self._check_one_user(name)
-            if name in changed or self._users.set_of(name) != self._former_users.set_of(name):
+            is_same_set = self._former_users.of(name) and self._users.set_of(name) == self._former_users.set_of(name)
+            if name in changed or not is_same_set:
                 self._check_set(name)
         has_new = not all(map(is_created, self._volumes.values()))
         return [*steps, *self._check_other_drivers(services, has_new=has_new)]

@@ -71,10 +71,22 @@ class ClusterUsers:
 
     def set_of(self, name: str) -> tuple[str, ...]:
         """Return the sorted names of the volumes that are connected with `name`, which is among them."""
+        if name not in self._by_volume:
+            return self._former_sets.get(name, (name,))
         names, frontier = {name}, {name}
         while frontier := {volume for user in self.of(*frontier) for volume in user.volumes} - names:
             names |= frontier
         return tuple(sorted(names))
+
+    @cached_property
+    def _former_sets(self) -> dict[str, tuple[str, ...]]:
+        """By name, the sets of the volumes that no service mounts any more."""
+        sets: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+        for volume in self._snapshot.all(ManagedVolume):
+            cluster = volume.cluster
+            if cluster and cluster.set_id and not cluster.is_removing and volume.name not in self._by_volume:
+                sets[cluster.set_id, volume.node_id].append(volume.name)
+        return {name: tuple(sorted(names)) for names in sets.values() for name in names}
 
     @cached_property
     def _by_volume(self) -> dict[str, list[VolumeUser]]:

@@ -3,6 +3,7 @@
 The tasks keep running meanwhile (orchestrator/volume_moves.py). A volume whose node is down stays: failover is manual.
 """
 
+import hashlib
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
@@ -18,8 +19,9 @@ from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_drained, is_lost, satisfies
 from pyswarm.manager.volumes.cluster.builders import start_move
-from pyswarm.manager.volumes.cluster.state import is_healthy
+from pyswarm.manager.volumes.cluster.state import cluster_of, is_healthy, with_cluster
 from pyswarm.manager.volumes.cluster_nodes import NO_FIGURES, ClusterNodes, retry_at
+from pyswarm.manager.volumes.schedule import RECORDS_PER_PLAN_MAX
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
@@ -43,7 +45,9 @@ def plan_automatic_moves(
     nodes = ClusterNodes(snapshot, available_bytes=available_bytes, used_bytes=used_bytes)
     planner, plan = _MovePlanner(snapshot, nodes, now, new_id), Plan()
     for node, volumes in _idle_sets(snapshot, nodes):
-        if planner.started < MOVES_PER_PLAN and (reason := move_reason(snapshot, nodes, node, volumes)):
+        if len(plan.changes) < RECORDS_PER_PLAN_MAX and (updates := _set_id_updates(volumes)):
+            plan += Plan(updates, why=f"the set of cluster volume {volumes[0].name} is recorded")
+        elif planner.started < MOVES_PER_PLAN and (reason := move_reason(snapshot, nodes, node, volumes)):
             plan += planner.plan(volumes, reason)
     return plan
 
@@ -73,6 +77,14 @@ def _idle_sets(snapshot: Snapshot, nodes: ClusterNodes) -> Iterator[tuple[Node, 
         is_busy = any(snapshot.ids_by(VolumeOperation, "volume", each.name) for each in volumes)
         if volumes and not is_busy and all(is_healthy(snapshot, each) for each in volumes):
             yield node, volumes
+
+
+def _set_id_updates(volumes: Sequence[ManagedVolume]) -> tuple[Update, ...]:
+    """Record a set, so that it also moves as a whole after its services were removed."""
+    if len(volumes) < 2:
+        return ()
+    set_id = hashlib.sha256(" ".join(each.id for each in volumes).encode()).hexdigest()[:16]
+    return tuple(Update(with_cluster(each, set_id=set_id)) for each in volumes if cluster_of(each).set_id != set_id)
 
 
 class _MovePlanner:

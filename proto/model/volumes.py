@@ -158,6 +158,8 @@ class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     """A node that may have an earlier volume of this name. A new volume is not created until that is ruled out."""
     awaits_reports: bool = False
     """The creation waits for the nodes' first pool reports after a restore of the managers."""
+    set_id: str = ""
+    """Equal for volumes that were last mounted together. They remain a set while no service mounts them."""
 
 
 class ManagedVolume(Struct, frozen=True, omit_defaults=True, gc=False, tag="volume"):

@@ -142,3 +142,27 @@ def test_the_node_of_a_volume_is_removed_only_by_force(world: ClusterVolumeWorld
     world.remove_node("n1")
     world.settle()
     assert "was removed from the cluster" in world.wait_reason("db")
+
+
+def test_the_volumes_of_a_removed_service_stay_together_through_a_drain() -> None:
+    world, spec = ClusterVolumeWorld(), mounting(cluster(), cluster("wal", "/wal"))
+    world.run(spec)
+    world.remove("db")
+    world.settle()
+    world.failing_nodes = {"n2"}
+    world.drain("n1")
+    world.wait(20)
+    assert {len(operation.volumes) for operation in world.operations()} == {2}
+    world.run(spec)
+    assert world.nodes_of("db") == ["n3"]
+
+
+def test_a_volume_that_is_mounted_alone_leaves_its_former_set() -> None:
+    world = ClusterVolumeWorld()
+    world.run(mounting(cluster(), cluster("wal", "/wal")))
+    world.run(mounting(cluster(), on="n2"))
+    assert (world.volume().node_id, world.volume("wal").node_id) == ("n2", "n1")
+    world.remove("db")
+    world.settle()
+    with pytest.raises(FailedPrecondition, match="are on nodes n2 and n1"):
+        world.run(mounting(cluster(), cluster("wal", "/wal")))
