@@ -237,6 +237,11 @@ def explain(refusals: Counter[str]) -> str:
     return f"{_NOWHERE}{'; '.join(parts)})"
 
 
+def fits_nowhere(message: str) -> bool:
+    """Whether a pending task's message is one of `explain`."""
+    return message.startswith(_NOWHERE)
+
+
 def has_same_reasons(one: str, other: str) -> bool:
     """Whether two such messages name the same reasons. The node counts are ignored, because they change all
     the time.

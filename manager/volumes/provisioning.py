@@ -12,6 +12,7 @@ from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.operations.cluster_volumes import named_mounts, withdraw_conversion
 from pyswarm.manager.scheduler.cluster_users import ClusterUsers, VolumeUser, failed_operations, is_created
+from pyswarm.manager.scheduler.filters import fits_nowhere
 from pyswarm.manager.scheduler.volume_locations import has_run, local_volumes
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -77,8 +78,9 @@ def plan_provisioning(
 
 
 def _is_waiting(user: VolumeUser) -> bool:
-    version = user.service.spec_version
-    return any(task.state is TaskState.PENDING and task.spec_version == version for task in user.tasks)
+    """A task that fits on no node is left to the scheduler, which notices new room without reading all tasks."""
+    current = (task for task in user.tasks if task.spec_version == user.service.spec_version)
+    return any(task.state is TaskState.PENDING and not fits_nowhere(task.status.err) for task in current)
 
 
 def _node_for(

@@ -11,6 +11,7 @@ from pyswarm.manager.explain.preview import forecast
 from pyswarm.manager.operations.services import create_service, update_service
 from pyswarm.manager.orchestrator.update import revision_for, start_rollback
 from pyswarm.manager.store.changes import Create, Update
+from pyswarm.manager.volumes import cluster_nodes
 from pyswarm.manager.volumes.schedule import plan_schedule
 from pyswarm.manager.volumes.sets import relocated, volume_set
 from pyswarm.proto.model.spec import ReplicatedJob, ServiceMode
@@ -63,6 +64,21 @@ def test_reserved_space_is_not_given_out_twice() -> None:
     world.run(mounting(cluster(PER_SLOT, required_bytes="2G"), replicas=2))
     assert world.nodes_of("db") == ["n2"]
     assert "2GiB free" in world.wait_reason("db")
+
+
+def test_nodes_are_not_compared_again_until_the_scheduler_has_room_for_the_task(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = ClusterVolumeWorld(1)
+    world.run(mounting(name="busy", reserve_cpus=3))
+    world.run(mounting(cluster(), reserve_cpus=3))
+    assert "insufficient resources" in world.wait_reason("db")
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster_nodes, "NodeTable", lambda _: pytest.fail("the node table was built"))
+        world.wait(10)
+    world.remove("busy")
+    world.settle()
+    assert world.nodes_of("db") == ["n1"]
 
 
 def test_a_failed_creation_is_shown_and_retried_on_another_node() -> None:
