@@ -1,6 +1,6 @@
 """Backups and restores of volumes (V6) and of a whole cluster (V8), compared with restic by hand.
 
-The peer does less: it skips files by their modification time, applies no retention, and does not verify a restore.
+The peer does less: it does not freeze or snapshot, applies no retention, and does not verify a restore.
 """
 
 from collections.abc import Iterator

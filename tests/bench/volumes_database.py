@@ -10,14 +10,24 @@ from volumes_lab import PORTS, Comparison, VolumeBench
 
 
 def commit_rate(bench: VolumeBench) -> Iterator[Comparison]:
-    """With one client, so that no two commits share a flush."""
+    """With one client, so that no two commits share a flush.
+
+    A new pool is slower: ext4 journals the first write to each preallocated block, and btrfs reuses its metadata
+    blocks only after some thousand commits.
+    """
 
     def per_second(database: str) -> float:
         output = bench.client("pgbench", database, "--no-vacuum", "--time=3")
         return float(re.findall(r"tps = ([0-9.]+)", output)[0])
 
-    samples = [(per_second("cluster"), per_second("local")) for _ in range(bench.rounds)]
-    yield Comparison("commits", "local volume", samples, at_least=0.4, unit="/s")
+    def compare(name: str) -> Comparison:
+        samples = [(per_second("cluster"), per_second("local")) for _ in range(bench.rounds)]
+        return Comparison(name, "local volume", samples, at_least=0.4, unit="/s")
+
+    yield compare("new_pool_commits")
+    for database in PORTS:
+        bench.client("pgbench", database, "--no-vacuum", "--transactions=10000")
+    yield compare("later_commits")
 
 
 def move_outage(bench: VolumeBench) -> Iterator[Comparison]:
