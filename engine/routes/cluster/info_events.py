@@ -18,7 +18,7 @@ _INFO_SECONDS: Final = 3.0
 _POLL_SECONDS: Final = 1.0
 """How often an event stream checks whether its node has become a manager: there is no notification for that."""
 
-_KINDS: Final = ("node", "service", "secret", "config", "network")
+_KINDS: Final = ("node", "service", "secret", "config", "network", "volume")
 _SERVICE_ATTRIBUTES: Final = ("name", "image", "replicas", "updatestate")
 
 

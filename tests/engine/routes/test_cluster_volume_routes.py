@@ -11,7 +11,7 @@ from lib.docker_api.fake_daemons import FakeNode
 
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import NoLeader, NotFound
-from pyswarm.proto.v1 import runtime_pb2
+from pyswarm.proto.v1 import control_pb2, runtime_pb2
 from pyswarm.proto.v1 import volumes_pb2 as pb
 
 
@@ -82,3 +82,12 @@ async def test_other_drivers_and_standalone_containers_are_refused(engine: Engin
     for host in ({"Mounts": [mount]}, {"Binds": ["orders:/a"], "VolumeDriver": "cluster"}):
         response = await engine.ask("POST", "/containers/create", {"Image": "localhost:1/a", "HostConfig": host})
         assert (response.status, b"only services" in response.body) == (400, True)
+
+
+async def test_their_events_have_the_scope_swarm(engine: EngineClient, node: FakeNode):
+    attributes = {"name": "orders", "driver": "cluster"}
+    created = control_pb2.ClusterEvent(type="volume", action="create", id="orders", attributes=attributes, at=5)
+    node.replies["Events"] = lambda request: [created] if "volume" in request.kinds else []
+    event = (await engine.ask("GET", "/events?since=1&until=9")).json
+    assert (event["Type"], event["Action"], event["scope"]) == ("volume", "create", "swarm")
+    assert event["Actor"] == {"ID": "orders", "Attributes": attributes}
