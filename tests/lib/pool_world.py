@@ -1,6 +1,7 @@
 """A `World` whose nodes have fake pools. It runs all the leader's decisions about cluster volumes.
 
-A node gets new jobs only when the dispatcher would wake its session. Subclasses inject faults through `is_faulty`.
+A node gets new jobs only when the dispatcher would wake its session. Subclasses inject faults through `is_faulty`,
+`can_reach` and `time_on`.
 """
 
 from collections.abc import Callable
@@ -40,6 +41,8 @@ from pyswarm.proto.model.states import MountType
 from pyswarm.proto.model.volumes import BackupTarget, ClusterVolume, ManagedVolume, VolumeOperation
 from pyswarm.proto.v1.volume_jobs_pb2 import PoolReport, VolumeJob, VolumeJobResult
 from pyswarm.proto.v1.volumes_pb2 import ClusterVolumeStatus
+
+LEADER = "leader"
 
 
 def database(*names: str, **options: str) -> ServiceSpec:
@@ -138,7 +141,7 @@ class PoolWorld(World):
     def step(self, seconds: float = 1.0) -> None:
         self.clock.advance(seconds)
         for id in self.pools:
-            if id not in self.dead:
+            if self.is_working(id):
                 self._work(id)
         self._lead()
         self.round(not_after=self.now)
@@ -146,13 +149,23 @@ class PoolWorld(World):
     def is_faulty(self) -> bool:
         return False
 
+    def can_reach(self, sender: str, receiver: str) -> bool:
+        """Each is a node's id or LEADER."""
+        return self.dead.isdisjoint((sender, receiver))
+
+    def is_working(self, node_id: str) -> bool:
+        return node_id not in self.dead
+
+    def time_on(self, node_id: str) -> float:
+        return self.now
+
     def run_job(self, node_id: str, job: VolumeJob) -> VolumeJobResult:
         if job.action in self.failing or self.is_faulty():
             return VolumeJobResult(job_id=job.id, error="no space left on device")
-        return self.pools[node_id].run(job, self.now)
+        return self.pools[node_id].run(job, self.time_on(node_id))
 
     def _work(self, id: str) -> None:
-        if id in self._woken and not self.is_faulty():
+        if id in self._woken and self.can_reach(LEADER, id) and not self.is_faulty():
             self._woken.remove(id)
             self.jobs[id] = jobs_on(self.snapshot, id)
         earlier, self.results[id] = self.results[id], {}
@@ -161,16 +174,19 @@ class PoolWorld(World):
                 self.run_job(id, job)
             elif job.action != VolumeJob.SERVE and not self.is_faulty():
                 self.results[id][job.id] = earlier.get(job.id) or self.run_job(id, job)
+        if not self.can_reach(id, LEADER):
+            return
         self._results_in_flight += [(id, result) for result in self.results[id].values() if not self.is_faulty()]
         if id not in self.without_reports:
-            self._reports_in_flight.setdefault(id, self.pools[id].report(self.now))
+            self._reports_in_flight.setdefault(id, self.pools[id].report(self.time_on(id)))
 
     def _connect(self, node_id: str, job: VolumeJob) -> FakePool:
         """A real receiver waits for the peer's SERVE job, so one that is on its way counts."""
         peer_id = job.peer_node_id
-        jobs = jobs_on(self.snapshot, peer_id) if peer_id in self._woken else self.jobs[peer_id]
+        is_on_its_way = peer_id in self._woken and self.can_reach(LEADER, peer_id)
+        jobs = jobs_on(self.snapshot, peer_id) if is_on_its_way else self.jobs[peer_id]
         served = [(each.peer_node_id, each.operation_id) for each in jobs if each.action == VolumeJob.SERVE]
-        if peer_id in self.dead or (node_id, job.operation_id) not in served or self.is_faulty():
+        if not self.can_reach(node_id, peer_id) or (node_id, job.operation_id) not in served or self.is_faulty():
             raise JobFailed("the peer is unreachable")
         return self.pools[peer_id]
 

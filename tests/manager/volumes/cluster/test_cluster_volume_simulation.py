@@ -1,6 +1,7 @@
 """A set of two cluster volumes under faults: the real requests, deciders and scheduler, with fake pools.
 
-Faults: reboots, partitions, late, lost and repeated messages and jobs, full disks, elections and restored managers.
+Faults: reboots; partitions, also one-way ones, during which nodes keep working; late, lost and repeated messages and
+jobs; full disks; elections; clocks that drift by 10%; and restored managers.
 The invariants are those of docs/reference/volume-operations.md.
 """
 
@@ -8,7 +9,7 @@ from contextlib import suppress
 from random import Random
 
 import pytest
-from lib.pool_world import PoolWorld, database
+from lib.pool_world import LEADER, PoolWorld, database
 
 from pyswarm.manager.volumes.cluster import phases
 from pyswarm.manager.volumes.cluster.requests import fail_over, take_snapshot
@@ -18,11 +19,14 @@ from pyswarm.manager.volumes.requests import move
 from pyswarm.manager.volumes.restore_request import restore
 from pyswarm.manager.volumes.transitions import cancel, unfinished_operations
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import OperationKind, OperationPhase
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob, VolumeJobResult
 
 NAMES = ("pg", "wal")
+CLOCK_RATES = (0.9, 1.0, 1.1)
+NEEDS_NO_SPACE = (VolumeJob.DISCARD, VolumeJob.DROP_REPLICA, VolumeJob.DESTROY)
 
 
 class Simulation(PoolWorld):
@@ -33,6 +37,10 @@ class Simulation(PoolWorld):
         self.random, self.has_seal, self.fault_rate = Random(seed), has_seal, 0.1
         self.restores_managers, self.was_restored = seed % 3 == 2, False
         self.powered_off: set[str] = set()
+        self.cut_links: set[tuple[str, str]] = set()
+        self.full_disks: set[str] = set()
+        self.node_rates = dict(zip(self.pools, self.random.sample(CLOCK_RATES, 3), strict=True))
+        self.leader_rate, self.elapsed_seconds = 1.0, 0.0
         self.acknowledged: dict[str, set[int]] = {name: set() for name in NAMES}
         self.grants: dict[tuple[str, int], tuple[str, str]] = {}
         self.sealed: set[tuple[str, str, int]] = set()
@@ -41,11 +49,12 @@ class Simulation(PoolWorld):
 
     def run(self) -> None:
         for _ in range(200):
+            self.inject_lasting_fault()
             with suppress(FailedPrecondition):
                 self.inject()
             self.step(self.random.choice((1, 1, 1, 5, 40, 9000)))
         self.fault_rate = 0.0
-        for id in sorted(self.dead):
+        for id in self.pools:
             self.bring_back(id)
         for _ in range(45):
             self.step(400)
@@ -56,23 +65,58 @@ class Simulation(PoolWorld):
     def is_faulty(self) -> bool:
         return self.random.random() < self.fault_rate
 
+    def can_reach(self, sender: str, receiver: str) -> bool:
+        return (sender, receiver) not in self.cut_links and self.powered_off.isdisjoint((sender, receiver))
+
+    def is_working(self, node_id: str) -> bool:
+        return node_id not in self.powered_off
+
+    def time_on(self, node_id: str) -> float:
+        return self.elapsed_seconds * self.node_rates[node_id]
+
+    def _agent_step(self, task: Task) -> bool:
+        return self.can_reach(LEADER, task.node_id) and super()._agent_step(task)
+
     def step(self, seconds: float = 1.0) -> None:
-        super().step(seconds)
+        self.elapsed_seconds += seconds
+        super().step(seconds * self.leader_rate)
         for name in NAMES:
             self.write(name)
             self.check(name)
         self.check_moves()
 
+    def inject_lasting_fault(self) -> None:
+        dice = self.random.random()
+        if dice < 0.06:
+            self.cut(*self.random.sample([LEADER, *self.pools], 2))
+        elif dice < 0.07:
+            self.full_disks.add(self.random.choice(list(self.pools)))
+
+    def cut(self, sender: str, receiver: str) -> None:
+        self.cut_links.add((sender, receiver))
+        if receiver == LEADER:
+            self.kill(sender)
+
+    def change_leader(self) -> None:
+        """Each manager's clock has drifted since the start, so the time may jump in either direction."""
+        rate = self.random.choice(CLOCK_RATES)
+        self.clock.advance(self.elapsed_seconds * (rate - self.leader_rate))
+        self.leader_rate = rate
+        self.elect()
+
     def inject(self) -> None:
         dice, id = self.random.random(), self.random.choice(list(self.pools))
-        if dice < 0.06:
+        if dice < 0.03:
             self.kill(id)
-            if dice < 0.03:
-                self.powered_off.add(id)
+            self.powered_off.add(id)
+        elif dice < 0.05:
+            for other in (LEADER, *self.pools) if dice < 0.04 else (LEADER,):
+                self.cut(id, other)
+                self.cut(other, id)
         elif dice < 0.25:
             self.bring_back(id)
         elif dice < 0.28:
-            self.elect()
+            self.change_leader()
         elif dice < 0.31:
             self.backup = self.snapshot
         elif dice < 0.32 and self.restores_managers:
@@ -95,6 +139,8 @@ class Simulation(PoolWorld):
             self.start(move, to_node=id)
 
     def bring_back(self, id: str) -> None:
+        self.cut_links = {link for link in self.cut_links if id not in link}
+        self.full_disks.discard(id)
         if id in self.powered_off:
             self.powered_off.remove(id)
             self.results[id].clear()
@@ -124,6 +170,8 @@ class Simulation(PoolWorld):
                 standby_id = cluster_of(self.volume(name)).standby_node_id
                 assert standby_id != node_id, "the standby is dropped"
                 assert self.on(standby_id, name).replica, "a replica is dropped before the next one counts"
+        if node_id in self.full_disks and job.action not in NEEDS_NO_SPACE:
+            return VolumeJobResult(job_id=job.id, error="no space left on device")
         result = super().run_job(node_id, job)
         if self.is_faulty():
             result.error = "the runtime restarted before it answered"
