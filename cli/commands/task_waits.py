@@ -11,7 +11,7 @@ from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.rules.task_waits import reported_wait, wait_reason, waits_for_volume_operation
 from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
@@ -216,7 +216,10 @@ async def _wait_reasons(client: ControlClient, left: Sequence[Task]) -> list[str
     """Return what these tasks and their replacements are waiting for."""
     if not left:
         return []
-    listed = await client.tasks(service_ids=sorted({t.service_id for t in left}))
+    try:
+        listed = await client.tasks(service_ids=sorted({t.service_id for t in left}))
+    except NotFound:  # a service was removed, and its tasks are still stopping
+        listed = await client.tasks()
     slots = {(t.service_id, t.slot) for t in left}
     return _reason_lines(listed, [t for t in listed.tasks if (t.service_id, t.slot) in slots])
 

@@ -11,11 +11,13 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.commands import task_waits
 from pyswarm.cli.progress import volume_moves, waiting
+from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.backup_problems import BackupOverview
 from pyswarm.cli.view.managed_volumes import VolumeReport
-from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.states import Availability
+from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.model.objects import Task, TaskStatus
+from pyswarm.proto.model.states import Availability, TaskState
 from pyswarm.proto.model.volumes import OperationKind, OperationPhase, OperationVolume, VolumeOperation
 
 MOVE = VolumeOperation(
@@ -53,6 +55,25 @@ async def test_a_drain_waits_for_a_move_that_starts_later(pyswarm: Any, script: 
     async with connect(Settings(pyswarm.paths)) as client:
         await task_waits.wait_until_drained(client, "id-w1", notify=lines.append)
     assert lines[1:] == ["orders: copying from id-w1 to w2 while the tasks run", "orders: moved to w2"]
+
+
+async def test_a_drain_outlasts_the_task_of_a_removed_service(
+    pyswarm: Any, script: list[VolumeReport], monkeypatch: pytest.MonkeyPatch
+):
+    script += [MOVING, MOVED]
+    stopping = Task("t1", service_id="removed", node_id="id-w1", status=TaskStatus(state=TaskState.RUNNING))
+    lines: list[str] = []
+    async with connect(Settings(pyswarm.paths)) as client:
+        empty = await client.tasks()
+
+        async def tasks(**filters: object) -> TaskList:
+            if "service_ids" in filters:
+                raise NotFound("no such service: removed")
+            return empty if lines else replace(empty, tasks=(stopping,))
+
+        monkeypatch.setattr(client, "tasks", tasks)
+        await task_waits.wait_until_drained(client, "id-w1", notify=lines.append)
+    assert (lines[0], lines[-1]) == ("id-w1: 1 task left", "orders: moved to w2")
 
 
 async def test_a_volume_that_stays_fails_the_wait(
