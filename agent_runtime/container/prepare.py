@@ -334,7 +334,8 @@ class Preparer:
                     self.pool_mounts.populate(mount, rootfs)
             elif mount.type == types.VOLUME:
                 directory = Path(build.volume_directory(record.id, mount, self.host))
-                self.volumes.populate(directory, rootfs, mount.target, copy=copy)
+                sync = record.needs_durable_volume(mount.source)
+                self.volumes.populate(directory, rootfs, mount.target, copy=copy, sync=sync)
 
 
 def can_be_held(config: pb.ContainerConfig) -> bool:

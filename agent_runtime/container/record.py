@@ -118,6 +118,10 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     def matches_request(self, config: pb.ContainerConfig) -> bool:
         return fingerprint(config) == self.created.request if self.created.request else config == self.config
 
+    def needs_durable_volume(self, name: str) -> bool:
+        """Return whether one of its volumes is used again after a power failure. A private volume has no name."""
+        return bool(name) and not (self.config.volatile and name in self.created.anonymous)
+
     def writes_to(self, volume_names: Collection[str]) -> bool:
         """Return whether it mounts one of these volumes writable."""
         return any(

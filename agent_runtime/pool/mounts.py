@@ -11,10 +11,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.volume.origin import has_cluster_driver, origin_of
 from pyswarm.agent_runtime.volume.plugins import is_plugin_installed
-from pyswarm.agent_runtime.volume.populate import populate_mounted
+from pyswarm.agent_runtime.volume.populate import DEFAULT_MARK, needs_populating, populate_mounted
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.values.container_name import TASK_LABEL
@@ -26,8 +25,6 @@ from pyswarm.proto.v1 import types_pb2 as types
 if TYPE_CHECKING:
     from pyswarm.agent_runtime.pool.layout import VolumeDirectory
     from pyswarm.agent_runtime.pool.pool import Pool
-
-_POPULATE_MARK = "pyswarm-image"
 
 
 class PoolMounts:
@@ -51,6 +48,11 @@ class PoolMounts:
         if self._dedicated_mount:
             return Pool(DedicatedPool(Path(self._dedicated_mount), self._runtime_directory), self._tasks)
         return Pool(PoolFile(self._runtime_directory), self._tasks)
+
+    def delete_unfinished_pool(self) -> None:
+        """Free the gibibyte that a crash during the pool's creation leaves. Call before the first job."""
+        if (unfinished := self._runtime_directory / f"{POOL_FILE}.new").exists():
+            unfinished.unlink()
 
     def has_pool(self) -> bool:
         return "pool" in vars(self) or bool(self._dedicated_mount) or (self._runtime_directory / POOL_FILE).exists()
@@ -86,15 +88,10 @@ class PoolMounts:
             self._local.populate(self._local.directory(mount.source), rootfs, mount.target, copy=True)
             return
         copy = (self._links / mount.source).readlink()
-        interrupted = copy / f".new-{_POPULATE_MARK}"
         with self._populate_lock:
-            with os.scandir(copy) as entries:
-                if any(each.name != interrupted.name or not each.is_dir(follow_symlinks=False) for each in entries):
-                    return
-            if interrupted.exists():
-                remove_tree(str(interrupted))
-            populate_mounted(copy, rootfs, mount.target, mark=_POPULATE_MARK)
-            btrfs.sync(copy)
+            if needs_populating(copy, DEFAULT_MARK):
+                populate_mounted(copy, rootfs, mount.target, mark=DEFAULT_MARK)
+                btrfs.sync(copy)
 
     def _link(self, mount: types.Mount, directories: list["VolumeDirectory"]) -> None:
         target, temporary = self._target(mount, directories), self._links / f".{os.urandom(8).hex()}"

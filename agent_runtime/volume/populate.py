@@ -1,18 +1,27 @@
-"""Populate an empty mounted volume with the image's files at the mount target. Blocking.
+"""Populate an empty volume with the image's files at the mount target. Blocking.
 
-Unlike a local volume it may be on a server: other nodes may write to it concurrently, and it may deny root access.
+Containers may have the volume mounted, so its directory cannot be replaced. The files are copied to `.new-<mark>`,
+which is renamed to `.complete-<mark>` in the volume, and are moved into place from there. After a crash, the next start
+repeats the copy or finishes the move.
+
+A mounted volume may be on a server: other nodes may write to it concurrently, and it may deny root access.
 """
 
 import errno
 import os
+import shutil
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import Final
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_attributes, copy_directory
-from pyswarm.agent_runtime.kernel.syscalls import openat2
-from pyswarm.agent_runtime.kernel.trees import remove_tree
+from pyswarm.agent_runtime.kernel.syscalls import openat2, syncfs, syscall
+from pyswarm.agent_runtime.kernel.trees import directory_descriptor
 from pyswarm.proto.errors import FailedPrecondition
+
+DEFAULT_MARK: Final = "pyswarm-image"
+"""For volumes to which only one node writes."""
 
 _OPEN = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
@@ -27,44 +36,98 @@ class _Descriptor:
         os.close(self.number)
 
 
+def needs_populating(directory: Path, mark: str) -> bool:
+    """Return whether a volume is empty, or a crash has interrupted its population."""
+    if _is_real_directory(_complete_copy(directory, mark)):
+        return True
+    with os.scandir(directory) as entries:
+        return all(entry.name == f".new-{mark}" and entry.is_dir(follow_symlinks=False) for entry in entries)
+
+
 def populate_mounted(directory: Path, rootfs: int, target: str, *, mark: str) -> None:
-    """Populate an empty file system. `mark` distinguishes this node's temporary directory from other nodes'.
+    """Populate an empty file system. `mark` distinguishes this node's temporary directories from other nodes'.
 
     Raises FailedPrecondition, OSError.
     """
-    if any(directory.iterdir()) or os.statvfs(directory).f_flag & os.ST_RDONLY:
+    if not needs_populating(directory, mark) or os.statvfs(directory).f_flag & os.ST_RDONLY:
         return
+    if finish_move(directory, mark):
+        return
+    staging = directory / f".new-{mark}"
+    if _is_real_directory(staging):
+        shutil.rmtree(staging)  # unlike `remove_tree`, it is safe while a container changes the tree
     try:
         source = openat2(rootfs, target.lstrip("/") or ".", _OPEN, resolve=_IN_ROOT)
     except FileNotFoundError:
         return
-    with closing(_Descriptor(source)), closing(_Descriptor(os.open(directory, _OPEN))) as destination:
+    with closing(_Descriptor(source)):
         if os.listdir(source):
-            _copy(directory, rootfs, target, mark)
+            _copy(source, staging, target, mark)
+        _copy_root_attributes(source, directory)  # moving the files has changed its times
+
+
+def move_into_volume(staging: Path, directory: Path, mark: str) -> None:
+    """Move a complete copy's files into a volume, and remove `staging`."""
+    staging.rename(_complete_copy(directory, mark))
+    finish_move(directory, mark)
+
+
+def finish_move(directory: Path, mark: str) -> bool:
+    """Move the rest of a complete copy into place, and return whether there was one. Existing files are kept."""
+    complete = _complete_copy(directory, mark)
+    if not _is_real_directory(complete):
+        return False
+    with closing(_Descriptor(os.open(complete, _OPEN | os.O_NOFOLLOW))) as source:
+        for name in os.listdir(source.number):
+            try:
+                _move_without_replacing(source.number, directory / name)
+            except OSError as error:
+                if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):  # else a container or another node was faster
+                    raise
+    shutil.rmtree(complete)
+    return True
+
+
+def _move_without_replacing(source: int, destination: Path) -> None:
+    name = os.fsencode(destination.name)
+    try:
+        syscall("renameat2", source, name, n.AT_FDCWD, os.fsencode(destination), n.RENAME_NOREPLACE)
+    except OSError as error:
+        if error.errno != errno.EINVAL:  # NFS does not support the flag
+            raise
+        if not os.path.lexists(destination):
+            os.rename(name, destination, src_dir_fd=source)
+
+
+def _complete_copy(directory: Path, mark: str) -> Path:
+    return directory / f".complete-{mark}"
+
+
+def _is_real_directory(path: Path) -> bool:
+    return not os.path.islink(path) and os.path.isdir(path)
+
+
+def _copy_root_attributes(source: int, directory: Path) -> None:
+    with directory_descriptor(directory) as destination:
         try:
-            copy_attributes(source, destination.number)
+            copy_attributes(source, destination)
         except OSError as error:
             if error.errno not in _REFUSALS:  # the server decides on ownership
                 raise
 
 
-def _copy(directory: Path, rootfs: int, target: str, mark: str) -> None:
-    """Copy to a temporary directory, then move into place, so that a failure leaves nothing."""
-    staging = directory / f".new-{mark}"
+def _copy(source: int, staging: Path, target: str, mark: str) -> None:
+    """Copy to a temporary directory, then move into place, so that a failed copy leaves nothing."""
     try:
         staging.mkdir(mode=0o700)
-        with closing(_Descriptor(os.open(staging, _OPEN))) as tree:
-            copy_directory(rootfs, target, tree.number, keep_own=True)
-        for path in staging.iterdir():
-            try:
-                path.rename(directory / path.name)
-            except OSError as error:
-                if error.errno != errno.ENOTEMPTY:  # else another node was faster
-                    raise
-        remove_tree(str(staging))
+        with closing(_Descriptor(os.open(staging, _OPEN | os.O_NOFOLLOW))) as tree:
+            copy_directory(source, ".", tree.number, keep_own=True)
+            _copy_root_attributes(source, staging.parent)
+            syncfs(tree.number)
+        move_into_volume(staging, staging.parent, mark)
     except OSError as error:
         with suppress(FileNotFoundError):
-            remove_tree(str(staging))
+            shutil.rmtree(staging)
         if error.errno == errno.EROFS:
             return  # the server is read-only, for the container too
         # A task's status has no field for a remedy, so it goes into the message.

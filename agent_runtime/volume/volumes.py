@@ -13,6 +13,7 @@ or removed.
 import errno
 import os
 import threading
+import zlib
 from collections.abc import Callable, Mapping
 from itertools import count
 from pathlib import Path
@@ -23,11 +24,17 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.agent_runtime.kernel.copying import copy_attributes, copy_directory
-from pyswarm.agent_runtime.kernel.syscalls import exchange
+from pyswarm.agent_runtime.kernel.syscalls import exchange, syncfs
 from pyswarm.agent_runtime.kernel.trees import directory_descriptor, remove_tree
 from pyswarm.agent_runtime.volume import DATA
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin, has_cluster_driver
-from pyswarm.agent_runtime.volume.populate import populate_mounted
+from pyswarm.agent_runtime.volume.populate import (
+    DEFAULT_MARK,
+    finish_move,
+    move_into_volume,
+    needs_populating,
+    populate_mounted,
+)
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.values.volume_name import check_volume_name
@@ -217,43 +224,58 @@ class Volumes:
         """Remove all that was in a volume: it may be large."""
         remove_tree(str(temporary))
 
-    def populate(self, directory: Path, rootfs: int, target: str, *, copy: bool) -> None:
+    def populate(self, directory: Path, rootfs: int, target: str, *, copy: bool, sync: bool = False) -> None:
         """Create `directory`, a named or private volume's, which will be mounted at `target` of a rootfs.
 
-        With `copy`, an empty directory is populated with the rootfs's files at that path. Raises FailedPrecondition if
-        the image has a file there, and OSError if the disk fails.
+        With `copy`, an empty directory is populated with the rootfs's files at that path. With `sync`, a power failure
+        cannot leave those files without content. Raises FailedPrecondition if the image has a file there, and OSError
+        if the disk fails.
         """
-        if _is_populated(directory, copy=copy):
+        name = directory.parent.name if directory.parent.parent == self.root else ""
+        is_mounted = self.origin_of(name).is_mounted
+        mark = self._node_mark(name) if is_mounted else DEFAULT_MARK
+        if _is_populated(directory, mark, copy=copy):
             return
-        if directory.parent.parent == self.root:
-            self.check_unsealed(directory.parent.name)
-        if directory.parent.parent == self.root and self.origin_of(directory.parent.name).is_mounted:
+        if name:
+            self.check_unsealed(name)
+        if is_mounted:
             with self._populate_lock:  # this may take as long as the server does
-                populate_mounted(directory, rootfs, target, mark=self._mark)
+                populate_mounted(directory, rootfs, target, mark=mark)
             return
         with self._lock:
-            if directory.parent.parent == self.root:
-                self._create(directory.parent.name, {}, DIRECTORY)
-            if not _is_populated(directory, copy=copy):
-                self._fill(directory, rootfs, target, copy=copy)
+            if name:
+                self._create(name, {}, DIRECTORY)
+            if not _is_populated(directory, mark, copy=copy) and not finish_move(directory, mark):
+                self._fill(directory, rootfs, target, copy=copy, sync=sync)
 
-    def _fill(self, directory: Path, rootfs: int, target: str, *, copy: bool) -> None:
+    def _node_mark(self, name: str) -> str:
+        """Return a mark that differs between the nodes that mount a volume, and is the same for the next daemon."""
+        volume = self.find(name)
+        identity = f"{os.uname().nodename} {volume.created_at if volume else self._mark}"
+        return f"{zlib.crc32(os.fsencode(identity)):08x}"
+
+    def _fill(self, directory: Path, rootfs: int, target: str, *, copy: bool, sync: bool) -> None:
         temporary = directory.with_name(f".new-{directory.name}")
         if temporary.exists():
             remove_tree(str(temporary))
         temporary.mkdir(parents=True)
         temporary.chmod(0o755)
         has_target = copy and _copy(rootfs, target, temporary)
+        has_files = has_target and any(temporary.iterdir())
+        if sync and has_files:
+            with directory_descriptor(temporary) as descriptor:
+                syncfs(descriptor)
         if not directory.exists():
             temporary.rename(directory)
             return
         # Other containers may have it mounted, so it must remain the same directory.
-        for path in temporary.iterdir():
-            path.rename(directory / path.name)
         if has_target:
             with directory_descriptor(temporary) as like, directory_descriptor(directory) as own:
                 copy_attributes(like, own)
-        temporary.rmdir()
+        if has_files:
+            move_into_volume(temporary, directory, DEFAULT_MARK)
+        else:
+            temporary.rmdir()
 
     def _create(self, name: str, labels: Mapping[str, str], origin: VolumeOrigin) -> Volume:
         if (present := self.find(name)) is not None:
@@ -293,11 +315,10 @@ def write_volume(folder: Path, volume: Volume, *, sync: Sync = Sync.NONE) -> Non
         file.write(msgspec.json.encode(volume))
 
 
-def _is_populated(directory: Path, *, copy: bool) -> bool:
-    """Return whether a directory exists and, with `copy`, is not empty."""
+def _is_populated(directory: Path, mark: str, *, copy: bool) -> bool:
+    """Return whether a directory exists and, with `copy`, needs none of the image's files."""
     try:
-        with os.scandir(directory) as entries:
-            return not copy or next(entries, None) is not None
+        return not needs_populating(directory, mark) or not copy
     except FileNotFoundError:
         return False
 

@@ -17,7 +17,6 @@ from pyswarm.agent_runtime.container.mounts.anonymous_volumes import containers_
 from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.runs.files import sync
-from pyswarm.agent_runtime.kernel.syscalls import syncfs
 from pyswarm.agent_runtime.volume import ANONYMOUS_LABEL
 from pyswarm.agent_runtime.volume.origin import origin_of
 from pyswarm.common.log import get_logger
@@ -90,10 +89,8 @@ class PersistentVolumes:
                 if not origin_of(mount.volume).is_mounted and not self._volumes.origin_of(mount.source).is_mounted:
                     copy = not mount.no_copy and not mount.subpath
                     directory = self._volumes.directory(mount.source)
-                    is_new = not directory.exists()
-                    self._volumes.populate(directory, rootfs, mount.target, copy=copy)
-                    if is_new and not record.config.volatile and any(directory.iterdir()):
-                        _sync_filesystem(directory)
+                    is_durable = record.needs_durable_volume(mount.source)
+                    self._volumes.populate(directory, rootfs, mount.target, copy=copy, sync=is_durable)
         finally:
             os.close(rootfs)
 
@@ -117,15 +114,6 @@ class PersistentVolumes:
                     error=error,
                 )
         return leftovers
-
-
-def _sync_filesystem(directory: Path) -> None:
-    """After a power failure the copied files would otherwise exist without content, and never be copied again."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        syncfs(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _volumes_of(record: ContainerRecord) -> list[types.Mount]:
