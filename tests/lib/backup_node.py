@@ -1,12 +1,17 @@
 """A node's backup jobs with the real restic, for volumes of both drivers, without a daemon or containers."""
 
+import hashlib
+import json
 import os
 import re
 import subprocess
+from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+from cryptography.hazmat.primitives.poly1305 import Poly1305
 from lib.pool import PoolNode, job_volume, open_pool
 
 from pyswarm.agent_runtime.pool.snapshots import Snapshotter
@@ -66,6 +71,24 @@ class BackupNode:
         job = self.job(is_in_pool=True, copy_id=copy_id, **fields)
         await self.backups.fetch(job)
         return (await self.pool.volume(job.volumes[0])).copy(copy_id)
+
+    def weaken_key(self) -> None:
+        """Encrypt the repository's key with the cheapest scrypt parameters, which saves each restic half a second."""
+        (file,) = (self.target / REPOSITORY / "keys").iterdir()
+        record, password = json.loads(file.read_text()), repository_password(KEY, REPOSITORY).encode()
+        salt, sealed = b64decode(record["salt"]), b64decode(record["data"])
+        old = hashlib.scrypt(password, salt=salt, n=record["N"], r=record["r"], p=record["p"], maxmem=1 << 30)
+        new = hashlib.scrypt(password, salt=salt, n=2, r=1, p=1)
+        nonce = sealed[:16]
+
+        def aes_ctr(key: bytes, data: bytes) -> bytes:
+            return Cipher(algorithms.AES(key), modes.CTR(nonce)).encryptor().update(data)
+
+        ciphertext = aes_ctr(new[:32], aes_ctr(old[:32], sealed[16:-16]))
+        tag = Poly1305.generate_tag(new[48:] + aes_ctr(new[32:48], bytes(16)), ciphertext)
+        content = json.dumps(record | {"N": 2, "r": 1, "p": 1, "data": b64encode(nonce + ciphertext + tag).decode()})
+        file.with_name(hashlib.sha256(content.encode()).hexdigest()).write_text(content)
+        file.unlink()
 
     def restore_with_restic_alone(self) -> Path:
         """Run the guide's commands, with the key file as Windows saves it, and return the restored folder."""

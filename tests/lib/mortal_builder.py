@@ -1,4 +1,4 @@
-"""Start hundreds of runtime daemons that are killed at a chosen build step. Each is forked from a process that has done
+"""Start hundreds of runtime daemons that are killed at a chosen step. Each is forked from a process that has done
 all imports.
 
 As a program it reads a step number from each line, and writes a daemon's pid, then another line when that has ended.
@@ -16,7 +16,10 @@ if __name__ == "__main__":
     sys.path[0] = str(Path(__file__).parents[1])
     from lib import kill_at_step
 
-    import pyswarm.agent_runtime.builder.handlers  # noqa: F401 - else its files would be steps
+    import pyswarm.agent_runtime.builder.handlers
+    import pyswarm.agent_runtime.pool.jobs
+    import pyswarm.agent_runtime.pool.replication.jobs
+    import pyswarm.agent_runtime.volume.backup.jobs  # noqa: F401 - else their files would be steps
     from pyswarm.agent_runtime.main import main
 
     for line in sys.stdin:
@@ -72,7 +75,11 @@ async def mortals(node: BuildHost) -> AsyncIterator[KillableDaemons]:
     await node.kill_daemon()
     with (node.paths.logs / "runtime.log").open("ab") as log:
         parent = await asyncio.create_subprocess_exec(
-            sys.executable, __file__, "--root", node.root, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log
+            *(sys.executable, __file__, "--root", node.root),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=log,
+            env=os.environ | node.environment,
         )
     try:
         yield KillableDaemons(node, parent)

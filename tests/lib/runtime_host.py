@@ -58,8 +58,8 @@ class RuntimeHost:
         self.cgroups = Cgroups(layout.detect(), self.cgroup_parent)
         self.paths.config_file.parent.mkdir(parents=True)
         self.paths.config_file.write_text(f'cgroup-parent = "{self.cgroup_parent}"\n{settings}')
-        self.environment: dict[str, str] = {}
-        """Variables of the next daemon."""
+        self.environment = {"GRPC_ENABLE_FORK_SUPPORT": "0"}
+        """Variables of the next daemon. pyswarmd sets this one too, or programs could crash before their exec."""
         self.program = (runtime_process.__file__, str(self.root), str(layer))
         """What Python is given to be the next daemon."""
         self.daemon: subprocess.Popen[bytes] | None = None
