@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from lib.file_kinds import add_every_kind, metadata
 from lib.pool import PoolNode, job_volume, open_pool
 from lib.timeouts import TIMEOUT_SECONDS
 
@@ -66,6 +67,29 @@ async def test_a_conversion_copies_owners_and_holes_and_keeps_the_directory(node
     copy = await node.create(job_volume(is_conversion=True))
     assert (copy.stat().st_uid, copy.stat().st_gid, copy.stat().st_mode & 0o777) == (70, 71, 0o700)
     assert (copy / "rows").stat().st_size == (source / "rows").stat().st_size == 1 << 40
+
+
+async def test_a_conversion_and_a_restored_snapshot_keep_every_kind_of_file(node: PoolNode) -> None:
+    source = local_volume(node)
+    (source / "file").write_text("rows")
+    add_every_kind(source)
+    copy = await node.create(job_volume(is_conversion=True))
+    await node.run(Job.SNAPSHOT, job_volume(copy_id="s1"))
+    await node.run(Job.FETCH, job_volume(copy_id="c2", source_copy_id="s1"))
+    assert metadata(copy) == metadata(copy.with_name("c2")) == metadata(source)
+    assert (copy / "hard").samefile(copy / "file")
+
+
+async def test_the_report_shows_the_space_that_named_and_internal_snapshots_hold(node: PoolNode) -> None:
+    copy = await node.create(job_volume())
+    directory = await node.pool.volume(job_volume())
+    for snapshot in (directory.snapshot("s1"), directory.replication / "round"):
+        (copy / "rows").write_bytes(os.urandom(MIB))
+        await node.snapshotter.take({directory: snapshot})
+        (copy / "rows").unlink()
+    btrfs.sync(copy)
+    (report,) = (await node.pool.report()).volumes
+    assert (report.used_bytes // MIB, report.snapshot_bytes // MIB) == (0, 2)
 
 
 async def test_a_volume_that_is_created_again_does_not_get_the_outdated_directory(node: PoolNode) -> None:

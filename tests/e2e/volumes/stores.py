@@ -11,6 +11,7 @@ from subprocess import PIPE
 import pytest
 from lib.backup_node import KEY, REPOSITORY, BackupNode, backup_node
 from lib.backup_stores import NEW_RESTIC, ObjectStore, azurite, seaweedfs
+from lib.file_kinds import add_every_kind, metadata
 from lib.pool import job_volume
 from msgspec.structs import replace
 
@@ -101,6 +102,20 @@ async def test_wrong_credentials_and_a_stopped_store_are_named(
         monkeypatch.setattr(commands, "READ_CONFIG", replace(commands.READ_CONFIG, timeout_seconds=3))
         with pytest.raises(StoreUnreachable):
             await node.backups.backup(node.job(is_live=True))
+
+
+async def test_a_backup_keeps_every_kind_of_file(node: BackupNode, restic: Path) -> None:
+    (node.data / "file").write_text("rows")
+    add_every_kind(node.data)
+    os.truncate(node.data / "sparse", 1 << 20)  # restic reads holes
+    if restic.readlink() != NEW_RESTIC:
+        # 0.14 garbles link targets that are not UTF-8, and skips the extended attributes of links.
+        next(filter(Path.is_symlink, node.data.iterdir())).unlink()
+        os.removexattr(node.data / "shared/link", "trusted.note", follow_symlinks=False)
+    await node.backups.backup(node.job(is_in_pool=True))
+    copy = await node.fetch_into_pool("c2")
+    assert metadata(copy) == metadata(node.data)
+    assert (copy / "hard").samefile(copy / "file")
 
 
 async def test_a_full_target_keeps_its_backups_and_takes_the_next_that_fits(node: BackupNode) -> None:

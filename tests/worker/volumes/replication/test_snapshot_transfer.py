@@ -134,6 +134,16 @@ async def test_a_new_file_in_a_subdirectory_does_not_change_the_time_of_the_root
     await hand_over(a, b, 1)
 
 
+async def test_a_rewrite_that_keeps_the_size_and_the_time_is_transferred(nodes: Nodes) -> None:
+    a, b, _ = nodes
+    a.assign(Job.SERVE, peer=b)
+    for content in ("first", "again"):
+        a.path("copies/c1/file").write_text(content)
+        os.utime(a.path("copies/c1/file"), (0, 0))
+        await b.run(Job.PRECOPY, peer=a)
+        assert [(each / "file").read_text() for each in b.internal_snapshots()] == [content]
+
+
 async def test_only_a_volume_that_is_sealed_for_this_move_is_handed_over(nodes: Nodes) -> None:
     a, b, _ = nodes
     await a.run(Job.SEAL)
