@@ -120,7 +120,11 @@ _SHARED: tuple[Decorator, ...] = (
         "--update-monitor", kind=DURATION, text="Duration after each task update to monitor for failure (default 5s)"
     ),
     _single("--update-max-failure-ratio", kind=RATIO, text="Failure rate to tolerate during an update (default 0)"),
-    _single("--update-order", kind=UPDATE_ORDER, text="Update order (default stop-first)"),
+    _single(
+        "--update-order",
+        kind=UPDATE_ORDER,
+        text="Update order (default stop-first; start-first if routed and stateless)",
+    ),
     _single(
         "--update-progress-deadline",
         kind=DURATION,
@@ -146,7 +150,11 @@ _SHARED: tuple[Decorator, ...] = (
         text="Duration after each task rollback to monitor for failure (default 5s)",
     ),
     _single("--rollback-max-failure-ratio", kind=RATIO, text="Failure rate to tolerate during a rollback (default 0)"),
-    _single("--rollback-order", kind=UPDATE_ORDER, text="Rollback order (default stop-first)"),
+    _single(
+        "--rollback-order",
+        kind=UPDATE_ORDER,
+        text="Rollback order (default stop-first; start-first if routed and stateless)",
+    ),
     _single(
         "--rollback-progress-deadline",
         kind=DURATION,

@@ -24,6 +24,7 @@ from pyswarm.cli.flags.values import (
     parse_secret,
 )
 from pyswarm.cli.flags.words import words_of
+from pyswarm.common.rules.update_order import default_update_order, with_default_order
 from pyswarm.common.specs.autoscale import manual_scaling_error, parse_autoscale
 from pyswarm.common.specs.constraint import label_preferences
 from pyswarm.common.specs.generic_resources import parse_reservation
@@ -47,6 +48,7 @@ from pyswarm.proto.model.spec import (
     TaskSpec,
     UpdateConfig,
 )
+from pyswarm.proto.model.states import UpdateOrder
 
 Flags = Mapping[str, Any]
 T = TypeVar("T")
@@ -84,7 +86,7 @@ def new_spec(
         mode=_new_mode(flags),
         endpoint_spec=with_published(EndpointSpec(), added=flags.get("publish", ())),
     )
-    return _with_autoscale(_with_values(spec, flags), flags)
+    return _with_default_order(_with_autoscale(_with_values(spec, flags), flags), flags)
 
 
 def changed_spec(
@@ -160,7 +162,18 @@ def changed_spec(
             spec.endpoint_spec, added=flags.get("publish_add", ()), removed=flags.get("publish_rm", ())
         ),
     )
-    return _with_values(changed, flags)
+    changed = _with_values(changed, flags)
+    # A default of start-first ends with its reason, such as when a volume is added. A stored stop-first may have been
+    # the user's choice, so it stays.
+    defaults = default_update_order(spec), default_update_order(changed)
+    has_lost_default = changed.endpoint_spec.routes and defaults == (UpdateOrder.START_FIRST, UpdateOrder.STOP_FIRST)
+    return _with_default_order(changed, flags) if has_lost_default else changed
+
+
+def _with_default_order(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
+    return with_default_order(
+        spec, for_update=flags.get("update_order") is None, for_rollback=flags.get("rollback_order") is None
+    )
 
 
 def _new_mode(flags: Flags) -> ServiceMode:

@@ -15,6 +15,7 @@ from pyswarm.common.compose.endpoints import ports_of
 from pyswarm.common.compose.known_keys import CREDENTIAL_SPEC, LOGGING, SERVICE
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.compose.routes import routes_of
+from pyswarm.common.rules.update_order import with_default_order
 from pyswarm.common.rules.windows import credential_spec_of, parse_isolation
 from pyswarm.common.specs.gpu_reservations import with_gpus_reserved
 from pyswarm.proto.errors import InvalidArgument
@@ -72,7 +73,9 @@ def service_of(service: Section, name: str, context: StackContext) -> tuple[Serv
             routes=routes_of(service, context.secrets, warnings),
         ),
     )
-    return spec, warnings
+    deploy = service.section("deploy")
+    update, rollback = (deploy.section(key).get("order") is None for key in ("update_config", "rollback_config"))
+    return with_default_order(spec, for_update=update, for_rollback=rollback), warnings
 
 
 def _main_container(service: Section, context: StackContext, warnings: list[str]) -> ContainerSpec:

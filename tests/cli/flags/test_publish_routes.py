@@ -7,6 +7,7 @@ from pyswarm.cli.flags.run.networks import port_fields
 from pyswarm.cli.flags.service_spec import changed_spec, new_spec
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.routes import Route
+from pyswarm.proto.model.states import UpdateOrder
 
 EXACT = "host=a.test,path=/http,exact-path,target=82,certificate=tls"
 PUBLISHED = ("8080:80", "a.test:80/https", "a.test/http:81/https", EXACT, "host=*,target=80,protocol=http")
@@ -58,3 +59,22 @@ def test_an_incomplete_or_mixed_long_form_is_refused(text: str) -> None:
 def test_a_standalone_container_cannot_have_a_route(text: str) -> None:
     with pytest.raises(InvalidArgument, match="only services"):
         port_fields({"publish": (text,), "expose": ()})
+
+
+@pytest.mark.parametrize(
+    ("flags", "order"),
+    [
+        ({"image": "app:2"}, UpdateOrder.START_FIRST),
+        ({"mount_add": ("source=data,target=/data",)}, UpdateOrder.STOP_FIRST),
+        ({"mount_add": ("source=data,target=/d",), "update_order": UpdateOrder.START_FIRST}, UpdateOrder.START_FIRST),
+    ],
+)
+def test_a_routed_service_starts_first_until_it_gets_a_volume(flags: dict, order: UpdateOrder) -> None:
+    assert changed_spec(WEB, flags, {}).update_config.order is order
+
+
+def test_a_chosen_stop_first_order_stays() -> None:
+    flags = {"publish": PUBLISHED, "update_order": UpdateOrder.STOP_FIRST}
+    spec = new_spec(name="web", image="app", args=(), flags=flags, environment={})
+    changed = changed_spec(spec, {"publish_add": ("b.test:1/http",)}, {})
+    assert changed.update_config.order is changed.rollback_config.order is UpdateOrder.STOP_FIRST

@@ -96,3 +96,20 @@ def test_a_host_that_the_managers_refuse_gets_its_line(port: str) -> None:
     document = parse(file_with("a.test:80/https", port)).document
     with pytest.raises(PermissionDenied, match=r"^0\.yaml:7:"), locating_refusals(document, "shop"):
         raise PermissionDenied(str(Refusal("service", "shop_web", "endpoint_spec.routes", "b.test is not allowed")))
+
+
+@pytest.mark.parametrize(
+    ("port", "more", "orders"),
+    [
+        ("a.test:80/https", "", "START_FIRST START_FIRST"),
+        ("a.test:80/https", "volumes: ['/srv:/srv:ro']", "START_FIRST START_FIRST"),
+        ("a.test:80/https", "volumes: ['/srv:/srv']", "STOP_FIRST STOP_FIRST"),
+        ("a.test:80/https", "deploy: {stable_slots: ordered}", "STOP_FIRST STOP_FIRST"),
+        ("a.test:80/https", "deploy: {update_config: {order: stop-first}}", "STOP_FIRST STOP_FIRST"),
+        ("8080:80", "", "STOP_FIRST STOP_FIRST"),
+        ("8080:80", "deploy: {update_config: {order: start-first}}", "START_FIRST STOP_FIRST"),
+    ],
+)
+def test_only_a_stateless_routed_service_starts_first_by_default(port: str, more: str, orders: str) -> None:
+    (spec,) = parse(file_with(port, more=more)).services
+    assert f"{spec.update_config.order.name} {spec.rollback_config.order.name}" == orders

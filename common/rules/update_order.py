@@ -1,0 +1,24 @@
+"""The order of a service's updates and rollbacks if the user gives none (pure)."""
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.mount_claims import has_writable_mount
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.states import UpdateOrder
+
+
+def with_default_order(spec: ServiceSpec, *, for_update: bool, for_rollback: bool) -> ServiceSpec:
+    """Tasks that must not overlap in an update do not overlap in a rollback either."""
+    order = default_update_order(spec)
+    if for_update:
+        spec = replace(spec, update_config=replace(spec.update_config, order=order))
+    if for_rollback:
+        order = order if spec.update_config.order is UpdateOrder.START_FIRST else UpdateOrder.STOP_FIRST
+        spec = replace(spec, rollback_config=replace(spec.rollback_config, order=order))
+    return spec
+
+
+def default_update_order(spec: ServiceSpec) -> UpdateOrder:
+    """Docker's stop-first, unless that would interrupt a route whose tasks share no data and no identity."""
+    can_overlap = not (spec.stable_slots or spec.mode.is_job or has_writable_mount(spec.task_template))
+    return UpdateOrder.START_FIRST if spec.endpoint_spec.routes and can_overlap else UpdateOrder.STOP_FIRST
