@@ -290,6 +290,10 @@ def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str
     Raises if the service's previous ports, routes, secrets, configs or networks are taken or gone.
     """
     assert service.previous_spec is not None
+    if service.spec.endpoint_spec.routes:
+        from pyswarm.manager.routes.handover import check_rollback_keeps_routes  # not loaded in other clusters
+
+        check_rollback_keeps_routes(snapshot, service)
     ahead, restored = restore_removed_networks(snapshot, service, service.previous_spec)
     spec = with_networks(ahead, with_references(snapshot, as_requested(service.previous_spec)), is_rollback=True)
     ahead, proxy_network = prepare_proxy_network(snapshot, (spec,))

@@ -1,4 +1,4 @@
-"""Keep a route's previous service and certificate in use until their successors are ready (pure).
+"""Keep a route's previous service, protocol and certificate in use until their successors are ready (pure).
 
 The proxy's stored maps say where requests go now, so a new leader needs no other state. writes.py keeps the previous
 service on the proxy's network.
@@ -9,12 +9,14 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from pyswarm.common.values.routes import format_address
 from pyswarm.manager.routes.haproxy.config import Backend, current_target, parse_certificate_list, parse_route_maps
 from pyswarm.manager.routes.network import PROXY_NETWORK, attached_services, backend_address
 from pyswarm.manager.routes.ownership import PROXY_LABEL, proxy_service
 from pyswarm.manager.routes.table import all_routes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import containers_of, payload_ids_of
@@ -50,6 +52,34 @@ def pending_handovers(snapshot: Snapshot) -> dict[Route, Handover]:
         if not is_ready and ready_tasks(previous.id).attached:
             handovers[route] = Handover(Backend(replace(route, target_port=port), address), previous, service)
     return handovers
+
+
+def plain_http_backends(snapshot: Snapshot) -> list[Backend]:
+    """Return the backends of former HTTP routes that must not redirect yet, since the proxy lacks their certificate."""
+    files = _proxy_files(snapshot)
+    maps, certificates = parse_route_maps(files), parse_certificate_list(files)
+    backends = []
+    for route, service in all_routes(snapshot):
+        if route.protocol == "https" and route.host not in certificates:
+            plain = replace(route, protocol="http")
+            address = backend_address(service)
+            if address and current_target(maps, plain) == (address, route.target_port):
+                backends.append(Backend(plain, address))
+    return backends
+
+
+def check_rollback_keeps_routes(snapshot: Snapshot, service: Service) -> None:
+    """Raise FailedPrecondition if rolling back only this service would remove a route that another one is serving."""
+    assert service.previous_spec is not None
+    kept = set(map(format_address, service.previous_spec.endpoint_spec.routes))
+    for route, handover in pending_handovers(snapshot).items():
+        address, previous = format_address(route), handover.previous
+        had_routes = () if previous.previous_spec is None else previous.previous_spec.endpoint_spec.routes
+        if handover.successor.id == service.id and address in set(map(format_address, had_routes)) - kept:
+            raise FailedPrecondition(
+                f"that would remove the route {address}, which {previous.spec.name} still serves; "
+                "`pyswarm stack rollback` returns it there"
+            )
 
 
 def served_certificates(snapshot: Snapshot) -> dict[str, str]:

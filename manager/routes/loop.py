@@ -56,7 +56,8 @@ async def maintain_proxy(store: Store, writer: Writer, entropy: Entropy) -> None
             await asyncio.sleep(RELOAD_SECONDS)
         else:
             await asyncio.sleep(RELOAD_SECONDS if is_updated else PAUSE_SECONDS)
-            await _until_changed(store, snapshot)
+            if not is_updated:  # a handover can depend on the files that were just written
+                await _until_changed(store, snapshot)
 
 
 async def reconcile_proxy(store: Store, writer: Writer, entropy: Entropy) -> bool:

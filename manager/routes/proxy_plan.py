@@ -15,7 +15,7 @@ from pyswarm.manager.orchestrator.in_place import effective_template, with_files
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.routes.certificates.pem import inspect_pem
 from pyswarm.manager.routes.checks import check_proxy_can_run
-from pyswarm.manager.routes.handover import pending_handovers, served_certificates
+from pyswarm.manager.routes.handover import pending_handovers, plain_http_backends, served_certificates
 from pyswarm.manager.routes.haproxy.config import Backend, render
 from pyswarm.manager.routes.haproxy.container import container_spec
 from pyswarm.manager.routes.network import attached_services, backend_address, ensure_proxy_network
@@ -57,8 +57,9 @@ def plan_proxy(snapshot: Snapshot, *, new_id: NewId) -> ProxyPlan:
     payloads, settings = _Payloads(snapshot, new_id), with_defaults(proxy.spec)
     certificates = dict(_certificates(snapshot, routes, payloads))
     held = {route: handover.backend for route, handover in pending_handovers(snapshot).items()}
+    backends = [held.get(route) or Backend(route, backend_address(service)) for route, service in routes]
     files = render(
-        [held.get(route) or Backend(route, backend_address(service)) for route, service in routes],
+        [*backends, *plain_http_backends(snapshot)],
         {host: secret.id for host, secret in certificates.items()},
         proxy.account_thumbprint,
     )

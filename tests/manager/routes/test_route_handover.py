@@ -5,7 +5,7 @@ from contextvars import Context
 
 import pytest
 from lib.builders import FakeClock
-from lib.route_api import NOW, PROXY, RouteApi, proxy_node, routed
+from lib.route_api import NOW, PROXY, RouteApi, certificate_secret, proxy_node, routed
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
 from lib.world import World
@@ -26,9 +26,10 @@ from pyswarm.manager.routes.writes import with_requested_specs
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import HOST, PROXY_NETWORK_ID, NetworkReference
-from pyswarm.proto.model.objects import Task, TaskStatus
-from pyswarm.proto.model.spec import Placement, ServiceSpec
-from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.objects import Secret, Task, TaskStatus
+from pyswarm.proto.model.routes import HostCertificate
+from pyswarm.proto.model.spec import Placement, ServiceSpec, UpdateConfig
+from pyswarm.proto.model.states import FailureAction, TaskState
 
 BLUE, IDLE_BLUE = routed("shop_blue", "shop.test"), routed("shop_blue")
 GREEN, IDLE_GREEN = routed("shop_green", "shop.test", replicas=3), routed("shop_green", replicas=3)
@@ -63,10 +64,12 @@ def settle(world: World) -> None:
     world.apply(plan_cleanup(world.snapshot)[0].changes)
 
 
-def target(snapshot: Snapshot, key: str = "shop.test/") -> str:
+def target(snapshot: Snapshot, key: str = "shop.test/", *, protocol: str = "https") -> str:
     """Return SERVICE:PORT from the proxy's map."""
-    (data,) = (each.spec.data for each in snapshot.configs() if each.spec.labels[PROXY_LABEL] == "https.map")
-    address, port = dict(map(str.split, data.decode().splitlines()))[key].split(":")
+    (data,) = (each.spec.data for each in snapshot.configs() if each.spec.labels[PROXY_LABEL] == f"{protocol}.map")
+    address, _, port = dict(map(str.split, data.decode().splitlines()))[key].partition(":")
+    if not port:
+        return address
     return next(f"{each.spec.name}:{port}" for each in snapshot.services() if backend_address(each) == address)
 
 
@@ -100,6 +103,30 @@ def test_a_broken_service_gets_its_route_only_when_the_previous_one_stops(world:
     world.round()
     update_proxy(world)
     assert target(world.snapshot) == "shop_green:9000"
+
+
+def test_an_automatic_rollback_does_not_remove_a_route_that_the_previous_service_still_serves(world: World) -> None:
+    world.missing.add(NEW_IMAGE)
+    green = routed("shop_green", "shop.test", image=NEW_IMAGE)
+    deploy(world, IDLE_BLUE, replace(green, update_config=UpdateConfig(failure_action=FailureAction.ROLLBACK)))
+    for _ in range(20):
+        world.round()
+    update_proxy(world)
+    assert target(world.snapshot) == "shop_blue:8000"
+    assert "stack rollback" in world.service("shop_green").update_status.message
+
+
+def test_plain_http_is_redirected_only_after_the_proxies_have_got_the_certificate(world: World) -> None:
+    deploy(world, routed("shop_blue", "shop.test", protocol="http"))
+    deploy(world, routed("shop_blue", "shop.test", "new.test"))
+    settle(world)
+    assert target(world.snapshot, protocol="http") == "shop_blue:8000"
+    assert target(world.snapshot, "new.test/", protocol="http") == "redirect"
+    secret = Secret("issued", spec=certificate_secret("shop_tls", "shop.test"))
+    world.apply([Create(secret), Create(HostCertificate("shop.test", secret_id=secret.id))])
+    for expected in ("shop_blue:8000", "redirect"):
+        update_proxy(world)
+        assert target(world.snapshot, protocol="http") == expected
 
 
 def test_a_new_sub_path_stays_with_the_nearest_parent_until_its_service_is_ready(world: World) -> None:
@@ -183,4 +210,17 @@ async def test_the_leader_notices_a_ready_task_and_the_networks_last_service() -
             await api.remove(name)
             await elapse(10)
             assert api.store.view.get("network", PROXY_NETWORK_ID).is_going == is_going
+        loops.cancel()
+
+
+@on_a_virtual_clock
+async def test_the_leader_adds_the_redirect_without_another_event() -> None:
+    api = await RouteApi.start()
+    await api.writer.write((Create(Secret("own", spec=certificate_secret("shop_tls", "shop.test"))),))
+    async with asyncio.TaskGroup() as group:
+        loops = group.create_task(drive_routes(api.store, api.writer, FakeClock(), SYSTEM_ENTROPY), context=Context())
+        for fields, expected in (({"protocol": "http"}, "shop_blue:8000"), ({"certificate": "shop_tls"}, "redirect")):
+            await api.deploy("shop", routed("shop_blue", "shop.test", **fields))
+            await elapse(10)
+            assert target(api.store.view, protocol="http") == expected
         loops.cancel()
