@@ -223,7 +223,7 @@ def _with_wait_reasons(
 
 def _slot_wait_reason(tasks: Sequence[Task], observation: Observation) -> str:
     task = tasks[-1]
-    stopping = [each for each in tasks[:-1] if is_stopping(each, observation)]
+    stopping = [each for each in tasks[:-1] if is_stopping(each, observation) and not each.is_draining_connections]
     if stopping and task.state in (TaskState.PENDING, TaskState.READY):
         return f"waiting for the previous task to stop: {wait_reason(stopping[-1])}"
     return task.status.err if waits_for_volume_operation(task) else wait_reason(task)

@@ -95,7 +95,8 @@ def affects_assignments(event: Event) -> bool:
 
 
 def _assignment_fields(task: Task) -> tuple[object, ...]:
-    return (task.node_id, task.desired_state, task.revision_id, _is_assigned(task), task.is_live)
+    stop = task.desired_state, task.drain_connections_until
+    return (task.node_id, stop, task.revision_id, _is_assigned(task), task.is_live)
 
 
 def _is_assigned(task: Task) -> bool:
@@ -270,5 +271,5 @@ def _assignment_changed(sent: AssignedTask | None, now: AssignedTask) -> bool:
     return sent is None or _decided_fields(sent) != _decided_fields(now)
 
 
-def _decided_fields(assigned: AssignedTask) -> tuple[TaskState, str, tuple[str, ...]]:
-    return assigned.task.desired_state, assigned.revision.id, assigned.in_place
+def _decided_fields(assigned: AssignedTask) -> tuple[TaskState, int, str, tuple[str, ...]]:
+    return assigned.task.desired_state, assigned.task.drain_connections_until, assigned.revision.id, assigned.in_place

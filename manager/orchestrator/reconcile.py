@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.manager.orchestrator.connection_draining import may_drain_connections, tasks_that_keep_draining
 from pyswarm.manager.orchestrator.cron import reconcile_scheduled
 from pyswarm.manager.orchestrator.drain import decide_moves, reason_to_move
 from pyswarm.manager.orchestrator.jobs import reconcile_job
@@ -31,7 +32,7 @@ from pyswarm.manager.orchestrator.restart import (
     retry_after_node_fault,
 )
 from pyswarm.manager.orchestrator.scaling import decide_scaling, slot_being_removed
-from pyswarm.manager.orchestrator.slots import NewId, Slot, SlotKey, SlotTable, next_attempt
+from pyswarm.manager.orchestrator.slots import NewId, Slot, SlotKey, SlotTable, next_attempt, slot_key
 from pyswarm.manager.orchestrator.start_first_capacity import StartFirstCapacity
 from pyswarm.manager.orchestrator.start_order import apply_start_order
 from pyswarm.manager.orchestrator.timestamps import past_timestamp
@@ -52,6 +53,7 @@ from pyswarm.manager.tasks.node_support import NodeSupport
 from pyswarm.manager.tasks.placement import is_drained, is_eligible, is_lost, is_stopping, reason_to_leave
 from pyswarm.manager.tasks.transitions import desire
 from pyswarm.proto.model.objects import Node, Scale, Service, Task, TaskStatus
+from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS
 from pyswarm.proto.model.states import Availability, NodeState, TaskState, UpdateState
 
 STOP_WAIT_SECONDS = 60.0
@@ -105,6 +107,7 @@ class _Pass:
 
     def plan(self) -> Plan:
         self._update_pending_tasks()
+        self._end_connection_draining()
         if self.has_cluster_volumes or has_operations(self.snapshot):
             self._stop_for_volume_operations()
         self._evict_from_ineligible_nodes()
@@ -140,6 +143,18 @@ class _Pass:
             ):
                 self._put(present)
                 self.has_adopted_version = True
+
+    def _end_connection_draining(self) -> None:
+        draining = [t for t in self.stored.values() if t.drain_connections_until and t.is_draining_connections]
+        if not draining:
+            return
+        kept = tasks_that_keep_draining(self.snapshot, self.service, self._slots().values(), now=self.now)
+        for task in draining:
+            if task.id in kept:
+                self.recheck_times.append(task.drain_connections_until)
+            else:
+                self._put(replace(task, drain_connections_until=0))
+                self.reasons.append("a replaced task can no longer wait for its connections")
 
     def _stop_for_volume_operations(self) -> None:
         for slot in self._slots().values():
@@ -326,11 +341,12 @@ class _Pass:
     def _move(self) -> None:
         if self.has_cluster_volumes:
             return  # the tasks follow their volumes (volume_moves.py)
-        step = decide_moves(self.snapshot, self.service, self._slots(), now=self.now)
+        slots = self._slots()
+        step = decide_moves(self.snapshot, self.service, slots, now=self.now)
         for task in step.unmark:
             self._put(replace(self.tasks[task.id], move=None))
         for task, why in step.stop:
-            self._desire(task, TaskState.SHUTDOWN, why)
+            self._stop_replaced(slots[slot_key(self.service, task)], task, why)
         for slot, why in step.replace:
             self._replace(slot, RestartDecision(self.now, why))
         self.recheck_times += step.recheck_times
@@ -370,7 +386,7 @@ class _Pass:
                 self.recheck_times.append(until)
                 continue
             for task in superseded(self.snapshot, self.service, slot):
-                self._desire(task, TaskState.SHUTDOWN, f"the task of spec version {self.service.spec_version} runs")
+                self._stop_replaced(slot, task, f"the task of spec version {self.service.spec_version} runs")
             for task in capacity.blocking_tasks(slot):
                 self._desire(task, TaskState.SHUTDOWN, "no other node has capacity for its slot's new task")
         for slot in step.replace:
@@ -380,7 +396,7 @@ class _Pass:
             # With retries, the newer of two running tasks has not lasted the monitor time yet.
             kept = running[:1] if retries_failed_tasks(self.service) else running[-1:]
             for task in (t for t in slot.live if t not in kept):
-                self._desire(task, TaskState.SHUTDOWN, step.why)
+                self._stop_replaced(slot, task, step.why)
             node_id = str(slot.key) if isinstance(slot.key, str) else ""
             self._create(0 if node_id else int(slot.key), node_id, self.now, step.why)
 
@@ -456,7 +472,7 @@ class _Pass:
         return container.drain_delay_seconds + container.stop_grace_period_seconds
 
     def _is_stopping(self, task: Task) -> bool:
-        return is_stopping(self.snapshot, task)
+        return is_stopping(self.snapshot, task) and not task.is_draining_connections
 
     # -- the changes
 
@@ -464,6 +480,13 @@ class _Pass:
         current = self.tasks.get(task.id)
         if current is not None:
             self._put(desire(current, state, why))
+
+    def _stop_replaced(self, slot: Slot, task: Task, why: str) -> None:
+        """Stop a task; if another one of its slot runs, possibly only after its connections have closed."""
+        self._desire(task, TaskState.SHUTDOWN, why)
+        has_successor = any(t.id != task.id and t.state is TaskState.RUNNING for t in slot.live)
+        if has_successor and may_drain_connections(self.snapshot, self.service, slot, task):
+            self._put(replace(self.tasks[task.id], drain_connections_until=int(self.now) + CONNECTION_DRAIN_SECONDS))
 
     def _put(self, task: Task) -> None:
         self.tasks[task.id] = task

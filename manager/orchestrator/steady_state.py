@@ -31,7 +31,7 @@ def is_steady(snapshot: Snapshot, service: Service) -> bool:
         return False
     if service.spec.stable_slots and max(slots, default=0) > len(slots):
         return False
-    if len(tasks) > len(wanted) and any(task.slot not in slots for task in tasks):
+    if len(tasks) > len(wanted) and any(task.slot not in slots or task.is_draining_connections for task in tasks):
         return False
     if not all(_fills_slot(task, service.spec_version) for task in wanted):
         return False

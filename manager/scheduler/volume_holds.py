@@ -47,7 +47,7 @@ def has_operations(snapshot: Snapshot) -> bool:
 def stopping_hold(snapshot: Snapshot, task: Task) -> VolumeHold | None:
     """Return the hold for which a task that is on a node must stop."""
     revision = snapshot.revision_of(task)
-    if revision is None or not task.is_live or task.state < TaskState.ASSIGNED:
+    if revision is None or not (task.is_live or task.is_draining_connections) or task.state < TaskState.ASSIGNED:
         return None
     for volume in volumes_on_node(revision, task.slot, snapshot.node(task.node_id)):
         for operation in snapshot.found_by(VolumeOperation, "volume", volume):

@@ -100,6 +100,7 @@ SINCE: Final[Mapping[str, int]] = {
     "ServiceSpec.autoscale": 3,
     "ServiceSpec.stable_slots": 3,
     "Stack.replaced_payloads": 3,
+    "Task.drain_connections_until": 3,
     "TaskSpec.companions": 3,
     "TaskSpec.fs_group": 3,
     "TaskSpec.main_container": 3,

@@ -27,7 +27,7 @@ def is_lost(node: Node | None) -> bool:
 
 def has_stopping_task(snapshot: Snapshot, tasks: Iterable[Task]) -> bool:
     """Whether one of a slot's stopping tasks may still run, in which case its work must not be started again."""
-    return any(is_stopping(snapshot, task) for task in tasks)
+    return any(is_stopping(snapshot, task) and not task.is_draining_connections for task in tasks)
 
 
 def is_stopping(snapshot: Snapshot, task: Task) -> bool:

@@ -227,6 +227,9 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     that their order does not depend on clocks, which get adjusted and differ between managers.
 
     `addresses` are assigned with the node: one on each stored network of its revision, in their order.
+
+    While `drain_connections_until` (seconds since the epoch) is set, the agent stops the task only once the proxy's
+    connections have closed. The managers reset it, so no clocks are compared.
     """
 
     id: str
@@ -247,6 +250,7 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     move: Move | None = None
     attempt: int = 0
     addresses: tuple[str, ...] = ()
+    drain_connections_until: int = 0
 
     @property
     def state(self) -> TaskState:
@@ -265,6 +269,15 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     def is_live(self) -> bool:
         """Wanted and not dead: it fills its slot."""
         return self.desired_state <= _COMPLETE and self.status.state <= _RUNNING
+
+    @property
+    def is_draining_connections(self) -> bool:
+        """Replaced, and running only for its open connections. Nothing waits for it to stop."""
+        return (
+            bool(self.drain_connections_until)
+            and self.desired_state is TaskState.SHUTDOWN
+            and self.status.state <= _RUNNING
+        )
 
 
 DOCKER_RUNTIME = "docker"

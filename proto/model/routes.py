@@ -10,6 +10,9 @@ from pyswarm.proto.model.strict import Struct
 PROXY_NAME: Final = "pyswarm-proxy"
 """The name of the proxy's service and of its network."""
 
+CONNECTION_DRAIN_SECONDS: Final = 3600
+"""For how long open connections keep a replaced task, or a replaced HAProxy process, running."""
+
 CERTIFICATE_LABEL: Final = "pyswarm.proxy.certificate"
 """Marks the secrets of the certificates that the managers obtain. Its value is the host."""
 

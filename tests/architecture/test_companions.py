@@ -23,9 +23,9 @@ ALLOWED = {
     "the one image that a list shows": """
         cli/dashboard/pages/services.py cli/records.py cli/view/services.py manager/api/public.py
         manager/explain/events.py""",
-    "host name, domain and grace period, which are the whole task's": """
+    "host name, domain, drain delay and grace period, which are the whole task's": """
         cli/commands/task_waits.py common/rules/agent_features.py manager/dispatcher/task_names.py
-        manager/orchestrator/reconcile.py""",
+        manager/orchestrator/connection_draining.py manager/orchestrator/reconcile.py""",
     "Engine nodes, which run no companions": "common/rules/engine_features.py",
     "keys that earlier releases ignored in the main container": """
         cli/commands/stacks/privileges.py manager/api/needs.py manager/explain/privileges.py""",

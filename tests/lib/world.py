@@ -55,6 +55,8 @@ class World:
         """Images whose containers end badly after so many seconds."""
         self.dead: set[str] = set()
         """Nodes whose agents do nothing."""
+        self.has_websockets = False
+        """Whether tasks have connections that never close."""
         self.after_round: list[Callable[[World], None]] = []
 
     # -- user actions
@@ -201,6 +203,8 @@ class World:
         return acted
 
     def _agent_step(self, task: Task) -> bool:
+        if self.has_websockets and task.is_draining_connections:
+            return False
         if task.desired_state > TaskState.COMPLETE:
             return self._report(task, TaskState.SHUTDOWN)
         if task.state < TaskState.READY:

@@ -1,10 +1,14 @@
-"""Read a container's TCP listeners from the kernel's socket tables, so that its program sees no probe connections."""
+"""Read a container's TCP sockets from the kernel's tables, so that its program sees no probe connections."""
 
+import socket
+import struct
 from collections.abc import Collection
 from pathlib import Path
 
 _TCP_LISTEN = "0A"
 """TCP_LISTEN, as proc_net_tcp prints it."""
+_TCP_SENDING = ("01", "04")
+"""TCP_ESTABLISHED, and TCP_FIN_WAIT1: the program has closed the socket, but the peer has not received all data."""
 
 
 def has_listener(pid: int, ports: Collection[int]) -> bool:
@@ -13,6 +17,23 @@ def has_listener(pid: int, ports: Collection[int]) -> bool:
         return not _listening_ports(Path(f"/proc/{pid}/net")).isdisjoint(ports)
     except (FileNotFoundError, ProcessLookupError):
         return True
+
+
+def has_connection(pid: int, address: str) -> bool:
+    """Return whether the network namespace of `pid` has a TCP connection at this local IPv4 address. Blocking."""
+    tables = Path(f"/proc/{pid}/net")
+    mapped = socket.inet_pton(socket.AF_INET6, f"::ffff:{address}")
+    return _has_connection(tables / "tcp", mapped[-4:]) or _has_connection(tables / "tcp6", mapped)
+
+
+def _has_connection(path: Path, address: bytes) -> bool:
+    printed = "".join(f"{word:08X}" for (word,) in struct.iter_unpack("=I", address))
+    try:
+        with path.open() as table:
+            rows = (line.split()[:4] for line in table)
+            return any(state in _TCP_SENDING and local.startswith(printed) for _, local, _, state in rows)
+    except (FileNotFoundError, ProcessLookupError):  # the process has ended, or the kernel lacks IPv6
+        return False
 
 
 def _listening_ports(tables: Path) -> set[int]:

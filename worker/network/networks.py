@@ -34,7 +34,7 @@ from pyswarm.worker.network.health import network_conditions
 from pyswarm.worker.network.host_network import Joining, NodeNetwork, Ports
 from pyswarm.worker.network.hostname_ports import redirect_ports_to
 from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.listeners import has_listener
+from pyswarm.worker.network.listeners import has_connection, has_listener
 from pyswarm.worker.network.overlay.layout import with_ipv6
 from pyswarm.worker.network.overlay.overlay import Overlay
 from pyswarm.worker.network.port import LOOPBACK, Joined
@@ -285,6 +285,9 @@ class Networks:
 
     async def is_listening(self, _task_id: str, ports: Collection[int], /, *, pid: int) -> bool:
         return has_listener(pid, ports)
+
+    async def has_connection(self, address: str, pid: int, /) -> bool:
+        return await asyncio.to_thread(has_connection, pid, address)
 
     # -- teardown
 

@@ -82,3 +82,6 @@ class NetworkPort(Protocol):
 
         `pid` is the first process of its container. The agent polls this for a few seconds after the start.
         """
+
+    async def has_connection(self, address: str, pid: int, /) -> bool:
+        """Return whether the task with this process has a TCP connection at its address on an overlay network."""

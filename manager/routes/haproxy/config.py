@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import quote
 
-from pyswarm.proto.model.routes import Route
+from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS, Route
 
 FILES_DIRECTORY: Final = "/etc/pyswarm-proxy"
 RUN_DIRECTORY: Final = "/run/pyswarm-proxy"
@@ -137,7 +137,7 @@ global
     log stderr format short daemon warning
     # Without a limit, HAProxy sizes its tables by the container's limit on open files, which can be a billion.
     fd-hard-limit 131072
-    hard-stop-after 1h
+    hard-stop-after {CONNECTION_DRAIN_SECONDS}s
     # Bounds the memory of old workers. The default differs between versions.
     mworker-max-reloads 100
     # The cache is for long lists of patterns; the maps are trees and do not use it.

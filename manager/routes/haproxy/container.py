@@ -99,7 +99,6 @@ def container_spec(
         # A soft stop closes a keep-alive connection after its next response, or when it times out.
         stop_signal="SIGUSR1",
         stop_grace_period_seconds=KEEP_ALIVE_SECONDS + 5.0,
-        drain_delay_seconds=1.0,
     )
 
 

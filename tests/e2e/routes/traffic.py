@@ -1,6 +1,7 @@
 """Behind the routing mesh, no request fails and no WebSocket closes while routes, certificates and tasks change."""
 
 import http.client
+import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +18,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 
 NODES = ("m1", "w1")
 URL = "https://shop.test/"
+STOP_GRACE_SECONDS = {"chat": 10, PROXY_NAME: 35}
 CERTIFICATES = [self_signed("shop.test") for _ in range(3)]
 
 
@@ -54,16 +56,17 @@ def clients(routes: RouteLab) -> list[RouteClient]:
 
 
 def task_ids(routes: RouteLab, service: str) -> set[str]:
-    return {replica.id for replica in routes.cluster.running(service)}
+    """Includes the tasks that are stopping."""
+    return {replica.id for replica in routes.cluster.replicas(service) if replica.current.startswith("Running")}
 
 
 @contextmanager
-def lossless_load(routes: RouteLab) -> Iterator[None]:
+def lossless_load(routes: RouteLab, url: str = URL) -> Iterator[None]:
     """Send POST requests to every node, on new and on kept connections, and never retry one."""
     stop = Event()
     with ThreadPoolExecutor(2 * len(NODES)) as pool:
         futures = [
-            pool.submit(send, client, mode, stop) for client in clients(routes) for mode in ("close", "keep-alive")
+            pool.submit(send, client, url, mode, stop) for client in clients(routes) for mode in ("close", "keep-alive")
         ]
         try:
             yield
@@ -74,11 +77,11 @@ def lossless_load(routes: RouteLab) -> Iterator[None]:
     assert set(outcomes) == {200}, outcomes
 
 
-def send(client: RouteClient, mode: str, stop: Event) -> Counter[int | str]:
+def send(client: RouteClient, url: str, mode: str, stop: Event) -> Counter[int | str]:
     outcomes: Counter[int | str] = Counter()
     while not stop.wait(0.01):
         try:
-            with closing(client.connection(URL)) as connection:
+            with closing(client.connection(url)) as connection:
                 while connection.sock is not None and not stop.wait(0.01):
                     connection.request("POST", "/", headers={"Connection": mode})
                     response = connection.getresponse()
@@ -112,9 +115,28 @@ def test_route_changes_and_certificate_rotations_lose_no_request_and_no_websocke
     assert task_ids(routes, PROXY_NAME) == proxies
 
 
-@pytest.mark.parametrize("service", ["shop", PROXY_NAME])
-def test_a_rolling_update_loses_no_request(routes: RouteLab, service: str):
-    before = task_ids(routes, service)
+@pytest.mark.parametrize("order", ["start-first", "stop-first"])
+def test_a_rolling_update_loses_no_request(routes: RouteLab, order: str):
+    before = task_ids(routes, "shop")
     with lossless_load(routes):
-        routes.cluster.pyswarm("service", "update", "--force", service, timeout_seconds=180)
-        routes.cluster.until(lambda: not before & task_ids(routes, service), "the old tasks to stop")
+        routes.cluster.pyswarm("service", "update", "--force", "--update-order", order, "shop", timeout_seconds=180)
+        routes.cluster.until(lambda: not before & task_ids(routes, "shop"), "the old tasks to stop")
+
+
+@pytest.mark.parametrize("service", ["chat", PROXY_NAME])
+def test_replaced_tasks_run_until_their_websockets_close(routes: RouteLab, service: str):
+    """`chat` has one replica and the default update order."""
+    cluster = routes.cluster
+    wanted = len(cluster.running(service))
+    with lossless_load(routes, "https://chat.test/"), ExitStack() as stack:
+        websockets = []
+        for _ in range(2):
+            websockets += [stack.enter_context(each.websocket("wss://chat.test/")) for each in clients(routes) * 2]
+            cluster.pyswarm("service", "update", "--force", service, timeout_seconds=180)
+        for _ in range(STOP_GRACE_SECONDS[service] + 5):
+            assert {each.echo("open") for each in websockets} == {"open"}
+            time.sleep(1)
+        assert "connections to close" in cluster.pyswarm("service", "ps", "--no-trunc", service)
+        stack.close()
+        cluster.until(lambda: len(task_ids(routes, service)) == wanted, "the old tasks to stop")
+    assert "Failed" not in cluster.pyswarm("service", "ps", service)

@@ -1,11 +1,12 @@
 """A fake network for the agent's tests."""
 
 import asyncio
+import os
 import socket
 from collections.abc import Collection, Mapping
 
 from pyswarm.worker.network.container_links import NetworkRequest, Ports
-from pyswarm.worker.network.listeners import has_listener
+from pyswarm.worker.network.listeners import has_connection, has_listener
 from pyswarm.worker.network.port import Joined
 from pyswarm.worker.network.updates import NetworkUpdate
 
@@ -22,6 +23,7 @@ class FakeNetwork:
         self.is_in_force = asyncio.Event()
         self.is_in_force.set()
         self.forwarded: set[tuple[str, int]] = set()
+        self.connection_checks = 0
 
     async def start(self, expected: Mapping[NetworkRequest, Ports]) -> None:
         """There is nothing to set up."""
@@ -53,6 +55,10 @@ class FakeNetwork:
 
     async def is_listening(self, task_id: str, ports: Collection[int], *, pid: int) -> bool:
         return has_listener(pid, ports)
+
+    async def has_connection(self, address: str, _pid: int, /) -> bool:
+        self.connection_checks += 1
+        return has_connection(os.getpid(), address)
 
     async def probe_socket(self, request: NetworkRequest) -> tuple[str, socket.socket]:
         return "127.0.0.1", socket.socket()

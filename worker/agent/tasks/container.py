@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from pyswarm.common.log import get_logger
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.spec import ContainerSpec
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.tasks.steps import is_alive
@@ -81,6 +81,11 @@ class TaskContainer:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._ended.wait()
+
+    async def signal(self, name: str) -> None:
+        """Does nothing if the container is not running."""
+        with suppress(FailedPrecondition):
+            await self._runtime.kill(self.id, name)
 
     async def end(self, spec: ContainerSpec, *, grace_seconds: float | None = None) -> None:
         """Stop it, within the spec's grace period unless another is given. The hook is for one that still runs."""

@@ -23,6 +23,7 @@ from pyswarm.worker.agent.healthcheck.checks import Checks
 from pyswarm.worker.agent.healthcheck.watch import HealthWatch
 from pyswarm.worker.agent.tasks.companion_steps import next_companion_step
 from pyswarm.worker.agent.tasks.companions import Companions
+from pyswarm.worker.agent.tasks.connection_draining import drain_connections
 from pyswarm.worker.agent.tasks.container import TaskContainer
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.file_updates import FileUpdater
@@ -111,6 +112,7 @@ class TaskController:
         Returns once it has stopped. A task that never ran is only prevented from starting; its image pull is not
         awaited.
         """
+        self._record.end_connection_draining()
         if self._record.desired < TaskState.SHUTDOWN:
             self._record.set_desired_state(TaskState.SHUTDOWN)
             self._wake()
@@ -379,11 +381,19 @@ class TaskController:
         if was_open and delay:
             self._wait.begin(f"letting its connections finish for {delay:g} s (drain delay)")
             await self._container.wait_for_end(delay)
+        if self._may_drain_connections():
+            self._wait.begin("waiting up to an hour for its connections to close")
+            await drain_connections(
+                self._record.accepted, self._container, self._context.network, may_wait=self._may_drain_connections
+            )
         await self._end_containers()
         if self._container.latest is None:
             self._record_state(TaskState.SHUTDOWN, "shutdown")  # only companions were left
         else:
             await self._record_exit(was_requested=True)
+
+    def _may_drain_connections(self) -> bool:
+        return self._is_assigned and self._record.accepted.task.is_draining_connections
 
     async def _stop_unhealthy(self, output: str) -> None:
         await self._unpublish_ports()

@@ -48,6 +48,8 @@ class TaskRecord:
         before = self.accepted
         if assignment.task.desired_state > before.task.desired_state:
             self.accepted = replace(self.accepted, task=assignment.task)
+        elif before.task.drain_connections_until and not assignment.task.drain_connections_until:
+            self.end_connection_draining()
         if replaced := _with_files(before.spec, assignment.spec):
             self.accepted = replace(self.accepted, spec=replaced)
         if self.accepted != before:
@@ -56,6 +58,9 @@ class TaskRecord:
     def set_desired_state(self, desired: TaskState) -> None:
         """Set a desired state locally, without the managers. It is journaled with the next state change."""
         self.accepted = replace(self.accepted, task=replace(self.accepted.task, desired_state=desired))
+
+    def end_connection_draining(self) -> None:
+        self.accepted = replace(self.accepted, task=replace(self.accepted.task, drain_connections_until=0))
 
     def record_state(
         self, state: TaskState, message: str, err: str = "", *, container: pb.Container | None, node_condition: str = ""

@@ -118,6 +118,9 @@ class EngineNetwork:
             raise OSError("the container has no address on Docker Engine's default network")
         return address, socket.socket()
 
+    async def has_connection(self, _address: str, _pid: int, /) -> bool:
+        return False  # its tasks are on no overlay network
+
     async def is_listening(self, task_id: str, ports: Collection[int], *, pid: int) -> bool:  # noqa: ARG002
         """The Engine shows no socket tables, so the task sees one connection that sends nothing."""
         if not (address := await self._addresses.get(task_id)):
