@@ -30,7 +30,7 @@ A container's links:
     container_links.py    decides which links a container gets
     connected.py          creates the links that `pyswarm network connect` adds to a task
     hostname_ports.py     lets published ports reach a program that listens only on its container's hostname
-    listeners.py          reads the ports on which a container listens
+    socket_tables.py      reads a container's listeners and connections
     port_map.py           maps a task's ports on one network, in its own namespace
 
 Repair:

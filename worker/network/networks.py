@@ -34,11 +34,11 @@ from pyswarm.worker.network.health import network_conditions
 from pyswarm.worker.network.host_network import Joining, NodeNetwork, Ports
 from pyswarm.worker.network.hostname_ports import redirect_ports_to
 from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.listeners import has_connection, has_listener
 from pyswarm.worker.network.overlay.layout import with_ipv6
 from pyswarm.worker.network.overlay.overlay import Overlay
 from pyswarm.worker.network.port import LOOPBACK, Joined
 from pyswarm.worker.network.port_map import exempt_from_port_maps, map_ports
+from pyswarm.worker.network.socket_tables import has_connection, has_listener
 from pyswarm.worker.network.standalone.containers import StandaloneSandboxes
 from pyswarm.worker.network.standalone.sandbox import join_update, shadowing
 from pyswarm.worker.network.updates import NetworkUpdate

@@ -6,8 +6,8 @@ import socket
 from collections.abc import Collection, Mapping
 
 from pyswarm.worker.network.container_links import NetworkRequest, Ports
-from pyswarm.worker.network.listeners import has_connection, has_listener
 from pyswarm.worker.network.port import Joined
+from pyswarm.worker.network.socket_tables import has_connection, has_listener
 from pyswarm.worker.network.updates import NetworkUpdate
 
 

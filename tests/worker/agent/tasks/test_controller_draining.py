@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyswarm.manager.routes.network import PROXY_NETWORK
 from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.agent.tasks import connection_draining, network_request
-from pyswarm.worker.network.listeners import has_connection
+from pyswarm.worker.network.socket_tables import has_connection
 
 ADDRESS = socket.inet_ntoa((127 << 24 | os.getpid()).to_bytes(4))
 
