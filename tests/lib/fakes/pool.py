@@ -88,6 +88,7 @@ class FakePool:
             replica = self.volumes[entry.pool.volume_id].replica
             _require(replica is None or replica.epoch <= entry.pool.epoch, "the replica is newer")
             is_final = job.action == VolumeJob.RECEIVE
+            _require(source.is_sealed or not is_final, "not sealed")
             pulled.append(
                 (entry, source, source.finals[job.operation_id] if is_final else source.copies[source.active])
             )
@@ -113,8 +114,9 @@ class FakePool:
             case VolumeJob.FETCH:
                 owner = self.volumes[entry.pool.source_volume_id or entry.pool.volume_id]
                 volume.copies.setdefault(entry.copy_id, list((owner.copies | owner.snapshots)[entry.source_copy_id]))
-            case VolumeJob.SNAPSHOT:
-                volume.snapshots.setdefault(entry.copy_id, list(volume.copies[volume.active]))
+            case VolumeJob.SNAPSHOT if entry.copy_id not in volume.snapshots:
+                _require(volume.epoch <= entry.pool.epoch, "outdated epoch")
+                volume.snapshots[entry.copy_id] = list(volume.copies[volume.active])
             case VolumeJob.BACKUP:
                 writes = list(volume.copies[volume.active])
                 self.repositories.setdefault(entry.repository, []).append(writes)
@@ -125,12 +127,13 @@ class FakePool:
             case VolumeJob.SEAL:
                 _require(is_current, "outdated epoch")
                 volume.is_sealed = True
-                volume.finals.setdefault(job.operation_id, list(volume.copies[volume.active]))
+                volume.finals[job.operation_id] = list(volume.copies[volume.active])
             case VolumeJob.ACTIVATE if not is_current:
                 _require(entry.pool.epoch > volume.epoch and entry.copy_id in volume.copies, "outdated or missing")
                 volume.active, volume.epoch, volume.is_sealed = entry.copy_id, entry.pool.epoch, False
                 volume.limit_bytes, volume.replica = entry.pool.limit_bytes, None
             case VolumeJob.CONFIGURE:
+                _require(bool(volume.active) and volume.epoch <= entry.pool.epoch, "inactive or outdated")
                 volume.limit_bytes = entry.pool.limit_bytes
             case VolumeJob.RETIRE if volume.active == entry.copy_id:
                 volume.active, volume.is_sealed = "", False
@@ -139,7 +142,7 @@ class FakePool:
                 volume.copies.pop(entry.copy_id, None)
                 volume.snapshots.pop(entry.copy_id, None)
             case VolumeJob.DROP_REPLICA:
-                volume.replica, volume.snapshots = None, {}
+                volume.replica, volume.snapshots = None, volume.snapshots if volume.active else {}
             case VolumeJob.DESTROY:
                 del self.volumes[entry.pool.volume_id]
 
