@@ -48,8 +48,7 @@ def _check_name_is_free(directories: list[VolumeDirectory], volume: pb.JobVolume
         if record.name == name and record.active_copy_id and directory.volume_id != volume.pool.volume_id:
             raise FailedPrecondition(
                 f"this node has an earlier cluster volume {name}, of which the managers have no record",
-                remedy=f"Remove the service, and the empty volume with `pyswarm volume rm --cluster {name}`. "
-                "`pyswarm volume ls --cluster` then lists the earlier one, to be restored or removed.",
+                remedy="`pyswarm volume ls --cluster` will list it within seconds, to be restored or removed.",
             )
 
 

@@ -138,7 +138,13 @@ class Restic:
         return summary
 
     async def complete(
-        self, draft: BackupMessage, *, allocated_bytes: int = 0, pause_seconds: float = 0.0, is_live: bool = False
+        self,
+        draft: BackupMessage,
+        *,
+        allocated_bytes: int = 0,
+        pause_seconds: float = 0.0,
+        is_live: bool = False,
+        operation_id: str = "",
     ) -> tuple[ResticSnapshot, list[ResticSnapshot]]:
         """Turn a draft into a backup, which changes its id. Return it, and all snapshots for `forget`."""
         await self._run(
@@ -148,6 +154,7 @@ class Restic:
                 allocated_bytes=allocated_bytes,
                 pause_seconds=pause_seconds,
                 is_live=is_live,
+                operation_id=operation_id,
             )
         )
         snapshots = await self.all_snapshots()

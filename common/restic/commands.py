@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.common.restic.output import COMPLETE_TAG, DRAFT_TAG, LIVE_TAG
+from pyswarm.common.restic.output import COMPLETE_TAG, DRAFT_TAG, LIVE_TAG, OPERATION_TAG
 from pyswarm.common.restic.repository import Repository, check_credentials, check_target_url
 
 HOST: Final = "pyswarm"
@@ -81,10 +81,11 @@ def backup(names: Sequence[str], backup_pass: BackupPass, parent_id: str = "") -
 
 
 def complete(
-    snapshot_id: str, *, size_bytes: int, allocated_bytes: int, pause_seconds: float, is_live: bool
+    snapshot_id: str, *, size_bytes: int, allocated_bytes: int, pause_seconds: float, is_live: bool, operation_id: str
 ) -> ResticCommand:
     sizes = (f"size={size_bytes}", f"allocated={allocated_bytes or size_bytes}")
-    tags = (COMPLETE_TAG, *sizes, LIVE_TAG if is_live else f"pause={pause_seconds:.3f}")
+    operation = (f"{OPERATION_TAG}{operation_id}",) if operation_id else ()
+    tags = (COMPLETE_TAG, *sizes, *operation, LIVE_TAG if is_live else f"pause={pause_seconds:.3f}")
     return ResticCommand(("tag", f"--set={','.join(tags)}", "--", snapshot_id))
 
 

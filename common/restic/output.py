@@ -1,6 +1,7 @@
 """Parse what restic prints, from version 0.14 on (pure). Failures are explained in failures.py."""
 
 import re
+from collections.abc import Iterator
 from datetime import datetime
 from typing import Final
 
@@ -12,6 +13,7 @@ from pyswarm.proto.errors import FailedPrecondition
 COMPLETE_TAG: Final = "complete"
 DRAFT_TAG: Final = "incomplete"
 LIVE_TAG: Final = "live"
+OPERATION_TAG: Final = "operation="
 
 _VERSION: Final = re.compile(rb"restic ([0-9]{1,4})\.([0-9]{1,4})")
 _NUMBER: Final = re.compile(r"[0-9]{1,20}(?:\.[0-9]{1,9})?")
@@ -58,9 +60,16 @@ class ResticSnapshot(Struct, frozen=True):
     def pause_seconds(self) -> float:
         return self._number("pause=")
 
+    @property
+    def operation_id(self) -> str:
+        """The same in the backups that were made together."""
+        return next(self._values(OPERATION_TAG), "")
+
     def _number(self, prefix: str) -> float:
-        values = (tag.removeprefix(prefix) for tag in self.tags or () if tag.startswith(prefix))
-        return next((float(value) for value in values if _NUMBER.fullmatch(value)), 0.0)
+        return next((float(value) for value in self._values(prefix) if _NUMBER.fullmatch(value)), 0.0)
+
+    def _values(self, prefix: str) -> Iterator[str]:
+        return (tag.removeprefix(prefix) for tag in self.tags or () if tag.startswith(prefix))
 
 
 class BackupMessage(Struct, frozen=True):

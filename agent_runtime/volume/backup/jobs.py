@@ -176,7 +176,11 @@ async def _complete(
     allocated_bytes = await run_to_completion(partial(layout.estimate_allocated_bytes, source.folder), takes_long=True)
     is_live = job.is_live and source.pool_directory is None
     backup, snapshots = await source.restic.complete(
-        draft, allocated_bytes=allocated_bytes, pause_seconds=pause_seconds, is_live=is_live
+        draft,
+        allocated_bytes=allocated_bytes,
+        pause_seconds=pause_seconds,
+        is_live=is_live,
+        operation_id=job.operation_id,
     )
     try:
         backups = await source.restic.forget(snapshots, source.keep, newest=backup)
@@ -214,6 +218,7 @@ def _volume_result(
             size_bytes=backup.size_bytes,
             pause_seconds=backup.pause_seconds,
             is_live=backup.is_live,
+            operation_id=backup.operation_id,
         )
         for backup in backups
     ]

@@ -194,7 +194,9 @@ async def test_volumes_of_both_drivers_share_one_freeze(backed_up: BackupNode) -
     backed_up.on_thaw = (logs / "thawed").touch
     job = backed_up.job(name="logs", is_in_pool=True, repository="logs", keep="")
     job.volumes.extend(backed_up.job().volumes)
-    assert [volume.name for volume in (await backed_up.backups.backup(job)).volumes] == ["logs", "db"]
+    job.operation_id = "op1"
+    made = (await backed_up.backups.backup(job)).volumes
+    assert [(volume.name, volume.backups[-1].operation_id) for volume in made] == [("logs", "op1"), ("db", "op1")]
     assert backed_up.storage.freezes == [["db", "logs"]]
     assert os.listdir(await backed_up.fetch_into_pool("c2", name="logs", repository="logs")) == ["frozen"]
 
