@@ -25,6 +25,7 @@ from pyswarm.manager.volumes.records import new_operation, part_of, starting
 from pyswarm.manager.volumes.restore_origins import Origin, find_origin, matching_ids, restored_together
 from pyswarm.manager.volumes.sets import (
     choose_destination,
+    mounted_with,
     nodes_with_volume,
     refusal_of_destination,
     tasks_using,
@@ -148,9 +149,13 @@ def _default_node(snapshot: Snapshot, volume: ManagedVolume, names: list[str]) -
         return volume.node_id
     if volume.name in names:
         names = list(volume_set(snapshot, volume.name, volume.node_id))
+    related = mounted_with(snapshot, names, volume.node_id)
     for operation in snapshot.found_by(VolumeOperation, "node", volume.node_id):
-        if operation.kind is OperationKind.RESTORE and any(each.name in names for each in operation.volumes):
+        if operation.kind is OperationKind.RESTORE and any(each.name in related for each in operation.volumes):
             return operation.destination_node_id
+    for name in sorted(related) if volume.cluster is None else ():
+        if (restored := find_cluster_volume(snapshot, name)) and _is_ready(snapshot, restored.node_id):
+            return restored.node_id
     if node_id := choose_destination(snapshot, names, volume.node_id):
         return node_id
     raise FailedPrecondition(

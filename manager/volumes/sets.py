@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.specs.cluster_volumes import cluster_mounts
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.scheduler.cluster_users import ClusterUsers
 from pyswarm.manager.scheduler.filters import is_ready, refusal
@@ -27,7 +28,7 @@ from pyswarm.manager.volumes.cluster.state import find_cluster_volume
 from pyswarm.manager.volumes.cluster_nodes import ClusterNodes
 from pyswarm.proto.model.objects import Node, Service, Task, VolumeHome, revision_id
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
-from pyswarm.proto.model.volumes import CopyState, ManagedVolume
+from pyswarm.proto.model.volumes import CopyState, ManagedVolume, VolumeOperation
 
 
 class _SlotData(NamedTuple):
@@ -63,6 +64,17 @@ def volume_set(snapshot: Snapshot, name: str, node_id: str) -> tuple[str, ...]:
         names.update(*connected)
         groups.difference_update(connected)
     return tuple(sorted(names))
+
+
+def mounted_with(snapshot: Snapshot, names: Collection[str], node_id: str) -> set[str]:
+    """Return these names, and those of either driver that a slot on the node has mounted together with one of them."""
+    mounted = set(names)
+    for service_name, slot, volumes, _ in _uses_of(snapshot, node_id):
+        service = snapshot.service_by_name(service_name)
+        in_pool = () if service is None else cluster_mounts(service.spec.task_template, service_name, slot)
+        if not (together := {*volumes, *in_pool}).isdisjoint(names):
+            mounted |= together
+    return mounted
 
 
 def tasks_using(snapshot: Snapshot, names: Collection[str], node_id: str) -> tuple[Task, ...]:
@@ -106,7 +118,7 @@ def choose_destination(snapshot: Snapshot, names: Collection[str], source_node_i
     """Return the id of the best node for the volumes other than the source, or "" if none can take them.
 
     If other volumes of the same tasks have gone to a node that is up, no other node will do: the tasks could not start.
-    Otherwise it is the node with the fewest volumes and tasks.
+    Otherwise it is the node with the fewest volumes, including those on their way to it, and tasks.
     """
     if volumes := _cluster_records(snapshot, names):
         nodes = ClusterNodes(snapshot)
@@ -118,6 +130,8 @@ def choose_destination(snapshot: Snapshot, names: Collection[str], source_node_i
 
     def rank(node: Node) -> tuple[bool, int, int, str]:
         volumes = len(snapshot.ids_by(ManagedVolume, "node", node.id))
+        operations = snapshot.found_by(VolumeOperation, "node", node.id)
+        volumes += sum(len(each.volumes) for each in operations if each.source_node_id != node.id)
         tasks = sum(task.is_live for task in snapshot.tasks_of_node(node.id))
         return bool(node.status.conditions), volumes, tasks, node.id
 
