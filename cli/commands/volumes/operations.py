@@ -4,8 +4,9 @@ Phases and hints go to standard error. Standard output has the result, or with `
 """
 
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from itertools import product
 from typing import TypeVar
 
 import click
@@ -75,21 +76,34 @@ def run_operation(
     """Start an operation, follow it, and print its result. Raises its cause and remedy if it fails."""
     operation = call(settings, start)
     if detach:
-        click.echo(operation.id)
-        echo_stderr(f"Started {describe_operation(operation)}. `pyswarm volume ls --nodes` shows its status.")
+        echo_started(operation)
         return
     follower = follow(settings, operation)
+    echo_result(follower)
+    if operation.kind in (OperationKind.MOVE, OperationKind.RESTORE):
+        echo_retained_copies(settings, [follower.operation])
+
+
+def echo_started(operation: VolumeOperation) -> None:
+    click.echo(operation.id)
+    echo_stderr(f"Started {describe_operation(operation)}. `pyswarm volume ls --nodes` shows its status.")
+
+
+def echo_phase(line: str) -> None:
+    echo_stderr(escape_line(line))
+
+
+def echo_result(follower: OperationFollower) -> None:
+    """Raises the cause and remedy of a failed operation."""
     if follower.operation.phase is OperationPhase.FAILED:
         raise operation_error(follower.operation)
     for line in result_lines(follower.operation, follower.node_names):
         click.echo(escape_line(line))
-    if operation.kind in (OperationKind.MOVE, OperationKind.RESTORE):
-        _echo_retained_copies(settings, follower.operation)
 
 
 def follow(settings: Settings, operation: VolumeOperation) -> OperationFollower:
     """Print the phases until the operation has ended, successfully or not."""
-    follower = OperationFollower(settings, operation, lambda line: echo_stderr(escape_line(line)))
+    follower = OperationFollower(settings, operation, echo_phase)
     try:
         run(follower.run())
     except KeyboardInterrupt:
@@ -100,8 +114,8 @@ def follow(settings: Settings, operation: VolumeOperation) -> OperationFollower:
     return follower
 
 
-def _echo_retained_copies(settings: Settings, operation: VolumeOperation) -> None:
-    with suppress(SwarmError):  # the operation has succeeded, and `volume history` lists the copies too
-        for report in call(settings, lambda client: client.reports()):
+def echo_retained_copies(settings: Settings, operations: Sequence[VolumeOperation]) -> None:
+    with suppress(SwarmError):  # the operations have succeeded, and `volume history` lists the copies too
+        for operation, report in product(operations, call(settings, lambda client: client.reports())):
             for line in retained_copy_lines(operation, report):
                 echo_stderr(escape_line(line))

@@ -1,22 +1,30 @@
 """`pyswarm volume restore`: a volume's set from a backup or a retained copy, or all volumes of lost nodes."""
 
+import asyncio
+from collections import deque
 from typing import Final
 
 import click
 
-from pyswarm.cli.client.volumes import VolumesClient
+from pyswarm.cli.client.run import run
+from pyswarm.cli.client.volumes import VolumesClient, connect_volumes
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.commands.volumes.operations import (
     call,
     confirm,
     detach_option,
+    echo_phase,
+    echo_result,
+    echo_retained_copies,
+    echo_started,
     find_volume,
     node_option,
     run_operation,
     yes_option,
 )
 from pyswarm.cli.failure import error_text
+from pyswarm.cli.progress.volume_operation import OperationFollower
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.managed_volumes import RestorePlan
 from pyswarm.cli.view.table import natural
@@ -25,9 +33,10 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.model.volumes import ManagedVolume
+from pyswarm.proto.model.volumes import ManagedVolume, VolumeOperation
 
 UNKNOWN_NODE_SECONDS_MAX: Final = 120.0
+PARALLEL_RESTORES: Final = 4
 
 
 @click.command(
@@ -81,31 +90,19 @@ def restore(
     if new_name is None:
         plan = _plan(settings, volume, id=id or "", to_node=to_node, only=only)
         confirm("\n".join(map(escape_line, restore_notice(plan, to_node=to_node, now=SYSTEM_CLOCK.now()))), yes=yes)
-    _restore(settings, volume, id=id or "", new_name=new_name or "", to_node=to_node, only=only, detach=detach)
+    run_operation(
+        settings,
+        lambda client: client.restore(
+            volume.name, node=volume.node_id, id=id or "", new_name=new_name or "", to_node=to_node, only=only
+        ),
+        detach=detach,
+    )
 
 
 def _plan(settings: Settings, volume: ManagedVolume, *, id: str = "", to_node: str, only: bool) -> RestorePlan:
     return call(
         settings,
         lambda client: client.plan_restore(volume.name, node=volume.node_id, id=id, to_node=to_node, only=only),
-    )
-
-
-def _restore(
-    settings: Settings,
-    volume: ManagedVolume,
-    *,
-    id: str = "",
-    new_name: str = "",
-    to_node: str,
-    only: bool,
-    detach: bool,
-) -> None:
-    name, node = volume.name, volume.node_id
-    run_operation(
-        settings,
-        lambda client: client.restore(name, node=node, id=id, new_name=new_name, to_node=to_node, only=only),
-        detach=detach,
     )
 
 
@@ -126,16 +123,7 @@ def _restore_all_lost(settings: Settings, *, to_node: str, only: bool, yes: bool
     if plans:
         lines = lost_volumes_notice(plans, to_node=to_node, now=SYSTEM_CLOCK.now())
         confirm("\n".join(map(escape_line, lines)), yes=yes)
-    for index, plan in enumerate(plans):
-        try:
-            _restore(settings, plan.volumes[0], to_node=to_node, only=only, detach=detach)
-        except SwarmError as error:
-            echo_stderr(error_text(error))
-            failed += [volume.name for volume in plan.volumes]
-        except KeyboardInterrupt:
-            if remaining := [volume.name for each in plans[index + 1 :] for volume in each.volumes]:
-                echo_stderr(f"Not started: {', '.join(remaining)}. Run the command again to restore them.")
-            raise
+        failed += _restore_sets(settings, plans, to_node=to_node, only=only, detach=detach)
     if failed:
         raise FailedPrecondition(
             f"failed to restore {len(failed)} of {count} volumes: {', '.join(failed)}",
@@ -158,6 +146,46 @@ def _plan_sets(
             echo_stderr(error_text(error))
             refused.append(volume.name)
     return plans, refused
+
+
+def _restore_sets(settings: Settings, plans: list[RestorePlan], *, to_node: str, only: bool, detach: bool) -> list[str]:
+    """Restore several sets at a time, and return the names of the volumes that failed. The causes are printed."""
+    queue, failed, succeeded = deque(plans), list[str](), list[VolumeOperation]()
+
+    async def restore_set(volume: ManagedVolume) -> None:
+        async with connect_volumes(settings) as client:
+            operation = await client.restore(
+                volume.name, node=volume.node_id, id="", new_name="", to_node=to_node, only=only
+            )
+        if detach:
+            echo_started(operation)
+            return
+        follower = OperationFollower(settings, operation, echo_phase)
+        await follower.run()
+        echo_result(follower)
+        succeeded.append(follower.operation)
+
+    async def work() -> None:
+        while queue:
+            volumes = queue.popleft().volumes
+            try:
+                await restore_set(volumes[0])
+            except SwarmError as error:
+                echo_stderr(error_text(error))
+                failed.extend(volume.name for volume in volumes)
+
+    async def run_workers() -> None:
+        await asyncio.gather(*(work() for _ in range(PARALLEL_RESTORES)))
+
+    try:
+        run(run_workers())
+    except KeyboardInterrupt:
+        echo_stderr("Interrupted, but the restores that have started continue. To stop one: pyswarm volume cancel NAME")
+        if remaining := [volume.name for plan in queue for volume in plan.volumes]:
+            echo_stderr(f"Not started: {', '.join(remaining)}. Run the command again to restore them.")
+        raise
+    echo_retained_copies(settings, succeeded)
+    return failed
 
 
 async def _wait_for_unknown_nodes(client: VolumesClient) -> None:

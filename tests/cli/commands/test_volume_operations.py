@@ -191,6 +191,16 @@ def test_all_lost_continues_past_a_failure_and_names_volumes_without_a_target(py
     assert [each.volume.name for each in volumes.requests] == ["wiki"]
 
 
+def test_all_lost_runs_several_restores_and_names_the_rest_when_interrupted(
+    pyswarm: Any, volumes: ScriptedVolumes, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(restore, "PARALLEL_RESTORES", 2)
+    volumes.volumes = [replace(SHOP_DATA, id=name, name=name, node_id="gone") for name in ("a", "b", "c")]
+    volumes.script = [*[Phase.FETCHING] * 50, signal.SIGINT, *[Phase.FETCHING] * 1000]
+    assert "Not started: c." in pyswarm.run("volume", "restore", "--all-lost", "--yes").err
+    assert {each.volume.name for each in volumes.requests} == {"a", "b"}
+
+
 def test_all_lost_does_not_skip_a_node_that_may_still_reconnect(
     pyswarm: Any, volumes: ScriptedVolumes, monkeypatch: pytest.MonkeyPatch
 ):
