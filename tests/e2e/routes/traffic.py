@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing, contextmanager
 from threading import Event
 
 import pytest
+from lib.cluster import daemon_pid
 from lib.haproxy import BACKEND_CONFIG, certificate_of, self_signed
 from lib.route_lab import CLIENT_ADDRESS, RouteClient, RouteLab, route_lab
 
@@ -125,7 +126,7 @@ def test_a_rolling_update_loses_no_request(routes: RouteLab, order: str):
 
 @pytest.mark.parametrize("service", ["chat", PROXY_NAME])
 def test_replaced_tasks_run_until_their_websockets_close(routes: RouteLab, service: str):
-    """`chat` has one replica and the default update order."""
+    """`chat` has one replica and the default update order. The agents restart while the old tasks wait."""
     cluster = routes.cluster
     wanted = len(cluster.running(service))
     with lossless_load(routes, "https://chat.test/"), ExitStack() as stack:
@@ -133,6 +134,8 @@ def test_replaced_tasks_run_until_their_websockets_close(routes: RouteLab, servi
         for _ in range(2):
             websockets += [stack.enter_context(each.websocket("wss://chat.test/")) for each in clients(routes) * 2]
             cluster.pyswarm("service", "update", "--force", service, timeout_seconds=180)
+        for host in map(routes.lab.host, NODES):
+            host.run("kill", str(daemon_pid(host, "pyswarm-worker")))
         for _ in range(STOP_GRACE_SECONDS[service] + 5):
             assert {each.echo("open") for each in websockets} == {"open"}
             time.sleep(1)
