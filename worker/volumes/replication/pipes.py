@@ -24,6 +24,7 @@ IDLE_SECONDS_MAX: Final = 600.0
 _PIPE_BYTES = 1 << 20
 _CHUNK_BYTES = 1 << 20
 _FILL_SECONDS = 0.001
+_FILL_SECONDS_MAX = 0.032
 
 
 class SnapshotPipes:
@@ -36,12 +37,14 @@ class SnapshotPipes:
     async def send(self, transfer: pb.SnapshotTransfer) -> AsyncGenerator[pb.VolumeChunk, None]:
         async with self._connected(self._runtime.SendSnapshot, transfer, to_write=False) as (pipe, first, responses):
             rewrite = RootFilter(first.root).rewrite
+            capacity_bytes, pause_seconds = fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ), 0.0
             while (data := pipe.read(_CHUNK_BYTES)) != b"":
                 if data is None:
                     await wait_until_ready(pipe.fileno(), to_write=False)
-                    await asyncio.sleep(_FILL_SECONDS)  # a small message costs nearly as much as a large one
                 else:
                     yield pb.VolumeChunk(data=rewrite(data))
+                    pause_seconds = _next_pause(pause_seconds, fullness=len(data) / capacity_bytes)
+                    await asyncio.sleep(pause_seconds)
             await anext(responses, None)
 
     async def receive(self, transfer: pb.SnapshotTransfer, chunks: AsyncIterator[pb.VolumeChunk]) -> None:
@@ -88,6 +91,13 @@ async def next_chunk(chunks: AsyncIterator[pb.VolumeChunk]) -> pb.VolumeChunk | 
         raise Unavailable(
             f"nothing arrived for {IDLE_SECONDS_MAX:.0f} s", remedy="Check the source's disk and its worker's log."
         ) from None
+
+
+def _next_pause(seconds: float, *, fullness: float) -> float:
+    """Let the pipe get half full: a small message costs nearly as much as a large one, and a full pipe stalls btrfs."""
+    if fullness < 0.5:
+        return min(max(2 * seconds, _FILL_SECONDS), _FILL_SECONDS_MAX)
+    return seconds / 2 if seconds > _FILL_SECONDS else 0.0
 
 
 async def _write_all(pipe: FileIO, chunks: AsyncIterator[pb.VolumeChunk]) -> None:
