@@ -17,7 +17,11 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
-from pyswarm.manager.orchestrator.connection_draining import may_drain_connections, tasks_that_keep_draining
+from pyswarm.manager.orchestrator.connection_draining import (
+    may_drain_connections,
+    stop_first_fallback_at,
+    tasks_that_keep_draining,
+)
 from pyswarm.manager.orchestrator.cron import reconcile_scheduled
 from pyswarm.manager.orchestrator.drain import decide_moves, reason_to_move
 from pyswarm.manager.orchestrator.jobs import reconcile_job
@@ -379,6 +383,7 @@ class _Pass:
         if step.service.spec_version != self.service.spec_version:
             return  # a rollback has just begun: the next decision works with its spec
         capacity = StartFirstCapacity(self.snapshot, self.service, self.conditions)
+        blocking: list[Task] = []
         for slot in self._slots().values():
             if len(slot.live) < 2:
                 continue
@@ -387,8 +392,9 @@ class _Pass:
                 continue
             for task in superseded(self.snapshot, self.service, slot):
                 self._stop_replaced(slot, task, f"the task of spec version {self.service.spec_version} runs")
-            for task in capacity.blocking_tasks(slot):
-                self._desire(task, TaskState.SHUTDOWN, "no other node has capacity for its slot's new task")
+            blocking += capacity.blocking_tasks(slot)
+        if blocking:
+            self._fall_back_to_stop_first(blocking)
         for slot in step.replace:
             stops_first = not updates_start_first(self.snapshot, self.service, slot)
             # Start-first keeps what runs; a task that does not has nothing to bridge.
@@ -399,6 +405,14 @@ class _Pass:
                 self._stop_replaced(slot, task, step.why)
             node_id = str(slot.key) if isinstance(slot.key, str) else ""
             self._create(0 if node_id else int(slot.key), node_id, self.now, step.why)
+
+    def _fall_back_to_stop_first(self, tasks: list[Task]) -> None:
+        due_at = stop_first_fallback_at(self.snapshot, self.service, now=self.now)
+        if due_at <= self.now:
+            for task in tasks:
+                self._desire(task, TaskState.SHUTDOWN, "no other node has capacity for its slot's new task")
+        elif math.isfinite(due_at):
+            self.recheck_times.append(due_at)
 
     def _next_update_step(self) -> UpdateStep:
         """Return the update's next step, without the slots whose new task could not start now. They come last."""

@@ -115,6 +115,20 @@ def test_a_task_that_is_in_the_way_is_stopped(action: Callable[[World], object])
     assert old_versions(world) == []
 
 
+def test_the_next_update_takes_the_place_of_a_waiting_task_rather_than_of_the_serving_one() -> None:
+    spec = with_template(placement=Placement(max_replicas=1))
+    world, serving = updated_once(spec), []
+    world.after_round.append(lambda world: serving.append(world.snapshot.running_of_service(world.service(NAME).id)))
+    update(world, spec)
+    assert all(serving)
+    assert old_versions(world) == [2]
+
+
+def test_an_update_without_any_free_place_still_completes() -> None:
+    two_replicas = replace(WEB, mode=routed(NAME, replicas=2).mode)
+    assert old_versions(updated_once(with_template(two_replicas, placement=Placement(max_replicas=1)))) == []
+
+
 def test_the_end_of_draining_is_sent_to_the_agent() -> None:
     world = updated_once()
     (task,) = (each for each in world.tasks(NAME) if each.is_draining_connections)
