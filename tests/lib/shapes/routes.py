@@ -1,18 +1,22 @@
-"""Shapes for the checks of routes, and for the proxy's planner."""
+"""Shapes for the checks of routes, the proxy's planner, and connection draining."""
 
 from functools import partial
 
-from lib.builders import counting_ids
+from lib.builders import a_service, counting_ids
 from lib.route_api import PROXY, routed
-from lib.shapes.parts import Work, nodes_for, shape, snapshot_of
+from lib.shapes.parts import NOW, Work, nodes_for, reconciled, replicas, shape, snapshot_of
+from msgspec.structs import replace
 
+from pyswarm.manager.orchestrator.reconcile import reconcile
 from pyswarm.manager.routes.checks import check_routes
+from pyswarm.manager.routes.network import with_proxy_network
 from pyswarm.manager.routes.proxy_plan import plan_proxy
 from pyswarm.manager.routes.writes import prepare_proxy_network
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.model.objects import Secret, Service
 from pyswarm.proto.model.routes import HostCertificate
-from pyswarm.proto.model.spec import SecretSpec
+from pyswarm.proto.model.spec import SecretSpec, UpdateConfig
+from pyswarm.proto.model.states import TaskState, UpdateOrder
 
 
 def _services(size: int) -> list[Service]:
@@ -31,3 +35,12 @@ def _(size: int) -> Work:
     records = [HostCertificate(f"h{n}.shop.test", secret_id=f"c{n}") for n in range(size)]
     stored = snapshot_of([PROXY], services, secrets, records, nodes_for(size))
     return partial(plan_proxy, prepare_proxy_network(stored, [services[0].spec])[0], new_id=counting_ids().__next__)
+
+
+@shape(reconcile, "each slot has a replaced task with open connections")
+def _(size: int) -> Work:
+    spec = routed("shop_web", "shop.test", replicas=size, update=UpdateConfig(order=UpdateOrder.START_FIRST))
+    service, nodes = a_service(spec=with_proxy_network(spec)), nodes_for(size)
+    tasks = replicas(service, size, nodes)
+    draining = {"desired_state": TaskState.SHUTDOWN, "drain_connections_until": int(NOW) + 60}
+    return reconciled(service, nodes, tasks, [replace(task, id=f"old-{task.id}", **draining) for task in tasks])
