@@ -128,7 +128,8 @@ class TaskRecord:
 
 def accepts_connections(accepted: Accepted) -> bool:
     """Whether a task's ports were published when it was last journaled."""
-    return accepted.status.state is TaskState.RUNNING and not accepted.is_shut
+    is_closed = accepted.is_shut or accepted.task.is_draining_connections
+    return accepted.status.state is TaskState.RUNNING and not is_closed
 
 
 def boot_identity() -> str:

@@ -10,8 +10,10 @@ from lib.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.routes.network import PROXY_NETWORK
+from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.agent.tasks import connection_draining, network_request
+from pyswarm.worker.agent.tasks.record import accepts_connections
 from pyswarm.worker.network.socket_tables import has_connection
 
 ADDRESS = socket.inet_ntoa((127 << 24 | os.getpid()).to_bytes(4))
@@ -47,6 +49,13 @@ async def test_what_ends_the_wait(driven: TaskHarness, connection: socket.socket
         case "machine shutdown":
             await driven.controller.end()
     assert (await driven.until(TaskState.COMPLETE)).state is TaskState.SHUTDOWN
+
+
+async def test_a_restarted_agent_does_not_publish_a_waiting_task_again(driven: TaskHarness) -> None:
+    running = replace(driven.accepted, status=TaskStatus(TaskState.RUNNING))
+    assert accepts_connections(running)
+    replaced = replace(running.task, desired_state=TaskState.SHUTDOWN, drain_connections_until=1)
+    assert not accepts_connections(replace(running, task=replaced))
 
 
 def test_a_connection_to_a_dual_stack_listener_counts() -> None:
