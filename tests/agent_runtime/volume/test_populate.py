@@ -2,21 +2,19 @@
 
 import os
 import signal
-import traceback
+import subprocess
+import sys
 from collections.abc import AsyncIterator, Callable, Iterator
+from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
-from lib import kill_at_step
+from lib import killed_population
 from lib.pool import job_volume, open_pool
 
-from pyswarm.agent_runtime.kernel.trees import directory_descriptor
-from pyswarm.agent_runtime.pool.mounts import PoolMounts
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
-from pyswarm.agent_runtime.volume.volumes import Volumes
-from pyswarm.proto.v1 import types_pb2 as types
 
 pytestmark = pytest.mark.kernel
 
@@ -27,7 +25,7 @@ class Driver(NamedTuple):
     """Both take a volume's name. `create` returns its directory, and `populate` acts as a new daemon."""
 
     create: Callable[[str], Path]
-    populate: Callable[[str], None]
+    populate: partial[None]
 
 
 @pytest.fixture
@@ -53,43 +51,25 @@ async def driver(request: pytest.FixtureRequest, tmp_path: Path, image: Path) ->
             node.local.directory(name).mkdir()
         return node.local.directory(name)
 
-    def populate(name: str) -> None:
-        local = Volumes(node.local.root, lambda: 0.0)
-        local.prepare()
-        with directory_descriptor(image.parent) as rootfs:
-            if kind == "cluster":
-                no_tasks: Any = None
-                mount = types.Mount(type=types.VOLUME, source=name, target="/data", volume={"driver": "cluster"})
-                mounts = PoolMounts(local, no_tasks, runtime_directory=tmp_path, links=links, dedicated_mount="")
-                mounts.populate(mount, rootfs)
-            else:
-                local.populate(local.directory(name), rootfs, "/data", copy=True)
-
     async with open_pool(tmp_path) as node:
         if kind == "cluster":
             links.mkdir()
             copy = await node.create(job_volume())
-        yield Driver(create, populate)
+        yield Driver(create, partial(killed_population.populate, kind, node.local.root, tmp_path))
 
 
 def interrupted_volumes(driver: Driver) -> Iterator[tuple[str, Path]]:
     """Yield the name and directory of one volume for each step at which a process can be killed."""
-    for step in count():
-        directory = driver.create(name := f"volume{step}")
-        if (pid := os.fork()) == 0:
-            try:
-                os.environ[kill_at_step.VARIABLE] = str(step)
-                kill_at_step.install(only_changes=True)
-                signal.raise_signal(signal.SIGUSR2)
-                driver.populate(name)
-                os._exit(0)
-            finally:
-                traceback.print_exc()
-                os._exit(1)
-        if (code := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])) != -signal.SIGKILL:
-            assert (code, step > 10) == (0, True)
-            return
-        yield name, directory
+    command = [sys.executable, "-m", killed_population.__name__, *driver.populate.args]
+    tests = Path(killed_population.__file__).parents[1]
+    with subprocess.Popen(command, cwd=tests, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as killer:
+        for step in count():
+            directory = driver.create(name := f"volume{step}")
+            print(name, file=killer.stdin, flush=True)
+            if (code := int(killer.stdout.readline())) != -signal.SIGKILL:
+                assert (code, step > 10) == (0, True)
+                return
+            yield name, directory
 
 
 def describe(directory: Path) -> object:

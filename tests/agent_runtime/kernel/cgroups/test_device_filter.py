@@ -2,6 +2,8 @@
 
 import errno
 import os
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,6 +14,16 @@ from pyswarm.agent_runtime.kernel.cgroups.device_filter import Rule, assemble, a
 
 NULL, ZERO = (1, 3), (1, 5)
 DENY_ALL = Rule(False)
+OPEN_IN_CGROUP = """
+import os, sys
+procs, device, flags = sys.argv[1:]
+os.write(os.open(procs, os.O_WRONLY), b"0")
+try:
+    os.open(device, int(flags))
+    print(0)
+except OSError as error:
+    print(error.errno)
+"""
 
 
 def test_rules_before_a_wildcard_rule_are_dropped() -> None:
@@ -31,18 +43,9 @@ def folder() -> Iterator[Path]:
 
 def tried(folder: Path, device: str, flags: int) -> int:
     """Return the errno with which a process in the cgroup opens a device, 0 for success."""
-    child = os.fork()
-    if child == 0:
-        code = 255
-        try:
-            (folder / "cgroup.procs").write_text("0")
-            os.close(os.open(device, flags))
-            code = 0
-        except OSError as error:
-            code = error.errno or 255
-        finally:
-            os._exit(code)
-    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    # A new process: a fork of this one can hang on a lock that another thread held.
+    command = [sys.executable, "-I", "-S", "-c", OPEN_IN_CGROUP, folder / "cgroup.procs", device, str(flags)]
+    return int(subprocess.run(command, capture_output=True, check=True).stdout)
 
 
 @pytest.mark.kernel
