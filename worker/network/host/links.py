@@ -212,7 +212,7 @@ def restore_local_routes(rtnl: RtnetlinkSocket, name: str, addresses: Collection
 def await_ipv6_address(rtnl: RtnetlinkSocket, address: str) -> None:
     """Return once an IPv6 address receives packets: the kernel activates it asynchronously."""
     deadline = time.monotonic() + _CARRIER_SECONDS
-    while not any(route.destination == address for route in rtnl.routes(LOCAL_TABLE)):
+    while not rtnl.is_local_address(address):
         if time.monotonic() >= deadline:
             log.warning("timed out waiting for an IPv6 address", address=address, seconds=_CARRIER_SECONDS)
             return

@@ -23,7 +23,7 @@ from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.overlay import veth_ends
 from pyswarm.worker.network.overlay.layout import BRIDGE_PORT_PREFIX, VETH_PREFIX, link_mtu, veth_name
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
-from pyswarm.worker.network.rtnetlink import ALIAS_BYTES, GONE, LOCAL_TABLE, Link, Route, RtnetlinkSocket
+from pyswarm.worker.network.rtnetlink import ALIAS_BYTES, GONE, Link, Route, RtnetlinkSocket
 
 log = get_logger(__name__)
 
@@ -198,9 +198,8 @@ class OverlayVeths:
         if not inner.has_carrier:
             _await(lambda: inside.has_carrier(veth.link), veth)
         if network.subnet6:
-            # The kernel activates an IPv6 address asynchronously.
             address6 = routes[-1].destination
-            _await(lambda: any(route.destination == address6 for route in inside.routes(LOCAL_TABLE)), veth)
+            _await(lambda: inside.is_local_address(address6), veth)
 
     def _mtu(self, network: NetworkSettings) -> int:
         return link_mtu(network, self._data_path.address, self._data_path.mtu)

@@ -20,6 +20,7 @@ from pyswarm.worker.network.rtnetlink.neighbours import (
     get_neighbours,
 )
 from pyswarm.worker.network.rtnetlink.routing import (
+    LOCAL_TABLE,
     MAIN_TABLE,
     Route,
     Rule,
@@ -105,6 +106,10 @@ class RtnetlinkSocket:
                 return False
             time.sleep(_POLL_SECONDS)
         return True
+
+    def is_local_address(self, address: str) -> bool:
+        """Whether an address receives packets. The kernel activates an IPv6 one asynchronously, even without DAD."""
+        return any(route.destination == address for route in self.routes(LOCAL_TABLE))
 
     def disable_gro(self, name: str) -> None:
         """Disable generic receive offload on a link (`ethtool -K NAME gro off`). Raises OSError."""
