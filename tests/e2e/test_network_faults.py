@@ -6,11 +6,13 @@ import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from lib import talker
 from lib.cluster import Cluster, daemon_pid
 from lib.network.connectivity import PORT, ConnectivityProbe
+from lib.network.machine import await_local_address
 
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
@@ -159,8 +161,10 @@ def test_large_responses_pass_a_node_with_a_smaller_mtu_and_a_new_address(app: C
 def test_a_port_of_a_service_on_a_network_with_ipv6_is_published_for_ipv6_on_every_node(app: ConnectivityProbe):
     addresses = [f"fd77::{number}" for number in (2, 3, 4)]
     app.lab.switch.ip("address", "add", "fd77::1/64", "dev", BRIDGE, "nodad")
+    await_local_address(Path(f"/proc/{app.lab.switch.process.pid}/ns/net"), "fd77::1")
     for host, address in zip(app.lab.hosts.values(), addresses, strict=True):
         host.run("ip", "address", "add", f"{address}/64", "dev", "eth0", "nodad")
+        await_local_address(Path(f"/proc/{host.init.pid}/ns/net"), address)
     for kind in ("tcp", "udp"):
         assert app.observed_sources(kind, *addresses) == ["fd77::1"] * 3
     assert app.execute(app.one_of("app_web"), "ping -6 -c 1 db").returncode == 0

@@ -1,11 +1,13 @@
 """A network namespace that stands for a machine, for tests of a node's networking on a real kernel."""
 
 import subprocess
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
 from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
 
 T = TypeVar("T")
 
@@ -46,3 +48,12 @@ class Machine:
         for name, _, namespace in ends:
             while "state UP" not in self.ip("link", "show", name, namespace=namespace):
                 pass  # the kernel activates a link asynchronously, and drops packets until then
+
+
+def await_local_address(namespace: Path, address: str) -> None:
+    """Wait for a new IPv6 address. A connection that starts earlier misses the NAT rules, and so do its retries."""
+    deadline = time.monotonic() + 30
+    with namespaces.within(namespace, RtnetlinkSocket) as rtnl:
+        while not rtnl.is_local_address(address):
+            assert time.monotonic() < deadline, f"{address} did not become a local address in {namespace}"
+            time.sleep(0.001)

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from lib.network.machine import Machine
+from lib.network.machine import Machine, await_local_address
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, Peer, Share
 from pyswarm.proto.model.networks import DataPath
@@ -247,4 +247,6 @@ class Machines:
             with namespaces.within(namespace, rtnetlink.RtnetlinkSocket) as netlink:
                 while not netlink.has_carrier(link):
                     pass  # the kernel activates a link asynchronously, and drops packets until then
+        await_local_address(node.path, node.address6)
+        await_local_address(self.client, CLIENT6)
         node.do(node.network.start({}))

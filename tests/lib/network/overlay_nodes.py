@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, TypeVar
 
-from lib.network.machine import Machine
+from lib.network.machine import Machine, await_local_address
 
 from pyswarm.proto.model.network_views import (
     Endpoint,
@@ -83,6 +83,8 @@ class Switch(Machine):
                 assert each.await_carrier(name, deadline=deadline)
             index = inside.existing_link(link).ifindex
             inside.execute([rtnetlink.new_address(index, *given) for given in addresses.items()], accept=EXISTS)
+        for address in addresses:
+            await_local_address(namespace, address)
 
 
 class PlainCable:

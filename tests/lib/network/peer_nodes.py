@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
-from lib.network.machine import Machine
+from lib.network.machine import Machine, await_local_address
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, NetworkSettings, NetworkViewUpdate, Peer
 from pyswarm.worker.network.kernel import namespaces
@@ -71,4 +71,5 @@ def nodes_on_a_switch(folder: Path, count: int) -> Iterator[list[Node]]:
             for owner, link in ((node, "uplink"), (made[0], f"port{number}")):
                 with owner.run(RtnetlinkSocket) as connection:
                     assert connection.await_carrier(link, deadline=time.monotonic() + 30)
+            await_local_address(node.path, f"fd09::{number}")
         yield made

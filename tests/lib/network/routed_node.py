@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from lib.network.firewall_probes import run_in
+from lib.network.machine import await_local_address
 from lib.network.mesh_machines import ip_batch, set_sysctl
 
 from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
@@ -75,6 +76,8 @@ class RoutedNode:
             with namespaces.within(namespace, rtnetlink.RtnetlinkSocket) as connection:
                 while not connection.has_carrier(link):
                     pass  # the kernel activates a link asynchronously
+        await_local_address(self.host, f"fd0{number}::1")
+        await_local_address(path, f"fd0{number}::2")
         return path
 
     def run(self, scenario: Callable[[], Awaitable[None]]) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.network.machine import Machine
+from lib.network.machine import Machine, await_local_address
 
 from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Unavailable
@@ -216,6 +216,7 @@ def test_ports_are_open_where_they_were_published_and_have_one_holder(node: Node
             await node.network("apart", ipv6=True)
             other = await node.start("other", "apart", ports=(PortBinding("tcp", 80, "", 91),))
             node.machine.ip("address", "add", "fd09::1/64", "dev", "uplink", "nodad")
+            await_local_address(here, "fd09::1")
             assert reaches(here, "fd09::1", 91)
             assert all(
                 reaches(caller, "10.9.0.1", p) for caller in (here, node.outside, web, other) for p in (8001, 91)

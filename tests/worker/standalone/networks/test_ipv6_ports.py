@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import uvloop
 from lib.network.firewall_probes import is_closed, is_open
+from lib.network.machine import await_local_address
 from lib.network.mesh_machines import ip_batch, socket_in
 from lib.network.routed_node import NODE, NODE6, RoutedNode, container_id, published
 
@@ -111,6 +112,7 @@ def test_a_relayed_port_at_one_address_is_closed_through_other_interfaces(node: 
 def test_udp_replies_come_from_the_address_that_the_client_used(node: RoutedNode):
     async def scenario() -> None:
         ip_batch(node.host, "address add fd09::99/64 dev lan nodad")
+        await_local_address(node.host, "fd09::99")
         async with node.worker():
             web = await node.start("web", ports=published(8080, "::"))
             for address in (NODE6, "fd09::99"):
