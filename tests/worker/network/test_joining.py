@@ -12,6 +12,7 @@ from itertools import permutations
 from pathlib import Path
 
 import pytest
+from lib.network.machine import await_local_address
 from lib.network.mesh_machines import CLIENT, CLIENT6, Machines, Node, Program, ask, ip_batch, reaches, socket_in
 
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
@@ -101,6 +102,19 @@ def test_published_ports_work_from_and_to_isolated_containers(machines: Machines
         if TASKS[name].has_ipv6:
             assert ask(machines.client, node.address6, port) == (name, CLIENT6)
             assert ask(node.programs["apart"].namespace, node.address6, port)[0] == name
+
+
+def test_attaching_waits_until_the_ipv6_address_is_active(machines: Machines, monkeypatch: pytest.MonkeyPatch):
+    """A busy kernel activates an address late. Duplicate address detection makes it late every time."""
+    monkeypatch.setattr("pyswarm.worker.network.rtnetlink.addresses._NO_DUPLICATE_DETECTION", 0)
+    monkeypatch.setattr("pyswarm.worker.network.host.links._CARRIER_SECONDS", 30)
+    node = machines.nodes[1]
+    inside = node.run_task("new", joining=Joining(has_ipv6=True)).namespace
+    try:
+        with namespaces.within(inside, rtnetlink.RtnetlinkSocket) as rtnl:
+            assert rtnl.is_local_address(address6_of(node.network.address_of("new")))
+    finally:
+        node.end_task("new")
 
 
 def test_outbound_connections_have_the_hosts_source_address(node: Node):
@@ -217,6 +231,7 @@ def test_packets_for_an_isolated_container_reach_no_other_that_claims_its_addres
     address = node.network.address_of("apart") if version == 4 else address6_of(node.network.address_of("apart"))
     other, own = node.programs["six"].namespace, node.network.address_of("six")
     ip_batch(other, f"address add {address} dev eth0" + " nodad" * (version == 6))
+    await_local_address(other, address)
     ip_batch(node.path, f"neighbour replace {address} lladdr {hardware_address_of(own)} dev pyswarm0")
     try:
         with socket_in(other, "::", socket.SOCK_DGRAM, port=81) as ear:

@@ -174,6 +174,10 @@ class Links:
             former = rtnetlink.Neighbour(bridge, address, hardware_address_of(address))
             self._rtnl.execute([rtnetlink.del_neighbour(former)], accept=GONE)
             await_carrier((rtnl, joining.link), (self._rtnl, name), (self._rtnl, BRIDGE))
+            if joining.has_ipv6:
+                await_ipv6_address(rtnl, address6_of(address))
+                for gateway6 in _IPV6_GATEWAYS:
+                    await_ipv6_address(self._rtnl, gateway6)
 
     def delete(self, name: str) -> None:
         """Remove a link and its peer, if it is there."""
