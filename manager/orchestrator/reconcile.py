@@ -54,7 +54,7 @@ from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import is_node_fault, was_stopped_for_volume
 from pyswarm.manager.tasks.node_support import NodeSupport
-from pyswarm.manager.tasks.placement import is_drained, is_eligible, is_lost, is_stopping, reason_to_leave
+from pyswarm.manager.tasks.placement import blocks_replacement, is_drained, is_eligible, is_lost, reason_to_leave
 from pyswarm.manager.tasks.transitions import desire
 from pyswarm.proto.model.objects import Node, Scale, Service, Task, TaskStatus
 from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS
@@ -468,7 +468,7 @@ class _Pass:
                     self._desire(task, TaskState.RUNNING)
 
     def _predecessors_stopped(self, slot: Slot, task: Task) -> bool:
-        stopping = [t for t in slot.tasks if t.id != task.id and self._is_stopping(t)]
+        stopping = [t for t in slot.tasks if t.id != task.id and blocks_replacement(self.snapshot, t)]
         if not stopping:
             return True
         if self.service.spec.stable_slots or has_writable_mount(self.service.spec.task_template):
@@ -484,9 +484,6 @@ class _Pass:
             return 0.0
         container = revision.task_template.container_spec
         return container.drain_delay_seconds + container.stop_grace_period_seconds
-
-    def _is_stopping(self, task: Task) -> bool:
-        return is_stopping(self.snapshot, task) and not task.is_draining_connections
 
     # -- the changes
 
@@ -530,7 +527,7 @@ class _Pass:
             why=why,
             attempt=next_attempt(others),
         )
-        if start_after > self.now or any(self._is_stopping(t) for t in others):
+        if start_after > self.now or any(blocks_replacement(self.snapshot, t) for t in others):
             task = replace(task, desired_state=TaskState.READY)
             self.recheck_times.append(start_after)
         self.created[task.id] = task

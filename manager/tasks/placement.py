@@ -27,7 +27,12 @@ def is_lost(node: Node | None) -> bool:
 
 def has_stopping_task(snapshot: Snapshot, tasks: Iterable[Task]) -> bool:
     """Whether one of a slot's stopping tasks may still run, in which case its work must not be started again."""
-    return any(is_stopping(snapshot, task) and not task.is_draining_connections for task in tasks)
+    return any(blocks_replacement(snapshot, task) for task in tasks)
+
+
+def blocks_replacement(snapshot: Snapshot, task: Task) -> bool:
+    """A task that only drains its connections is meant to run beside its replacement."""
+    return is_stopping(snapshot, task) and not task.is_draining_connections
 
 
 def is_stopping(snapshot: Snapshot, task: Task) -> bool:
