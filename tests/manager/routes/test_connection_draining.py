@@ -11,11 +11,12 @@ from pyswarm.manager.dispatcher.assignments import assignments_of, difference
 from pyswarm.manager.operations.services import remove_service
 from pyswarm.manager.orchestrator.connection_draining import TASKS_PER_SLOT_MAX
 from pyswarm.manager.orchestrator.reconcile import reconcile
-from pyswarm.manager.store.changes import Update
+from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.model.objects import Move
 from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS
 from pyswarm.proto.model.spec import EndpointSpec, Mount, Placement, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import MountType, TaskState, UpdateOrder, UpdateState
+from pyswarm.proto.model.volumes import OperationKind, OperationPhase, OperationVolume, VolumeOperation
 
 NAME = "shop_web"
 WEB = replace(routed(NAME, "shop.test", replicas=1), update_config=UpdateConfig(order=UpdateOrder.START_FIRST))
@@ -113,6 +114,22 @@ def test_a_task_that_is_in_the_way_is_stopped(action: Callable[[World], object])
     action(world)
     run_for(world, 30)
     assert old_versions(world) == []
+
+
+def test_a_move_of_its_read_only_volume_stops_a_waiting_task() -> None:
+    world = updated_once(with_container(mounts=(Mount(MountType.VOLUME, "pages", "/pages", read_only=True),)))
+    (task,) = (each for each in world.tasks(NAME) if each.is_draining_connections)
+    move = VolumeOperation(
+        world.new_id(),
+        kind=OperationKind.MOVE,
+        phase=OperationPhase.STOPPING,
+        volumes=(OperationVolume(name="pages"),),
+        source_node_id=task.node_id,
+        destination_node_id=next(node.id for node in world.snapshot.nodes() if node.id != task.node_id),
+    )
+    world.apply([Create(move)])
+    world.apply(reconcile(world.snapshot, world.service(NAME), now=world.clock.now(), new_id=world.new_id).changes)
+    assert not any(each.is_draining_connections for each in world.tasks(NAME))
 
 
 def test_the_next_update_takes_the_place_of_a_waiting_task_rather_than_of_the_serving_one() -> None:
