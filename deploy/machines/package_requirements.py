@@ -3,11 +3,14 @@
 A package needs the C library of the system that built it, or a later one. Its file name does not show that.
 """
 
+import bz2
+import gzip
 import io
+import lzma
 import re
 import tarfile
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import lru_cache
@@ -16,6 +19,7 @@ from typing import BinaryIO
 
 import zstandard
 
+from pyswarm.common.tar_stream import Readable, TarReader
 from pyswarm.deploy.machines.interface import Artefact, DeployError
 
 DEB_HEAD_BYTES = 256 * 1024
@@ -23,6 +27,12 @@ DEB_HEAD_BYTES = 256 * 1024
 
 _AR_MAGIC, _AR_HEADER_BYTES = b"!<arch>\n", 60
 _CONTROL_BYTES_MAX = 4 * 1024**2
+_DECOMPRESSORS: dict[bytes, Callable[[BinaryIO], Readable]] = {
+    b"\x1f\x8b": lambda file: gzip.GzipFile(fileobj=file),
+    b"\xfd7zXZ\x00": lzma.LZMAFile,
+    b"BZh": bz2.BZ2File,
+    b"\x28\xb5\x2f\xfd": lambda file: zstandard.ZstdDecompressor().stream_reader(file),
+}
 _PYTHON_IN_NAME = re.compile(r"-py(3\.[0-9]{1,3})[-_]")
 _PYTHON_IN_PATH = re.compile(r"/lib/python(3\.[0-9]{1,3})/")
 _SYMBOL_VERSION = re.compile(rb"\0GLIBC_(2\.[0-9]{1,3})(?=[.\0])")
@@ -42,10 +52,16 @@ class Distribution:
     python: str
     glibc: str
 
+    @property
+    def warnings(self) -> list[str]:
+        return [f"the machines run {self.name}. {UBUNTU_IS_UNTESTED}"] if self.name.startswith("Ubuntu") else []
 
+
+UBUNTU_IS_UNTESTED = "pyswarm is untested on Ubuntu."
 DEBIAN_12 = Distribution("Debian 12", python="3.11", glibc="2.36")
 DEBIAN_13 = Distribution("Debian 13", python="3.13", glibc="2.41")
 UBUNTU_24_04 = Distribution("Ubuntu 24.04", python="3.12", glibc="2.39")
+UBUNTU_26_04 = Distribution("Ubuntu 26.04", python="3.14", glibc="2.43")
 
 
 def requirements_of(artefact: Artefact, *, head: bytes = b"") -> Requirements:
@@ -66,10 +82,9 @@ def lacks_module(artefact: Artefact, module: str) -> bool:
     if artefact.file is None or not artefact.file.is_file():
         return False
     with _reading(artefact), artefact.file.open("rb") as content:
-        if (stream := _deb_member(content, "data.tar") if artefact.is_deb else content) is None:
+        if (archive := _deb_member(content, "data.tar") if artefact.is_deb else _open_tar(content)) is None:
             return False
-        with tarfile.open(fileobj=stream, mode="r|*") as archive:
-            paths = {member.name.partition("/site-packages/")[2] for member in archive}
+        paths = {member.name.partition("/site-packages/")[2] for member in archive}
     return f"{module.replace('.', '/')}.py" not in paths and any(path.startswith("pyswarm/") for path in paths)
 
 
@@ -103,15 +118,18 @@ def _deb_requirements(head: bytes) -> Requirements:
 
 def _control_file(head: bytes) -> str:
     """Return the control file in the start of a .deb, or "" if there is no control archive."""
-    if (stream := _deb_member(io.BytesIO(head), "control.tar")) is None:
+    if (archive := _deb_member(io.BytesIO(head), "control.tar")) is None:
         return ""
-    with tarfile.open(fileobj=stream, mode="r|*") as archive:
-        files = (archive.extractfile(each) for each in archive if Path(each.name).name == "control")
-        return next((file.read(_CONTROL_BYTES_MAX).decode() for file in files if file), "")
+    for member in archive:
+        if member.isfile() and Path(member.name).name == "control":
+            if member.size > _CONTROL_BYTES_MAX:
+                raise ValueError(f"its control file has {member.size} bytes")
+            return b"".join(archive.content(member)).decode()
+    return ""
 
 
-def _deb_member(deb: BinaryIO, prefix: str) -> BinaryIO | None:
-    """Return a stream for `tarfile` that starts at the member whose name has this prefix, or None if there is none."""
+def _deb_member(deb: BinaryIO, prefix: str) -> TarReader | None:
+    """Return the archive in the member whose name has this prefix, or None if there is none."""
     if deb.read(len(_AR_MAGIC)) != _AR_MAGIC:
         return None
     while len(header := deb.read(_AR_HEADER_BYTES)) == _AR_HEADER_BYTES:
@@ -119,17 +137,23 @@ def _deb_member(deb: BinaryIO, prefix: str) -> BinaryIO | None:
         if size < 0:
             raise ValueError("a member of the archive has a negative size")
         if name.startswith(prefix.encode()):
-            member = io.BytesIO(deb.read(size))
-            return zstandard.ZstdDecompressor().stream_reader(member) if name.endswith(b".zst") else member
+            return _open_tar(io.BytesIO(deb.read(size)))
         deb.seek(size + size % 2, io.SEEK_CUR)
     return None
+
+
+def _open_tar(file: BinaryIO) -> TarReader:
+    head = file.read(8)
+    file.seek(0)
+    source = next((decompress(file) for magic, decompress in _DECOMPRESSORS.items() if head.startswith(magic)), file)
+    return TarReader(source, requires_end_marker=True)
 
 
 @contextmanager
 def _reading(artefact: Artefact) -> Iterator[None]:
     try:
         yield
-    except (OSError, EOFError, ValueError, tarfile.TarError, zlib.error, zstandard.ZstdError) as error:
+    except (OSError, EOFError, ValueError, tarfile.TarError, zlib.error, lzma.LZMAError, zstandard.ZstdError) as error:
         raise DeployError(
             f"cannot read the package {artefact.name}: {error}", remedy="Build or download it again."
         ) from error
@@ -139,11 +163,13 @@ def _reading(artefact: Artefact) -> Iterator[None]:
 def _tarball_requirements(file: Path, _sha256: str) -> Requirements:
     """A tarball declares nothing, so take the latest symbol version that its shared libraries link to."""
     python, versions = "", set[str]()
-    with tarfile.open(file, "r|gz") as archive:
+    with file.open("rb") as content:
+        archive = _open_tar(content)
         for member in archive:
             python = python or _first(_PYTHON_IN_PATH, member.name)
-            if member.isfile() and ".so" in Path(member.name).suffixes and (library := archive.extractfile(member)):
-                versions.update(each.decode() for each in _SYMBOL_VERSION.findall(library.read()))
+            if member.isfile() and ".so" in Path(member.name).suffixes:
+                library = b"".join(archive.content(member))
+                versions.update(each.decode() for each in _SYMBOL_VERSION.findall(library))
     return Requirements(python, max(versions, key=_version_key, default=""))
 
 

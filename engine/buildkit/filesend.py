@@ -7,6 +7,7 @@ import tarfile
 from collections.abc import AsyncIterable, AsyncIterator
 from typing import IO, Final, NamedTuple
 
+from pyswarm.common.tar_stream import TarReader
 from pyswarm.engine.buildkit.file_listing import go_mode
 from pyswarm.engine.buildkit.session import Session, protocol_error
 from pyswarm.proto.errors import FailedPrecondition
@@ -52,7 +53,10 @@ async def send_archive(session: Session, exporter: int, chunks: AsyncIterable[by
 
 async def send_files(session: Session, exporter: int, archive: IO[bytes]) -> None:
     """`archive` is an uncompressed tar from the builder."""
-    members = await asyncio.to_thread(_members, archive)
+    try:
+        members = await asyncio.to_thread(_members, archive)
+    except tarfile.ReadError as error:
+        raise FailedPrecondition(f"{_ERROR_PREFIX}: its archive is damaged: {error}", remedy="Build again.") from error
     with session.stream(_METHOD, _Packet, _ERROR_PREFIX, [(_EXPORTER_ID_HEADER, str(exporter))]) as stream:
         for member in members:
             await stream.write(_Packet(stat=buildkit.Stat.FromString(member.serialized_stat)))
@@ -74,20 +78,18 @@ def _members(archive: IO[bytes]) -> list[_Member]:
     """Return the members in the order that clients require: by name, with a directory's contents before its sibling."""
     members: dict[bytes, _Member] = {}
     archive.seek(0)
-    with tarfile.open(fileobj=archive, mode="r:") as tar:
-        while (each := tar.next()) is not None:
-            tar.members.clear()  # type: ignore[attr-defined]
-            if not (path := _path(each.name)):
-                continue
-            # A hard link becomes a separate file.
-            _, start, size = members[_path(each.linkname)] if each.islnk() else (b"", each.offset_data, each.size)
-            file = buildkit.Stat(
-                path=path, mode=go_mode(_KINDS.get(each.type, stat.S_IFREG) | stat.S_IMODE(each.mode)), uid=each.uid,
-                gid=each.gid, size=size, modTime=int(each.mtime) * 10**9,
-                devmajor=each.devmajor, devminor=each.devminor,
-                linkname=os.fsencode(each.linkname) if each.issym() else b"",
-            )  # fmt: skip
-            members[path] = _Member(file.SerializeToString(), start, size)
+    for each in TarReader(archive, requires_end_marker=True):
+        if not (path := _path(each.name)):
+            continue
+        # A hard link becomes a separate file.
+        _, start, size = members[_path(each.linkname)] if each.islnk() else (b"", each.offset_data, each.size)
+        file = buildkit.Stat(
+            path=path, mode=go_mode(_KINDS.get(each.type, stat.S_IFREG) | stat.S_IMODE(each.mode)), uid=each.uid,
+            gid=each.gid, size=size, modTime=int(each.mtime) * 10**9,
+            devmajor=each.devmajor, devminor=each.devminor,
+            linkname=os.fsencode(each.linkname) if each.issym() else b"",
+        )  # fmt: skip
+        members[path] = _Member(file.SerializeToString(), start, size)
     return [members[path] for path in sorted(members, key=lambda path: path.replace(b"/", b"\0"))]
 
 

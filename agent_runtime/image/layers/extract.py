@@ -11,11 +11,10 @@ import errno
 import os
 import stat
 import tarfile
-from collections.abc import Sequence
 from contextlib import suppress
 from decimal import Decimal
 from functools import partial
-from typing import IO, NamedTuple, cast
+from typing import IO, NamedTuple
 
 from pyswarm.agent_runtime.image.layers.file_ops import (
     NEW_FILE,
@@ -31,10 +30,11 @@ from pyswarm.agent_runtime.image.layers.file_ops import (
 )
 from pyswarm.agent_runtime.image.layers.replaced_files import ReplacedFiles
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer, DirectoryCursor, EntryLocation, parent_of, parts_of
-from pyswarm.agent_runtime.image.layers.tar_reader import TeeReader, content_of, entries, opened_tar
+from pyswarm.agent_runtime.image.layers.tar_reader import TeeReader, entries, opened_tar
 from pyswarm.agent_runtime.image.layers.tar_split_writer import RecipeWriter
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import openat2
+from pyswarm.common.tar_stream import TarReader, data_extents
 
 WHITEOUT = ".wh."
 OPAQUE = ".wh..wh..opq"
@@ -107,7 +107,7 @@ class _Writer:
 
     def __init__(
         self,
-        tar: tarfile.TarFile,
+        tar: TarReader,
         directory: int,
         folders: DirectoryCursor,
         prefix: list[str],
@@ -163,8 +163,8 @@ class _Writer:
         file = os.open(location.name, NEW_FILE, 0o600, dir_fd=location.parent)
         try:
             if self._recorder is not None:
-                _record(entry, location.path, self._recorder, self._tar.offset)
-            for chunk in content_of(self._tar, entry):
+                _record(entry, location.path, self._recorder)
+            for chunk in self._tar.content(entry):
                 written = 0
                 while written < len(chunk):
                     written += os.write(file, chunk[written:])
@@ -189,7 +189,7 @@ class _LayerWriter(_Writer):
 
     def __init__(
         self,
-        tar: tarfile.TarFile,
+        tar: TarReader,
         directory: int,
         folders: DirectoryCursor,
         recorder: RecipeWriter | None,
@@ -202,7 +202,7 @@ class _LayerWriter(_Writer):
 
     def take(self, entry: tarfile.TarInfo) -> None:
         self._write(entry)
-        self._entry_position = self._tar.offset
+        self._entry_position = self._tar.next_header_offset
 
     def _write(self, entry: tarfile.TarInfo) -> None:
         parts = parts_of(entry.name)
@@ -238,7 +238,7 @@ class _LayerWriter(_Writer):
     def _write_small_file(self, entry: tarfile.TarInfo, parts: list[str], location: EntryLocation) -> None:
         if self._recorder is not None:
             self._recorder.skip(entry.size)
-        content = b"".join(content_of(self._tar, entry))
+        content = b"".join(self._tar.content(entry))
         create = partial(create_file, owner=(entry.uid, entry.gid), mode=entry.mode & 0o7777, mtime=int(entry.mtime))
         try:
             create(location.parent, location.name, content)
@@ -282,7 +282,7 @@ class _FileWriter(_Writer):
     """Writes files into a container, which may be running and changing them concurrently."""
 
     def __init__(
-        self, tar: tarfile.TarFile, directory: int, folders: DirectoryCursor, prefix: list[str], copying: CopyOptions
+        self, tar: TarReader, directory: int, folders: DirectoryCursor, prefix: list[str], copying: CopyOptions
     ) -> None:
         super().__init__(tar, directory, folders, prefix, None)
         self._copying = copying
@@ -336,14 +336,9 @@ def _is_small_plain_file(entry: tarfile.TarInfo) -> bool:
     )
 
 
-def _record(entry: tarfile.TarInfo, path: tuple[str, ...], recorder: RecipeWriter, next_header: int) -> None:
+def _record(entry: tarfile.TarInfo, path: tuple[str, ...], recorder: RecipeWriter) -> None:
     """Record that a file's content comes next in the archive. A sparse file has only its data extents there."""
-    end = entry.offset_data
-    extents = cast("Sequence[tuple[int, int]] | None", entry.sparse)
-    for offset, size in extents or ((0, entry.size),):
-        end += size
-        if min(offset, size) < 0 or offset >= 1 << 63 or end > next_header:
-            raise BadLayer(f"{entry.name} has an invalid size or sparse map")
+    for offset, size in data_extents(entry):
         recorder.skip(size)
         recorder.extent("/".join(path), size, offset)
 

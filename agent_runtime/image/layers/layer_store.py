@@ -257,7 +257,8 @@ def decompressed(file: IO[bytes]) -> Iterator[IO[bytes]]:
         if head.startswith(_GZIP):
             yield cast("IO[bytes]", _GzipReader(file))
         elif head.startswith((_ZSTD, *_ZSTD_SKIPPABLE)):
-            yield zstandard.ZstdDecompressor().stream_reader(file, read_across_frames=True)
+            frames = cast("IO[bytes]", _ZstdFrames(file))
+            yield zstandard.ZstdDecompressor().stream_reader(frames, read_across_frames=True)
         elif head.startswith(_BZIP2):
             with bz2.BZ2File(file) as source:
                 yield source
@@ -273,6 +274,46 @@ def decompressed(file: IO[bytes]) -> Iterator[IO[bytes]]:
             raise
         # bzip2 reports invalid data as an OSError without an errno.
         raise BadLayer(f"failed to decompress the archive: {error}") from error
+
+
+class _ZstdFrames:
+    """Passes a zstd file on block by block (RFC 8878, 3.1), and raises BadLayer if it ends within a frame.
+
+    zstandard's reader takes that for a normal end, and its other interfaces do not limit their output.
+    """
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
+        self._pieces = filter(None, self._frames())
+
+    def read(self, _size: int) -> bytes:
+        return next(self._pieces, b"")
+
+    def _frames(self) -> Iterator[bytes]:
+        while first_byte := self._file.read(1):
+            magic = first_byte + self._take(3)
+            if magic in _ZSTD_SKIPPABLE:
+                size = int.from_bytes(self._take(4), "little")
+                for start in range(0, size, _COMPRESSED_CHUNK):
+                    self._take(min(_COMPRESSED_CHUNK, size - start))
+                continue
+            header = magic + self._take(1)
+            yield header + self._take(zstandard.frame_header_size(header) - len(header))
+            is_last = False
+            while not is_last:
+                fields = int.from_bytes(block_header := self._take(3), "little")
+                is_last, is_repeated_byte = bool(fields & 1), fields >> 1 & 3 == 1
+                yield block_header + self._take(1 if is_repeated_byte else fields >> 3)
+            has_checksum = header[-1] & 4
+            yield self._take(4 if has_checksum else 0)
+
+    def _take(self, size: int) -> bytes:
+        data = b""
+        while len(data) < size:
+            if not (piece := self._file.read(size - len(data))):
+                raise BadLayer("the layer's archive is truncated")
+            data += piece
+        return data
 
 
 class _GzipReader(io.RawIOBase):

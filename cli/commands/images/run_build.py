@@ -29,6 +29,7 @@ from pyswarm.common.dockerfile.flags import extra_host
 from pyswarm.common.dockerfile.lines import BYTES_MAX
 from pyswarm.common.dockerfile.urls import repository_of
 from pyswarm.common.printable import escape_line, escape_message
+from pyswarm.common.tar_stream import TarReader
 from pyswarm.common.validation.host_settings import parse_ulimit
 from pyswarm.common.values.units import parse_bytes
 from pyswarm.proto.errors import InvalidArgument
@@ -282,6 +283,15 @@ def _unpack(archive: IO[bytes], folder: Path) -> None:
             if not entry.isdev():
                 yield entry
 
+    archive.seek(0)
+    try:
+        # `extractall` would take a damaged or missing header for the end of the archive.
+        for _ in TarReader(archive, requires_end_marker=True):
+            pass
+    except tarfile.ReadError as error:
+        raise InvalidArgument(
+            f"the build's output is damaged: {error}", remedy=f"Nothing was written to {folder}. Build again."
+        ) from error
     archive.seek(0)
     folder.mkdir(parents=True, exist_ok=True)
     with tarfile.open(fileobj=archive, mode="r:") as tar:

@@ -7,7 +7,6 @@ symbolic link, whether it comes from the archive or was there before. `tarfile`'
 
 import os
 import posixpath
-import shutil
 import stat
 import sys
 import tarfile
@@ -15,9 +14,10 @@ from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path, PureWindowsPath
 from tempfile import TemporaryDirectory
-from typing import IO, Final, Self
+from typing import IO, Final
 
 from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.common.tar_stream import TarReader
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 DEPTH_MAX: Final = 300
@@ -64,7 +64,7 @@ def _is_special_on_windows(part: str) -> bool:
 
 
 async def _extract_in_thread(archive: AsyncIterator[bytes], extractor: "_Extractor") -> None:
-    """`tarfile` reads synchronously, so feed it through a pipe. An error of `archive` is reported first."""
+    """`TarReader` reads synchronously, so feed it through a pipe. An error of `archive` is reported first."""
     read_end, write_end = os.pipe()
 
     def extract() -> None:
@@ -94,19 +94,6 @@ def _write_to_thread(descriptor: int, data: bytes) -> bool:
     return True
 
 
-class _StrictEntry(tarfile.TarInfo):
-    """`tarfile` takes a damaged or missing header for the end of the archive. Only the end marker is."""
-
-    @classmethod
-    def fromtarfile(cls, archive: tarfile.TarFile) -> Self:
-        try:
-            return super().fromtarfile(archive)
-        except tarfile.HeaderError as error:
-            if isinstance(error, tarfile.EOFHeaderError):  # type: ignore[attr-defined]
-                raise
-            raise tarfile.ReadError(str(error)) from error
-
-
 class _Extractor:
     """Extracts into an empty directory. Directories stay private and writable until `finish_directories`."""
 
@@ -120,10 +107,10 @@ class _Extractor:
 
     def extract(self, file: IO[bytes]) -> None:
         try:
-            with tarfile.open(fileobj=file, mode="r|", tarinfo=_StrictEntry) as archive:
-                for entry in archive:
-                    self._extract_entry(archive, entry)
-        except (tarfile.TarError, ValueError, OverflowError, RecursionError) as error:
+            archive = TarReader(file, requires_end_marker=True)
+            for entry in archive:
+                self._extract_entry(archive, entry)
+        except (tarfile.TarError, ValueError, OverflowError) as error:
             raise InvalidArgument(
                 f"the task's archive is damaged: {error}", remedy="Nothing was copied. Try again."
             ) from error
@@ -133,7 +120,7 @@ class _Extractor:
         for parts, entry in reversed(self._directories.items()):
             self._set_attributes(folder.joinpath(*parts), entry)
 
-    def _extract_entry(self, archive: tarfile.TarFile, entry: tarfile.TarInfo) -> None:
+    def _extract_entry(self, archive: TarReader, entry: tarfile.TarInfo) -> None:
         parts = self._parts(entry.name)
         if not parts and entry.isdir():
             return  # `.` is the target itself, which keeps its attributes
@@ -146,7 +133,7 @@ class _Extractor:
         except FileExistsError:
             raise _refused(entry.name, "has the same name as an earlier one") from None
 
-    def _create(self, archive: tarfile.TarFile, entry: tarfile.TarInfo, parts: Parts) -> None:
+    def _create(self, archive: TarReader, entry: tarfile.TarInfo, parts: Parts) -> None:
         path = self._staging.joinpath(*parts)
         if os.path.lexists(path):  # Windows would follow a dangling link even to create a file exclusively
             raise FileExistsError
@@ -154,10 +141,8 @@ class _Extractor:
             path.mkdir(0o700)
             self._directories[parts] = entry
         elif entry.isreg():
-            content = archive.extractfile(entry)
-            assert content is not None, "a regular file has content"
             with path.open("xb") as output:
-                shutil.copyfileobj(content, output, _BUFFER_BYTES)
+                output.writelines(archive.content(entry))
             self._files.add(parts)
             self._set_attributes(path, entry)
         elif entry.islnk():

@@ -16,7 +16,7 @@ from pyswarm.deploy.machines.package_requirements import (
     check_distribution,
     requirements_of,
 )
-from pyswarm.deploy.machines.steps.machine_info import check_package_fits, parse_machine_info
+from pyswarm.deploy.machines.steps.machine_info import check_package_fits, distribution_warnings, parse_machine_info
 
 
 def stored(file: Path, content: bytes) -> Artefact:
@@ -57,7 +57,13 @@ def test_of_a_url_only_the_name_is_known() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "content"), [("p.deb", deb_bytes()[:150]), ("p.tar.gz", b"\x1f\x8b")], ids=["deb", "tar"]
+    ("name", "content"),
+    [
+        ("p.deb", deb_bytes()[:150]),
+        ("p.tar.gz", b"\x1f\x8b"),
+        ("p.tar.gz", gzip.compress(tar_bytes({"a": b"", "b.so": b"\0GLIBC_2.99\0"})[:600])),
+    ],
+    ids=["deb", "tar", "second header"],
 )
 def test_a_truncated_package_is_refused(tmp_path: Path, name: str, content: bytes) -> None:
     with pytest.raises(DeployError, match=f"cannot read the package {name}"):
@@ -81,3 +87,17 @@ def test_an_existing_machine_refuses_a_package_from_a_newer_system(tmp_path: Pat
     artefact = stored(tmp_path / "renamed.deb", content)
     with pytest.raises(DeployError, match=words):
         check_package_fits("w1", info, artefact, requirements_of(artefact))
+
+
+@pytest.mark.parametrize(("python", "glibc"), [("3.12", "2.39"), ("3.14", "2.43")], ids=["24.04", "26.04"])
+def test_an_ubuntu_machine_demands_the_package_for_its_python_and_is_warned_about(
+    tmp_path: Path, python: str, glibc: str
+) -> None:
+    info = parse_machine_info(f"system=Linux\ndistribution=ubuntu\narchitecture=amd64\npythons={python}\nglibc={glibc}")
+    fitting = stored(tmp_path / "fitting.deb", deb_bytes(python=python, glibc=glibc))
+    check_package_fits("w1", info, fitting, requirements_of(fitting))
+    other = stored(tmp_path / "other.deb", deb_bytes(python="3.13"))
+    with pytest.raises(DeployError, match=f"Pass the py{python} package"):
+        check_package_fits("w1", info, other, requirements_of(other))
+    (warning,) = distribution_warnings({"w1": info, "w2": parse_machine_info("distribution=debian")})
+    assert warning == "Ubuntu is the system of w1. pyswarm is untested on Ubuntu."

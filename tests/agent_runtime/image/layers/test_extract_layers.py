@@ -5,17 +5,19 @@ import io
 import os
 import stat
 import tarfile
+from itertools import accumulate
 from pathlib import Path
 
 import pytest
+import zstandard
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from lib.images.oci_images import entry, folder, hard_link, layer_tar, symlink
+from lib.images.oci_images import digest_of, entry, folder, hard_link, layer_tar, symlink
 
 from pyswarm.agent_runtime.image.layers import tar_reader
 from pyswarm.agent_runtime.image.layers.extract import extract
 from pyswarm.agent_runtime.image.layers.file_ops import change_mode
-from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore, diff_id_of
 from pyswarm.agent_runtime.image.layers.safe_paths import DEPTH_MAX, BadLayer
 from pyswarm.agent_runtime.kernel import mounts
 
@@ -165,6 +167,8 @@ def _huge_header() -> bytes:
     [
         pytest.param(b"no tar at all" * 100, id="no archive"),
         pytest.param(layer_tar(entry("a", os.urandom(10_000)))[:3000], id="cut off"),
+        pytest.param(layer_tar(entry("a"), entry("b"))[:600], id="second header cut off"),
+        pytest.param(layer_tar(entry("a"), entry("second")).replace(b"second", b"SECOND"), id="second header damaged"),
         pytest.param(layer_tar(symlink("a", "b"), symlink("b", "a"), entry("a/c")), id="links in a circle"),
         pytest.param(layer_tar(entry("a"), entry("a/b")), id="a file for a directory"),
         pytest.param(layer_tar(entry("x" * 300)), id="a name too long"),
@@ -195,6 +199,18 @@ def test_compression_that_ends_early_is_refused(tmp_path: Path, end: int) -> Non
 
     with pytest.raises(BadLayer):
         LayerStore(tmp_path / "layers").unpack(blob, digest, digest)
+
+
+def test_a_zstd_stream_is_read_across_frames_and_refused_if_it_ends_within_one() -> None:
+    content = os.urandom(20) + bytes(300_000)  # the last blocks are one repeated byte
+    skippable = b"\x50\x2a\x4d\x18\x02\0\0\0ab"
+    frames = [skippable, zstandard.ZstdCompressor(write_checksum=True).compress(content), zstandard.compress(b"end")]
+    stream = b"".join(frames)
+    assert diff_id_of(io.BytesIO(stream)) == digest_of(content + b"end")
+
+    for end in set(range(4, len(stream))) - set(accumulate(map(len, frames))):
+        with pytest.raises(BadLayer, match="truncated"):
+            diff_id_of(io.BytesIO(stream[:end]))
 
 
 def test_more_bytes_or_entries_than_allowed_are_refused(layer: Path, monkeypatch: pytest.MonkeyPatch) -> None:
