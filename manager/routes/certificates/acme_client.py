@@ -29,6 +29,7 @@ from pyswarm.manager.routes.certificates.jobs import (
     PlaceOrder,
     RenewalAdvice,
 )
+from pyswarm.manager.routes.certificates.tls_adapter import TlsAdapter
 from pyswarm.proto.model.routes import AcmeOrder
 
 POLL_SECONDS: Final = 45.0
@@ -91,6 +92,7 @@ class _Network(client.ClientNetwork):
         super().__init__(key, alg=ES256, user_agent="pyswarm", timeout=_REQUEST_SECONDS)
         self.status = 0
         self.retry_after_seconds = 0.0
+        self.session.mount("https://", TlsAdapter())
         self.session.hooks["response"].append(self._remember)
 
     def post(self, *args: Any, **kwargs: Any) -> requests.Response:
