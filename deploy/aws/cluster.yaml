@@ -879,9 +879,9 @@ Resources:
                           file = Path(folder, "pyswarm.deb")
                           fetch(settings, url, sha256, file)
                           try:
-                              apt("--no-upgrade", "btrfs-progs", "restic", seconds=0)
+                              apt("--no-upgrade", "apparmor", "btrfs-progs", "restic", seconds=0)
                           except Failed:
-                              print("pyswarm-install: continuing; cluster volumes need btrfs-progs, and backups restic", flush=True)
+                              print("pyswarm-install: continuing; install apparmor, btrfs-progs and restic later", flush=True)
                           if file.read_bytes().startswith(b"!<arch>"):
                               apt(str(file))
                               return
@@ -1133,9 +1133,9 @@ Resources:
                           file = Path(folder, "pyswarm.deb")
                           fetch(settings, url, sha256, file)
                           try:
-                              apt("--no-upgrade", "btrfs-progs", "restic", seconds=0)
+                              apt("--no-upgrade", "apparmor", "btrfs-progs", "restic", seconds=0)
                           except Failed:
-                              print("pyswarm-install: continuing; cluster volumes need btrfs-progs, and backups restic", flush=True)
+                              print("pyswarm-install: continuing; install apparmor, btrfs-progs and restic later", flush=True)
                           if file.read_bytes().startswith(b"!<arch>"):
                               apt(str(file))
                               return

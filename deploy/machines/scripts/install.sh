@@ -20,5 +20,11 @@ deb() {
   # A new machine has no package lists yet, and one without internet access can skip recommended packages.
   apt_install || { apt-get update -qq; apt_install; } || apt_install --no-install-recommends
 }
-tarball() { tar -xzf "$file" -C "$work" && "$work/pyswarm/install"; }
+# The .deb recommends apparmor. As there, a machine that cannot get it still becomes a node.
+install_apparmor() {
+  grep -qsx Y /sys/module/apparmor/parameters/enabled && ! command -v apparmor_parser && command -v apt-get || return 0
+  set -- env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-remove -o DPkg::Lock::Timeout=300 apparmor
+  "$@" || { apt-get update -qq; "$@"; } || true
+}
+tarball() { install_apparmor; tar -xzf "$file" -C "$work" && "$work/pyswarm/install"; }
 "$1" < /dev/null > "$work/log" 2>&1 9<&- || fail "$(tail -n 12 "$work/log")"

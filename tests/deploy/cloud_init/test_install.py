@@ -138,7 +138,7 @@ def test_a_machine_that_cannot_get_the_volume_tools_is_still_installed(
 
     monkeypatch.setattr(install, "run", run)
     install.install(AWS, server.url, SHA256)
-    assert commands[0][-2:] == ("btrfs-progs", "restic")
+    assert commands[0][-3:] == ("apparmor", "btrfs-progs", "restic")
     assert commands[-1][0].endswith("/pyswarm/install")
 
 
