@@ -9,6 +9,7 @@ from typing import Any
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
+from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.deploy.aws.api import AwsApi, AwsError
 from pyswarm.deploy.aws.config import AwsConfig
 from pyswarm.deploy.aws.groups import instances
@@ -166,7 +167,8 @@ def fetch_package_head(api: AwsApi, url: str) -> tuple[bytes, list[str]]:
         return head, []
     try:
         # Not HEAD: a signed URL is valid for one method only.
-        with urlopen(Request(url, headers={"Range": byte_range}), timeout=_TIMEOUT_SECONDS) as content:
+        request = Request(url, headers={"Range": byte_range})
+        with urlopen(request, timeout=_TIMEOUT_SECONDS, context=client_tls_context()) as content:
             return content.read(DEB_HEAD_BYTES), []
     except (OSError, HTTPException, ValueError) as error:
         if isinstance(error, HTTPError):
@@ -181,7 +183,7 @@ def caller_address(api: AwsApi) -> IPv4Address | None:
     is_aws = api.endpoint("ec2").endswith(".amazonaws.com")
     url = "https://checkip.amazonaws.com/" if is_aws else f"{api.endpoint('ec2')}/checkip"
     try:
-        with urlopen(url, timeout=_TIMEOUT_SECONDS) as response:
+        with urlopen(url, timeout=_TIMEOUT_SECONDS, context=client_tls_context()) as response:
             return IPv4Address(response.read(64).decode().strip())
     except (OSError, HTTPException, ValueError):
         return None

@@ -11,7 +11,7 @@ from pyswarm.common.values.cloud_registries import CloudRegistry, parse_cloud_re
 from pyswarm.deploy.aws.slots import PORT_SLOTS
 from pyswarm.deploy.machines.cloud_options import Access, Ports, access_of, registries_of
 from pyswarm.deploy.machines.interface import Artefact, DeployError, DesiredCluster, Options
-from pyswarm.deploy.machines.package_requirements import DEBIAN_12, DEBIAN_13, UBUNTU_24_04, Distribution
+from pyswarm.deploy.machines.package_requirements import DEBIAN_12, DEBIAN_13, UBUNTU_24_04, UBUNTU_26_04, Distribution
 
 CLUSTER_TAG = "pyswarm:cluster"
 ROLE_TAG = "pyswarm:role"
@@ -36,6 +36,12 @@ SYSTEMS = {
     "ubuntu-24.04": System(
         UBUNTU_24_04,
         "/aws/service/canonical/ubuntu/server/24.04/stable/current/{}/hvm/ebs-gp3/ami-id",
+        "/dev/sda1",
+        "ubuntu",
+    ),
+    "ubuntu-26.04": System(
+        UBUNTU_26_04,
+        "/aws/service/canonical/ubuntu/server/26.04/stable/current/{}/hvm/ebs-gp3/ami-id",
         "/dev/sda1",
         "ubuntu",
     ),

@@ -61,6 +61,7 @@ class AwsProvider:
         artefact = artefact_of(desired)
         head, warnings = checks.fetch_package_head(self._api, artefact.url) if artefact.url else (b"", [])
         check_distribution(requirements_of(artefact, head=head), wanted.system.distribution)
+        warnings += wanted.system.distribution.warnings
         zones = sorted({value for key, value in parameters.items() if key.startswith("Zone")})
         if is_reusable:
             checks.zones_for(self._api, wanted.sizes, among=zones)

@@ -3,6 +3,7 @@
 from pyswarm.deploy.aws.config import SYSTEMS
 from pyswarm.deploy.machines.cloud_options import CLOUD_OPTIONS, LOAD_BALANCER_OPTION, REGISTRY_OPTION
 from pyswarm.deploy.machines.interface import Option, Provider, ProviderContext, ProviderSpec
+from pyswarm.deploy.machines.package_requirements import UBUNTU_IS_UNTESTED
 
 
 def _open(context: ProviderContext) -> Provider:
@@ -24,7 +25,12 @@ SPEC = ProviderSpec(
         Option("manager-size", "Instance type of managers (t3.medium; t4g.medium for Arm).", "TYPE"),
         Option("worker-size", "Instance type of workers; spot can use up to four.", "TYPE", is_repeated=True),
         Option("disk-size", "Size of a worker's disk and of a manager's data volume.", "GIB", default="30"),
-        Option("system", f"{', '.join(SYSTEMS)}. Default: the one that matches the package.", "NAME", is_fixed=True),
+        Option(
+            "system",
+            f"{', '.join(SYSTEMS)}. Default: the one that matches the package. {UBUNTU_IS_UNTESTED}",
+            "NAME",
+            is_fixed=True,
+        ),
         Option("network", "VPC address range: a /16 in 10.0.0.0/9.", "CIDR", "10.0.0.0/16", is_fixed=True),
     ),
     open=_open,

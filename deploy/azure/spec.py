@@ -1,7 +1,9 @@
 """The options of `pyswarm deploy up azure`. Azure's library is imported when the provider is opened."""
 
+from pyswarm.deploy.azure.images import IMAGES
 from pyswarm.deploy.machines.cloud_options import CLOUD_OPTIONS, LOAD_BALANCER_OPTION, REGISTRY_OPTION
 from pyswarm.deploy.machines.interface import Option, Provider, ProviderContext, ProviderSpec
+from pyswarm.deploy.machines.package_requirements import UBUNTU_IS_UNTESTED
 
 
 def _open(context: ProviderContext) -> Provider:
@@ -22,7 +24,14 @@ SPEC = ProviderSpec(
         Option("manager-size", "VM size of new managers.", "SIZE", "Standard_D2s_v5"),
         Option("worker-size", "VM size of new workers.", "SIZE", "Standard_D2s_v5"),
         Option("disk-size", "Size of each node's disk for state, images and volumes.", "GIB", "64", is_fixed=True),
-        Option("image", "VM image with cloud-init and the package's Python.", "URN", "Debian:debian-12:12-gen2:latest"),
+        Option(
+            "image",
+            "VM image with cloud-init and the package's Python, such as "
+            f"{', '.join(f'{x64}latest' for x64, _ in IMAGES.values())}. {UBUNTU_IS_UNTESTED} "
+            "The default is Debian 12.",
+            "URN",
+            "Debian:debian-12:12-gen2:latest",
+        ),
         *CLOUD_OPTIONS,
         LOAD_BALANCER_OPTION,
         REGISTRY_OPTION,

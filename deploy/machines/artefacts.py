@@ -119,9 +119,11 @@ def _fetch(url: str, to: Path) -> None:
     from http.client import HTTPException
     from urllib.request import urlopen
 
+    from pyswarm.common.pki.client_tls import client_tls_context
+
     remedy = "Check the URL, or download the package and pass the local file."
     try:
-        with urlopen(url, timeout=_TIMEOUT_SECONDS) as response, to.open("wb") as file:
+        with urlopen(url, timeout=_TIMEOUT_SECONDS, context=client_tls_context()) as response, to.open("wb") as file:
             while part := response.read(1024**2):
                 file.write(part)
                 if file.tell() > _BYTES_MAX:

@@ -8,26 +8,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from pyswarm.deploy.azure.images import IMAGES, distribution_of
 from pyswarm.deploy.azure.provider.config import AzureConfig
 from pyswarm.deploy.azure.provider.errors import MORE_QUOTA, at
 from pyswarm.deploy.machines.interface import DeployError, Role
-from pyswarm.deploy.machines.package_requirements import (
-    DEBIAN_12,
-    DEBIAN_13,
-    UBUNTU_24_04,
-    Requirements,
-    check_distribution,
-)
+from pyswarm.deploy.machines.package_requirements import Requirements, check_distribution
 
 ADDRESS_QUOTAS = ("publicipaddresses", "ipv4standardskupublicipaddresses", "standardskupublicipaddresses")
 """A Standard public address counts against each of these that the subscription has."""
-
-_IMAGES = {
-    DEBIAN_12: ("Debian:debian-12:12-gen2:", "Debian:debian-12:12-arm64:"),
-    UBUNTU_24_04: ("Canonical:ubuntu-24_04-lts:server:", "Canonical:ubuntu-24_04-lts:server-arm64:"),
-    DEBIAN_13: ("Debian:debian-13:13-gen2:", "Debian:debian-13:13-arm64:"),
-}
-"""The x64 image and the Arm image. The Python, C library and architecture of other images are unknown."""
 
 
 @dataclass(frozen=True)
@@ -104,7 +92,7 @@ def check_size(sizes: Mapping[str, Size], config: AzureConfig, role: Role, *, pa
             f"{region} has no {name} for this subscription in zone {', '.join(lacking)}",
             remedy=f"{another} Or pass --zones {','.join(sorted(size.zones)) or 'none'}.",
         )
-    images = next((each for each in _IMAGES.values() if config.image.startswith(each)), None)
+    images = next((each for each in IMAGES.values() if config.image.startswith(each)), None)
     if images and not config.image.startswith(images[size.is_arm]):
         raise DeployError(
             f"the image {config.image} does not run on {size.name}", remedy=f"Pass --image {images[size.is_arm]}latest."
@@ -113,16 +101,16 @@ def check_size(sizes: Mapping[str, Size], config: AzureConfig, role: Role, *, pa
 
 def check_package(image: str, requirements: Requirements) -> None:
     """Raise if the package cannot be installed on the image, and name an image that fits if there is one."""
-    distribution = next((each for each, images in _IMAGES.items() if image.startswith(images)), None)
+    distribution = distribution_of(image)
     if distribution is None:
         return
-    fitting = next((each for each in _IMAGES if each.python == requirements.python), distribution)
+    fitting = next((each for each in IMAGES if each.python == requirements.python), distribution)
     check_distribution(requirements, fitting)
     if fitting != distribution:
-        is_arm = image.startswith(_IMAGES[distribution][1])
+        is_arm = image.startswith(IMAGES[distribution][1])
         raise DeployError(
             f"the image {image} has Python {distribution.python}, and the package is for {requirements.python}",
-            remedy=f"Pass --image {_IMAGES[fitting][is_arm]}latest.",
+            remedy=f"Pass --image {IMAGES[fitting][is_arm]}latest.",
         )
 
 

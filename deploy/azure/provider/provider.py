@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from pyswarm.deploy.azure.images import distribution_of
 from pyswarm.deploy.azure.provider import (
     capacity,
     customizations,
@@ -55,6 +56,8 @@ class AzureProvider:
             ]
         else:
             warnings = self._check_resources(config, desired)
+        if distribution := distribution_of(config.image):
+            warnings += distribution.warnings
         if desired.managers > 1 and len(config.zones) < 3:
             warnings.append("with fewer than three zones, the outage of one can stop a majority of the managers")
         return [*warnings, *token_claims.warnings(self._rest.token(MANAGEMENT), config.access.admin_from)]

@@ -6,15 +6,18 @@ It knows no specific resources. A token for the resource manager is only ever se
 import http.client
 import json
 import os
+import ssl
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from email.message import Message
+from functools import cache
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
+from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.deploy.azure.provider.errors import RETRY_REMEDY, AzureError, at
 from pyswarm.deploy.machines.interface import DeployError
 
@@ -170,11 +173,16 @@ class RestClient:
             self.pause(min(float(retry_after), 60.0) if retry_after.isdecimal() else POLL_SECONDS)
 
 
+@cache
+def _tls_context() -> ssl.SSLContext:
+    return client_tls_context()
+
+
 def _urlopen(request: urllib.request.Request) -> AzureResponse:
     # The timeout covers the whole upload: a package may go over a 20 kB/s link.
     seconds = 60 + int(len(request.data) if isinstance(request.data, bytes) else 0) / 20_000
     try:
-        with urllib.request.urlopen(request, timeout=seconds) as response:
+        with urllib.request.urlopen(request, timeout=seconds, context=_tls_context()) as response:
             return AzureResponse(response.status, response.headers, response.read())
     except urllib.error.HTTPError as error:
         with error:

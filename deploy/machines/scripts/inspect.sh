@@ -1,5 +1,6 @@
 # Print the machine's properties for steps/machine_info.py. Changes nothing.
 echo "system=$(uname -s)"
+echo "distribution=$(sed -n 's/^ID=//p' /etc/os-release 2> /dev/null | tr -d '"')"
 echo "processor=$(uname -m)"
 echo "pythons=$(cd /usr/bin && for each in python3.[0-9][0-9]; do [ ! -x "$each" ] || printf '%s ' "${each#python}"; done)"
 echo "glibc=$(getconf GNU_LIBC_VERSION 2> /dev/null | sed 's/.* //')"

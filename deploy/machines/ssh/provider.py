@@ -21,7 +21,7 @@ from pyswarm.deploy.machines.ssh.hosts import (
     node_address,
 )
 from pyswarm.deploy.machines.steps.deployment import checked_output, inspect_machine, run_parallel
-from pyswarm.deploy.machines.steps.machine_info import MachineInfo, check_package_fits
+from pyswarm.deploy.machines.steps.machine_info import MachineInfo, check_package_fits, distribution_warnings
 from pyswarm.proto.errors import Unreachable
 
 _RELEASE_SECONDS = 1800.0
@@ -49,7 +49,7 @@ class SshProvider:
             run_parallel(hosts, lambda host: self._check_host(host, known.get(host.destination), desired))
         )
         check_distinct([*self._claimed.hosts, *(host for host in self._checked if host.destination not in known)])
-        return [
+        return distribution_warnings({host.destination: info for host, info in self._checked.items()}) + [
             f"{host.destination} has pyswarm {info.version} already. It gets this package, and keeps it after `down`."
             for host, info in self._checked.items()
             if info.version and not info.owner

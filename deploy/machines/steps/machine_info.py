@@ -2,10 +2,11 @@
 
 import json
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from pyswarm.deploy.machines.interface import Artefact, DeployError
-from pyswarm.deploy.machines.package_requirements import Requirements, check_glibc
+from pyswarm.deploy.machines.package_requirements import UBUNTU_IS_UNTESTED, Requirements, check_glibc
 
 _BUILT_FOR = re.compile(r"-py3\.[0-9]{1,3}[-_]([a-z0-9_]{1,20})\.(?:deb|tar\.gz)$")
 UNREADABLE = "unreadable"
@@ -28,6 +29,8 @@ class MachineInfo:
     cluster_id: str = ""
     is_manager: bool = False
     glibc: str = ""
+    distribution: str = ""
+    """`ID` of os-release."""
 
     def has(self, artefact: Artefact) -> bool:
         return self.installed == f"{artefact.sha256} {self.version}"
@@ -53,7 +56,13 @@ def parse_machine_info(output: str) -> MachineInfo:
         cluster_id=cluster_id,
         is_manager=role == "manager",
         glibc=fields.get("glibc", ""),
+        distribution=fields.get("distribution", ""),
     )
+
+
+def distribution_warnings(machines: Mapping[str, MachineInfo]) -> list[str]:
+    names = [name for name, info in machines.items() if info.distribution == "ubuntu"]
+    return [f"Ubuntu is the system of {', '.join(names)}. {UBUNTU_IS_UNTESTED}"] if names else []
 
 
 def kind_of(artefact: Artefact) -> str:
@@ -82,7 +91,7 @@ def check_package_fits(machine: str, info: MachineInfo, artefact: Artefact, requ
         usable = [each for each in info.pythons if each != "3.10"]
         raise DeployError(
             f"the package is for Python {python}, and {machine} has {', '.join(info.pythons) or 'none'} in /usr/bin",
-            remedy=f"Build one with `make package PYTHONS=python{usable[-1]}`."
+            remedy=f"Pass the py{usable[-1]} package. `make package PYTHONS=python{usable[-1]}` builds it."
             if usable
             else f"Install python{python} there.",
         )

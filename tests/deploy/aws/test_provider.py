@@ -268,6 +268,12 @@ def test_a_package_from_a_newer_system_is_refused_as_a_file_and_in_s3(aws: AwsMo
         deployment.provider().check(deployment.desired_state(content=deb_bytes(python="3.14"), name="renamed.deb"))
 
 
+def test_a_package_for_ubuntu_is_accepted_with_a_warning(deployment: Deployment) -> None:
+    content = deb_bytes(python="3.14", glibc="2.43")
+    warnings = deployment.provider().check(deployment.desired_state(content=content, name="pyswarm_1-py3.14_amd64.deb"))
+    assert warnings == ["the machines run Ubuntu 26.04. pyswarm is untested on Ubuntu."]
+
+
 def test_the_free_plan_gets_only_its_sizes(aws: AwsMock, deployment: Deployment) -> None:
     aws.plan = "FREE"
     with pytest.raises(DeployError, match=r"cannot launch t3.medium\n.* one of t3.micro, t3.small, c7i-flex.large, or"):
