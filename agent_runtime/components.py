@@ -13,6 +13,7 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.bundle.build import HostInfo, limits_of
 from pyswarm.agent_runtime.container.adoption import Adoption
+from pyswarm.agent_runtime.container.apparmor import AppArmorProfiles
 from pyswarm.agent_runtime.container.containers import Containers
 from pyswarm.agent_runtime.container.events import Events
 from pyswarm.agent_runtime.container.exits import ExitHandler
@@ -46,6 +47,7 @@ from pyswarm.agent_runtime.volume.mounter import KernelMounter
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.node.apparmor import HostAppArmor
 from pyswarm.common.node.data_root import prepare_data_root
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.procfs import machine_identity
@@ -135,7 +137,10 @@ async def assemble(
         links=Path(host.pool_links),
         dedicated_mount=config.volumes_pool,
     )
-    preparer = Preparer(state, cgroups, filters, volumes, pool_mounts, host, init_layers, view, protection.caps)
+    apparmor = AppArmorProfiles(HostAppArmor(), SYSTEM_CLOCK)
+    preparer = Preparer(
+        state, cgroups, filters, volumes, pool_mounts, host, init_layers, apparmor, view, protection.caps
+    )
     persistent_volumes = PersistentVolumes(preparer, inventory, private=Path(host.secrets))
     locks = ContainerLocks(inventory, tasks)
     mounted = MountedVolumes(volumes, KernelMounter(), Plugins(str(paths.volumes)), tasks)

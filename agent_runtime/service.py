@@ -66,6 +66,7 @@ class RuntimeService(rpc.RuntimeServicer):
         self._volumes = volumes
         self._missing_features = sorted(missing_features(parts.cgroups))
         self._cgroup_version = parts.cgroups.layout.version
+        self._apparmor = parts.preparer.apparmor
         self._tasks = tasks
 
     async def GetVersion(self, request: pb.GetVersionRequest, context: Any) -> pb.RuntimeVersion:
@@ -75,6 +76,7 @@ class RuntimeService(rpc.RuntimeServicer):
             kernel=os.uname().release,
             lacks=self._missing_features,
             features=RUNTIME_FEATURES,
+            apparmor=self._apparmor.status(),
             capacity=types.Resources(
                 nano_cpus=len(os.sched_getaffinity(0)) * 1_000_000_000,
                 memory_bytes=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),

@@ -86,8 +86,13 @@ def join_new_keyring(w: Writer) -> None:
 
 
 def apply_apparmor_profile(w: Writer, process: Process) -> None:
-    """Make execve switch to the AppArmor profile. Must run while /proc is still the host's."""
-    if process.apparmor_profile in ("", "unconfined"):
+    """Make execve switch to the AppArmor profile. Even `unconfined` has an effect: no profile then attaches to
+    the first program by its path.
+
+    Must run while /proc is still the host's, and before capabilities are dropped: without CAP_MAC_OVERRIDE, Ubuntu's
+    kernel stacks the profile instead of switching to it.
+    """
+    if not process.apparmor_profile:
         return
     w.field, file = "process.apparmorProfile", w.new_slot()
     command = f"exec {process.apparmor_profile}".encode()

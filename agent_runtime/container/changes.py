@@ -31,6 +31,7 @@ class Started(StateChange, frozen=True):
     started_at: float
     etc_directory: str = ""
     health: pb.ContainerHealth | None = None
+    apparmor_profile: str = ""
 
 
 class HasExited(StateChange, frozen=True):

@@ -223,7 +223,7 @@ class Containers:
         root = self._state.root
         etc_directory = etc_mounts.owner_directory(root, entry.record.config) or f"{root}/{entry.record.id}"
         health = pb.ContainerHealth(status="starting") if has_health_check else None
-        change = Started(started.process, started.at, etc_directory, health)
+        change = Started(started.process, started.at, etc_directory, health, entry.prepared_apparmor_profile)
         self._exit_handler.follow_up(entry, self._inventory.apply(entry, change))
 
     async def note_failed_start(self, container_id: str, reason: str) -> pb.Container:

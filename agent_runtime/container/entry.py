@@ -67,6 +67,8 @@ class Entry:
         """The reason to report for its exit, if it did not exit by itself."""
         self.spec: Spec | None = None
         """The spec built at creation; None once it has been used, or in a later daemon."""
+        self.prepared_apparmor_profile = ""
+        """The profile that its held or starting process will get."""
         self._target = target_for(record, directory / "log", tasks)
         self.directory = directory
         self._tasks = tasks

@@ -201,8 +201,11 @@ class Launcher:
             prepare = partial(self._preparer.prepare, record, spec, held=held, stdin=stdin)
             if record.config.fs_group:
                 # Applying it to a large volume takes minutes, for which no other start or exec may wait.
-                return await run_in_dedicated_thread(prepare, name="fs-group")
-            return await asyncio.to_thread(prepare)
+                prepared = await run_in_dedicated_thread(prepare, name="fs-group")
+            else:
+                prepared = await asyncio.to_thread(prepare)
+            entry.prepared_apparmor_profile = prepared.spec.process.apparmor_profile
+            return prepared
         except BaseException:
             await self._volumes.release(record.id)
             raise

@@ -20,6 +20,7 @@ from pyswarm.agent_runtime.bundle.program_cache import program_for
 from pyswarm.agent_runtime.bundle.rootfs import with_links_followed
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
 from pyswarm.agent_runtime.container import descriptors as opening
+from pyswarm.agent_runtime.container.apparmor import AppArmorProfiles
 from pyswarm.agent_runtime.container.logs.format import STDIN, STREAMS
 from pyswarm.agent_runtime.container.mounts import etc_mounts, volume_setup
 from pyswarm.agent_runtime.container.mounts.init_layers import InitLayers
@@ -100,6 +101,7 @@ class Preparer:
     pool_mounts: PoolMounts
     host: build.HostInfo
     init_layers: InitLayers
+    apparmor: AppArmorProfiles
     view: CgroupView | None = None
     caps: ContainerCaps | None = None
     build_step_extras: dict[str, BuildStepExtras] = field(default_factory=dict, init=False, compare=False)
@@ -110,7 +112,7 @@ class Preparer:
     def privileges(self) -> "PrivilegeSetup":
         from pyswarm.agent_runtime.container.privileges import PrivilegeSetup
 
-        return PrivilegeSetup(self.cgroups, self.state, self.host, self.caps)
+        return PrivilegeSetup(self.cgroups, self.state, self.host, self.caps, has_apparmor=self.apparmor.is_enabled)
 
     def spec_of(self, container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any]) -> Spec:
         """Return the spec of a new container. Raises InvalidArgument for one that could never start on this node."""
@@ -148,6 +150,11 @@ class Preparer:
         config = record.current_config
         if built is None or record.limits is not None:
             built = build.build(record.id, config, record.created.image, self.host)
+        if self.apparmor.is_enabled:
+            process = msgspec.structs.replace(
+                built.process, apparmor_profile=self.apparmor.profile_for(config.confinement)
+            )
+            built = msgspec.structs.replace(built, process=process)
         opened: list[int] = []
         try:
             devices = self.privileges.make_cgroup(record.id, config) if _has_custom_privileges(config) else None

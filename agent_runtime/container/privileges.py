@@ -38,16 +38,18 @@ from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-_HAS_APPARMOR = Path("/sys/module/apparmor/parameters/enabled")
 _compiling = threading.Lock()
 
 
 class PrivilegeSetup:
-    def __init__(self, cgroups: Cgroups, state: StateDirectory, host: HostInfo, caps: ContainerCaps | None) -> None:
+    def __init__(
+        self, cgroups: Cgroups, state: StateDirectory, host: HostInfo, caps: ContainerCaps | None, *, has_apparmor: bool
+    ) -> None:
         self._cgroups = cgroups
         self._state = state
         self._host = host
         self._caps = caps
+        self._has_apparmor = has_apparmor
 
     @cached_property
     def lacks(self) -> frozenset[str]:
@@ -60,8 +62,7 @@ class PrivilegeSetup:
         self._check_tuning(from_message(config.tuning, Tuning), config.limits)
         if wanted.seccomp not in ("", UNCONFINED):
             seccomp_of(wanted.seccomp, (), n.ARCHITECTURE, kernel_version())
-        is_named = wanted.apparmor not in ("", UNCONFINED)
-        if is_named and not (_HAS_APPARMOR.exists() and _HAS_APPARMOR.read_text().startswith("Y")):
+        if wanted.apparmor not in ("", UNCONFINED) and not self._has_apparmor:
             raise InvalidArgument(
                 f"the AppArmor profile {wanted.apparmor} cannot be applied: this node has no AppArmor",
                 remedy="Omit the profile, or boot the node with AppArmor.",

@@ -114,6 +114,8 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     mounts: tuple[pb.EffectiveMount, ...] = ()
     etc_directory: str = ""
     """Where the files behind its /etc/hosts, /etc/hostname and /etc/resolv.conf are, once it has been started."""
+    apparmor_profile: str = ""
+    """The profile that its latest start applied."""
 
     def matches_request(self, config: pb.ContainerConfig) -> bool:
         return fingerprint(config) == self.created.request if self.created.request else config == self.config
@@ -213,6 +215,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
             mounts=self.mounts,
             was_stopped=self.was_stopped,
             etc_directory=self.etc_directory,
+            apparmor_profile=self.apparmor_profile,
         )
         if self.tuning is not None:
             message.config.tuning.CopyFrom(self.tuning)

@@ -70,6 +70,16 @@ class ProcessRecord(msgspec.Struct, frozen=True):
         return ProcessId(self.pid, self.start_ticks)
 
 
+class _SpecProcess(msgspec.Struct, frozen=True, rename="camel"):
+    apparmor_profile: str = ""
+
+
+class _SpecExcerpt(msgspec.Struct, frozen=True):
+    """The part of config.json that the container's record repeats."""
+
+    process: _SpecProcess = _SpecProcess()
+
+
 _TORN_PROCESS_RECORD = ProcessRecord(pid=0, start_ticks=0, started_at=0.0, machine="")
 """Stands in for a torn process.json: the container was started, and only a host crash can have torn the file."""
 
@@ -228,6 +238,7 @@ class StateDirectory:
             limits=limits,
             tuning=tuning,
             oom_kills=_read(path / lives.OOM_KILLS_FILE, int) or 0,
+            apparmor_profile=(_read(path / SPEC_FILE, _SpecExcerpt) or _SpecExcerpt()).process.apparmor_profile,
         )
         if config.restartable:
             record = lives.load_into(path, record)

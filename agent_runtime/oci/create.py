@@ -32,7 +32,7 @@ from pyswarm.agent_runtime.kernel.mounts import kernel_mounts_outside
 from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace, own_capabilities
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links, read_file
 from pyswarm.agent_runtime.oci import abandoned, hooks, scope, seccomp_listener, terminal
-from pyswarm.agent_runtime.oci.apparmor import refuse_without_apparmor
+from pyswarm.agent_runtime.oci.apparmor import with_checked_profile
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.cgroup_path import choose_path
 from pyswarm.agent_runtime.oci.launch import Child, clone, set_from_outside, steps_of, synchronize
@@ -78,11 +78,11 @@ def load(path: Path, warn: Callable[[str], None]) -> Spec:
             remedy="Give the directory with the config.json as --bundle; `pyswarm-oci spec` writes one.",
         ) from error
     spec = decode(content)
-    refuse_without_apparmor(spec.process)
+    process = with_checked_profile(spec.process)
     sets, warnings = grantable(spec.process.capabilities, grantable_capabilities())
     for warning in warnings:
         warn(f"config.json: process.capabilities: {warning}")
-    return msgspec.structs.replace(spec, process=msgspec.structs.replace(spec.process, capabilities=sets))
+    return msgspec.structs.replace(spec, process=msgspec.structs.replace(process, capabilities=sets))
 
 
 def decode(content: bytes) -> Spec:

@@ -23,7 +23,7 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.process import exit_code, open_pidfd
 from pyswarm.agent_runtime.kernel.rootfs_files import read_file
 from pyswarm.agent_runtime.oci import seccomp_listener, terminal
-from pyswarm.agent_runtime.oci.apparmor import refuse_without_apparmor
+from pyswarm.agent_runtime.oci.apparmor import with_checked_profile
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.cgroup_path import folders_to_join
 from pyswarm.agent_runtime.oci.create import (
@@ -85,7 +85,7 @@ def execute(root: StateRoot, container: Container, wanted: ExecOptions, warn: Ca
     spec = root.config(container.id)
     process = process_of(spec, wanted)
     validate_process(process)
-    refuse_without_apparmor(process)
+    process = with_checked_profile(process)
     sets, warnings = grantable(process.capabilities, grantable_capabilities())
     for warning in warnings:
         warn(f"process.capabilities: {warning}")

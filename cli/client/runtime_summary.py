@@ -18,18 +18,23 @@ TIMEOUT_SECONDS = 3.0
 
 
 async def runtime_summary(settings: Settings) -> dict[str, Any]:
-    """Return the runtime's version and its numbers of containers and images, under the names of `docker info`."""
-    from pyswarm.common.docker_api.info import container_counts
+    """Return the runtime's version, security options and numbers of containers and images, as in `docker info`."""
+    from pyswarm.common.docker_api.info import container_counts, security_options
     from pyswarm.proto.v1 import runtime_pb2 as pb
 
     try:
         async with _runtime(settings) as runtime:
-            version = (await runtime.GetVersion(pb.GetVersionRequest())).version
+            version = await runtime.GetVersion(pb.GetVersionRequest())
             containers = (await runtime.ListContainers(pb.ListContainersRequest())).containers
             images = (await runtime.ListImages(pb.ListImagesRequest())).images
     except (SwarmError, TimeoutError):
         return {}
-    return {**container_counts(containers), "Images": len(images), "ServerVersion": version}
+    return {
+        **container_counts(containers),
+        "Images": len(images),
+        "ServerVersion": version.version,
+        "SecurityOptions": security_options(version),
+    }
 
 
 async def runtime_version(settings: Settings) -> str:

@@ -9,6 +9,7 @@ import click
 from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.doctor.apparmor_findings import apparmor_findings
 from pyswarm.cli.doctor.backup_findings import backup_findings, cluster_volume_findings, pool_findings
 from pyswarm.cli.doctor.cluster_findings import connectivity_findings, node_findings
 from pyswarm.cli.doctor.facts import Finding
@@ -51,7 +52,8 @@ def doctor(
     from pyswarm.cli.doctor.probe_node import gather_facts
 
     facts = run(gather_facts(settings, remotes, data_path_port=data_path_port))
-    findings = [*machine_findings(facts), *node_findings(facts), *connectivity_findings(facts)]
+    findings = [*machine_findings(facts), *apparmor_findings(facts.apparmor)]
+    findings += [*node_findings(facts), *connectivity_findings(facts)]
     findings += pool_findings(facts.pool)
     findings += backup_findings(facts.backups)
     findings += cluster_volume_findings(facts.backups, facts.nodes_without_btrfs)

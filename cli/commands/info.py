@@ -55,6 +55,7 @@ async def _info(settings: Settings) -> dict[str, Any]:
     effective = settings_in_force(settings.paths)
     details = {**node_info(status), **await runtime_summary(settings), "Warnings": list(effective.warnings)}
     if status.get("engine_address"):
+        details.pop("SecurityOptions", None)  # they describe pyswarm's runtime
         details |= engine_node_settings_info(effective.settings)
     else:
         details |= settings_info(effective.settings, data_root=str(settings.paths.data_root))

@@ -45,6 +45,14 @@ class Pool(NamedTuple):
     has_programs: bool = True
 
 
+class AppArmorFacts(NamedTuple):
+    """`obstacle`: why containers do not get the default profile. `has_host_profiles`: other profiles are loaded."""
+
+    obstacle: Problem | None
+    has_host_profiles: bool
+    containers_without_profile: tuple[str, ...] = ()
+
+
 class Chain(NamedTuple):
     """An nftables chain whose default policy is drop."""
 
@@ -150,5 +158,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     routes: RouteOverview = RouteOverview()
     """On a manager: the cluster's routes and their certificates."""
     pool: Pool = Pool()
+    apparmor: AppArmorFacts | None = None
+    """None if AppArmor is off, or the node uses Docker Engine."""
     nodes_without_btrfs: tuple[str, ...] = ()
     """On a manager: the names of the nodes with pyswarm's runtime that cannot hold cluster volumes."""

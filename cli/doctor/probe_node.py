@@ -15,12 +15,14 @@ from pyswarm.cli.client.runtime import runtime_channel
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.doctor.conditions import list_nodes, other_nodes_conditions, probe_node
 from pyswarm.cli.doctor.facts import Facts, Node, Pool, Problem, StoredNodeStatus
+from pyswarm.cli.doctor.probe_apparmor import probe_apparmor
 from pyswarm.cli.doctor.probe_machine import probe_machine
 from pyswarm.cli.doctor.probe_manager import RESPONSE_TIMEOUT_SECONDS, probe_manager
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.backup_problems import BackupOverview
 from pyswarm.cli.view.routes import RouteOverview
+from pyswarm.common.node.apparmor import HostAppArmor
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.node_names import node_name
@@ -63,6 +65,9 @@ async def gather_facts(settings: Settings, remotes: Sequence[str], *, data_path_
         backups=await _backups(settings) if nodes else BackupOverview(),
         routes=await _routes(settings) if nodes else RouteOverview(),
         pool=await _pool(settings) if machine.is_root else Pool(),
+        apparmor=await probe_apparmor(settings, HostAppArmor())
+        if machine.is_root and not node.engine_address
+        else None,
         nodes_without_btrfs=tuple(
             node_name(each)
             for each in nodes

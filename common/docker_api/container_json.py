@@ -61,7 +61,7 @@ def inspect_json(
         "Platform": "linux",
         "MountLabel": "",
         "ProcessLabel": "",
-        "AppArmorProfile": container.config.confinement.apparmor,
+        "AppArmorProfile": container.apparmor_profile or container.config.confinement.apparmor,
         "ExecIDs": list(exec_ids) or None,
         "HostConfig": host_config_json(spec, host, version),
         "GraphDriver": {"Data": {}, "Name": STORAGE_DRIVER},

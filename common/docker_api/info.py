@@ -44,7 +44,6 @@ def info_json(
 ) -> Json:
     """Return all but `Swarm` and `Warnings`."""
     pools = [{"Base": pool.base, "Size": pool.size} for pool in settings.default_address_pools]
-    is_v2 = "2" in runtime.cgroup_version
     return {
         "ID": machine.id,
         **container_counts(containers),
@@ -65,7 +64,7 @@ def info_json(
         "SystemTime": rfc3339(now),
         "LoggingDriver": settings.log_driver,
         "CgroupDriver": "cgroupfs",
-        "CgroupVersion": "2" if is_v2 else "1",
+        "CgroupVersion": "2" if _has_cgroup_v2(runtime) else "1",
         "KernelVersion": runtime.kernel,
         "OperatingSystem": machine.os_release.get("PRETTY_NAME", "Linux"),
         "OSVersion": machine.os_release.get("VERSION_ID", ""),
@@ -92,9 +91,21 @@ def info_json(
         "DefaultRuntime": "runc",
         "LiveRestoreEnabled": True,
         **dict.fromkeys(("ContainerdCommit", "RuncCommit", "InitCommit"), _NO_COMMIT),
-        "SecurityOptions": ["name=seccomp,profile=builtin", *(["name=cgroupns"] if is_v2 else [])],
+        "SecurityOptions": security_options(runtime),
         **({"DefaultAddressPools": pools} if pools else {}),
     }
+
+
+def security_options(runtime: pb.RuntimeVersion) -> list[str]:
+    return [
+        *(["name=apparmor"] if runtime.apparmor.default_profile else []),
+        "name=seccomp,profile=builtin",
+        *(["name=cgroupns"] if _has_cgroup_v2(runtime) else []),
+    ]
+
+
+def _has_cgroup_v2(runtime: pb.RuntimeVersion) -> bool:
+    return "2" in runtime.cgroup_version
 
 
 def container_counts(containers: Iterable[pb.Container]) -> dict[str, int]:

@@ -13,6 +13,8 @@ OF_CONTAINER: Final = "container:"
 """Namespace modes: the host's, or with this prefix and an id another container's. Empty means a private one."""
 
 UNCONFINED: Final = "unconfined"
+DEFAULT_APPARMOR_PROFILE: Final = "pyswarm-default"
+"""Not Docker's name, because loading a profile replaces the one of the same name, and Docker may share the machine."""
 
 GPU: Final = "gpu"
 """The capability of a GPU request, and the kind of generic resource as which GPUs are assigned."""

@@ -145,6 +145,9 @@ class ExecLauncher:
             base = msgspec.structs.replace(
                 base, capabilities=Capabilities(bounding=tuple(sorted(self._preparer.host.capabilities)))
             )
+        if base.apparmor_profile:
+            # Not in a container that was started without one: the exec could not signal or trace its processes.
+            base = msgspec.structs.replace(base, apparmor_profile=self._apparmor_profile(record))
         process = _process(base, config, resolved_user, has_own_home=has_own_home)
         if config.tty and (devpts := terminals.devpts_of(root)) is not None:
             streams.move_terminal(close_later(devpts))
@@ -167,6 +170,12 @@ class ExecLauncher:
         slots = [pidfd, *streams.child_ends, *files]
         assert len(slots) == handover.count
         return process, program, [*first, *slots], clone_cgroup is not None
+
+    def _apparmor_profile(self, record: ContainerRecord) -> str:
+        try:
+            return self._preparer.apparmor.profile_for(record.config.confinement)
+        except FailedPrecondition as error:
+            raise CannotExecute(error.message, 128) from error
 
     def _user(self, wanted: str, groups: Sequence[str], root: int) -> users.ResolvedUser:
         passwd, group = (rootfs_files.read_file(root, path) for path in ("/etc/passwd", "/etc/group"))

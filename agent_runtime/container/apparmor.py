@@ -1,0 +1,122 @@
+"""Keep the default AppArmor profile loaded, and choose the profile of each new process. Blocking and thread-safe.
+
+The profile is loaded for the first container that needs it. It is never unloaded, because that would unconfine running
+containers, including those of other nodes on the same kernel. `bundle/drop_privileges.py` applies a profile.
+"""
+
+import subprocess
+import threading
+
+from pyswarm.agent_runtime.bundle.apparmor_profile import PROFILE_TEXT
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
+from pyswarm.common.node.apparmor import PARSER, AppArmorObstacle, HostAppArmor, confining_profile, find_obstacle
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE, UNCONFINED
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1 import types_pb2 as types
+
+log = get_logger(__name__)
+
+PARSER_TIMEOUT_SECONDS = 30.0
+RETRY_SECONDS = 60.0
+"""How long containers start without running a parser that has failed."""
+
+
+class AppArmorProfiles:
+    def __init__(self, host: HostAppArmor, clock: Clock) -> None:
+        self._host = host
+        self._clock = clock
+        self.is_enabled = host.is_enabled()
+        """Fixed at boot."""
+        self._daemon_profile = confining_profile(host.label_of("self")) if self.is_enabled else ""
+        self._lock = threading.Lock()
+        self._has_loaded = False
+        """Until this daemon has loaded the profile, the kernel may have another release's text."""
+        self._load_failure: AppArmorObstacle | None = None
+        self._retry_at = 0.0
+        self._logged_obstacle: AppArmorObstacle | None = None
+
+    def profile_for(self, confinement: types.Confinement) -> str:
+        """Return the profile to apply to a new process of a container, or "" to leave its label alone.
+
+        Call only if AppArmor `is_enabled`. A container that names no profile runs without one if the default cannot be
+        loaded. Raises FailedPrecondition if a named profile is missing.
+        """
+        wanted = confinement.apparmor or (UNCONFINED if confinement.privileged else "")
+        if wanted == UNCONFINED:
+            return "" if self._daemon_profile else UNCONFINED
+        if wanted in ("", DEFAULT_APPARMOR_PROFILE) and self._ensure_default():
+            return DEFAULT_APPARMOR_PROFILE
+        if not wanted:
+            return ""
+        # Stacks and namespaces are not listed under the name that selects them; the kernel checks those.
+        is_plain = "//&" not in wanted and not wanted.startswith((":", "&"))
+        if is_plain and (loaded := self._host.loaded_profiles()) is not None and wanted not in loaded:
+            # A task's status has no field for a remedy, so it goes into the message.
+            raise FailedPrecondition(
+                f"the AppArmor profile {wanted} is not loaded on this node. Load it with `{PARSER} -r FILE`, or "
+                "choose one that `aa-status` lists.",
+                remedy="",
+            )
+        return wanted
+
+    def status(self) -> pb.AppArmorStatus | None:
+        """Return whether new containers get the default profile; None if AppArmor is off."""
+        if not self.is_enabled:
+            return None
+        if (obstacle := self._obstacle(self._host.loaded_profiles())) is not None:
+            return pb.AppArmorStatus(reason=obstacle.reason, remedy=obstacle.remedy)
+        return pb.AppArmorStatus(default_profile=DEFAULT_APPARMOR_PROFILE)
+
+    def _obstacle(self, loaded: frozenset[str] | None) -> AppArmorObstacle | None:
+        has_parser = self._host.parser() is not None
+        obstacle = find_obstacle(loaded=loaded, has_parser=has_parser, daemon_profile=self._daemon_profile)
+        return obstacle or (None if DEFAULT_APPARMOR_PROFILE in (loaded or ()) else self._load_failure)
+
+    def _ensure_default(self) -> bool:
+        with self._lock:
+            # Checked for every process, because `aa-remove-unknown` and `aa-teardown` unload the profile.
+            loaded = self._host.loaded_profiles()
+            if self._has_loaded and DEFAULT_APPARMOR_PROFILE in (loaded or ()):
+                return True
+            parser = self._host.parser()
+            may_load = loaded is not None and not self._daemon_profile and self._clock.monotonic() >= self._retry_at
+            if parser is not None and may_load:
+                self._load(parser)
+                loaded = self._host.loaded_profiles()
+            obstacle = self._obstacle(loaded)
+            if obstacle is not None and obstacle != self._logged_obstacle:
+                log.warning("containers run without the default AppArmor profile", **obstacle._asdict())
+            self._logged_obstacle = obstacle
+            return obstacle is None and DEFAULT_APPARMOR_PROFILE in (loaded or ())
+
+    def _load(self, parser: str) -> None:
+        error = _run_parser(parser)
+        if error is None:
+            self._has_loaded, self._load_failure = True, None
+            log.info("loaded the default AppArmor profile", profile=DEFAULT_APPARMOR_PROFILE)
+            return
+        log.error("failed to load the default AppArmor profile", profile=DEFAULT_APPARMOR_PROFILE, error=error)
+        self._retry_at = self._clock.monotonic() + RETRY_SECONDS
+        self._load_failure = AppArmorObstacle(
+            f"{PARSER} failed: {error}",
+            "Reinstall AppArmor 3 or later: `apt-get install --reinstall apparmor`. Later starts try again.",
+        )
+
+
+def _run_parser(parser: str) -> str | None:
+    """Load or replace the default profile; return the error if that fails."""
+    try:
+        result = subprocess.run(
+            [parser, "--replace", "--skip-cache"],
+            input=PROFILE_TEXT.encode(),
+            capture_output=True,
+            timeout=PARSER_TIMEOUT_SECONDS,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return str(error)
+    if result.returncode == 0:
+        return None
+    return " ".join(result.stderr.decode(errors="replace").split()) or f"exit status {result.returncode}"

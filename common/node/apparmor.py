@@ -1,0 +1,78 @@
+"""Read the state of AppArmor on this machine, and decide whether containers can get the default profile.
+
+Shared by the runtime, which loads the profile (`agent_runtime/container/apparmor.py`), and `pyswarm doctor`.
+"""
+
+import shutil
+from pathlib import Path
+from typing import NamedTuple
+
+from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE, UNCONFINED
+
+PARSER = "apparmor_parser"
+
+
+class AppArmorObstacle(NamedTuple):
+    """Why containers do not get the default profile although the kernel has AppArmor."""
+
+    reason: str
+    remedy: str
+
+
+class HostAppArmor:
+    """The kernel's files and the parser, below `root`."""
+
+    def __init__(self, root: Path = Path("/")) -> None:
+        self._root = root
+        self._profiles = root / "sys/kernel/security/apparmor/profiles"
+
+    def is_enabled(self) -> bool:
+        try:
+            return (self._root / "sys/module/apparmor/parameters/enabled").read_bytes().startswith(b"Y")
+        except OSError:
+            return False
+
+    def loaded_profiles(self) -> frozenset[str] | None:
+        """Return None if securityfs is not mounted, or if this process may not manage profiles."""
+        try:
+            lines = self._profiles.read_text(errors="replace").splitlines()
+        except OSError:
+            return None
+        return frozenset(line.rpartition(" (")[0] for line in lines)
+
+    def label_of(self, pid: int | str) -> str | None:
+        """Return `unconfined` or `PROFILE (MODE)`; None if the process has exited."""
+        try:
+            return (self._root / f"proc/{pid}/attr/apparmor/current").read_text(errors="replace").strip()
+        except OSError:
+            return None
+
+    def parser(self) -> str | None:
+        directories = ("usr/local/sbin", "usr/sbin", "sbin", "usr/bin")
+        return shutil.which(PARSER, path=":".join(str(self._root / each) for each in directories))
+
+
+def confining_profile(label: str | None) -> str:
+    """Return the profile that restricts a process with this label, or "".
+
+    AppArmor 4 gives many programs a profile in the mode `unconfined`, which only names them and their children.
+    """
+    name, _, mode = (label or UNCONFINED).partition(" (")
+    return "" if UNCONFINED in (name, mode.removesuffix(")")) else name
+
+
+def find_obstacle(*, loaded: frozenset[str] | None, has_parser: bool, daemon_profile: str) -> AppArmorObstacle | None:
+    if daemon_profile:
+        # With no_new_privs, the kernel refuses the execve by which a confined process would change its profile.
+        return AppArmorObstacle(
+            f"the runtime is itself confined by the profile {daemon_profile}, which containers inherit",
+            "Start pyswarmd without a profile, for example through its systemd unit.",
+        )
+    if loaded is None:
+        return AppArmorObstacle(
+            "/sys/kernel/security/apparmor/profiles cannot be read",
+            "Run `mount -t securityfs securityfs /sys/kernel/security`. In a container, its host must allow that.",
+        )
+    if not has_parser and DEFAULT_APPARMOR_PROFILE not in loaded:
+        return AppArmorObstacle(f"{PARSER} is not installed", "`apt-get install apparmor`")
+    return None
