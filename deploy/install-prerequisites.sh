@@ -5,7 +5,8 @@
 #     deploy/install-prerequisites.sh [--node] [--lab] [--tests] [PACKAGE...]     instead these groups and packages
 #     deploy/install-prerequisites.sh --list ...                                  only print their names
 #
-# No package's own service runs because of this, neither now nor after a boot.
+# No package's own service runs because of this, neither now nor after a boot. Every name must exist in Debian 12, 13 and
+# testing, so none has a version. With PREREQUISITES=installed nothing is checked or installed.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -13,11 +14,11 @@ node=(
   gcc                 # the parts written in C; without them all goes on in Python, more slowly
   libnftables1        # published ports, NAT
   libseccomp2         # seccomp filters
+  mount               # network volumes, the pool of cluster volumes, a lab's hosts
   procps              # `pyswarm-oci ps`
   python3-dev
   python3-venv
   uidmap              # ids of an ordinary user's containers
-  util-linux          # mount
 )
 lab=(
   busybox-static      # the example image
@@ -51,7 +52,7 @@ tests=(
   openssl             # TLS clients that are not ours
   pebble              # an ACME server and its DNS server
   podman              # a peer for images and a driver of `pyswarm-oci`
-  postgresql-15       # a real database, copied into an image
+  postgresql          # a real database, copied into an image
   prometheus          # scrapes the metrics; promtool checks them and the alert rules
   restic              # backups of volumes
   runc                # peers of the runtime
@@ -65,6 +66,9 @@ tests=(
   xz-utils            # compressed archives
   zstd                # labs that releases stored
 )
+# Debian 12 and Ubuntu 24.04 have Docker's client in docker.io; later releases have a package for it.
+dpkg-query --listfiles docker.io 2>/dev/null | grep -x /usr/bin/docker >/dev/null || tests+=(docker-cli)
+
 if [ $# -eq 0 ]; then packages=("${node[@]}"); else packages=(); fi
 only_list=false
 for word in "$@"; do
@@ -80,17 +84,53 @@ if $only_list; then
   printf '%s\n' "${packages[@]}"
   exit 0
 fi
+if [ "${PREREQUISITES:-}" = installed ]; then exit 0; fi
+
+# Print a cause, what to install by hand and how to continue, and exit.
+unsupported() {
+  local cause=$1
+  shift
+  echo "$cause Debian 12 and 13 are supported." >&2
+  echo "To continue here, install Python 3.11 or later and this system's equivalents of these Debian packages:" >&2
+  echo "  $*" >&2
+  echo "Then run the same command with PREREQUISITES=installed, and PYTHON=PATH if python3 is older." >&2
+  exit 1
+}
+
+is_new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' &>/dev/null; }
+is_installed() { [[ $(dpkg-query --show --showformat='${Status}' "$1" 2>/dev/null) == *"ok installed"* ]]; }
+is_available() { [[ $(LC_ALL=C apt-cache policy "$1") =~ Candidate:\ [0-9] ]]; }
+
+mapfile -t everything < <(printf '%s\n' "${node[@]}" "${lab[@]}" "${packages[@]}" | sort -u)
+if ! command -v apt-get >/dev/null || ! command -v dpkg-query >/dev/null; then
+  unsupported "Cannot install packages: this system has no apt." "${everything[@]}"
+fi
+if command -v python3 >/dev/null && ! is_new_enough "${PYTHON:-/usr/bin/python3}" && ! is_new_enough python3; then
+  unsupported "This system's $(python3 --version 2>&1) is too old." "${everything[@]}"
+fi
 
 missing=()
-for package in "${packages[@]}"; do
-  dpkg-query -W -f='${Status}' "$package" 2>/dev/null | grep -q 'ok installed' || missing+=("$package")
-done
+for package in "${packages[@]}"; do is_installed "$package" || missing+=("$package"); done
 if [ ${#missing[@]} -eq 0 ]; then exit 0; fi
 
 if [ "$(id -u)" -ne 0 ]; then
   echo "These packages are missing: ${missing[*]}" >&2
-  echo "Run as root, or install them first: apt-get install ${missing[*]}" >&2
+  echo "Run as root. Installing them with apt-get also works, but starts their services." >&2
   exit 1
+fi
+
+apt-get update -qq
+available=()
+unavailable=()
+for package in "${missing[@]}"; do
+  if is_available "$package"; then
+    available+=("$package")
+  elif [ "$package" != docker-cli ]; then
+    unavailable+=("$package")
+  fi
+done
+if [ ${#unavailable[@]} -gt 0 ]; then
+  unsupported "Nothing was installed: apt's sources lack ${unavailable[*]}." "${missing[@]}"
 fi
 
 # Units that a boot starts: each is linked from the target that wants it.
@@ -111,7 +151,7 @@ if [ ! -e "$policy" ]; then
   printf '#!/bin/sh\n%s\n' "$own_policy" > "$policy"
   chmod 755 "$policy"
 fi
-echo "Installing ${missing[*]}"
+echo "Installing ${available[*]}"
 export DEBIAN_FRONTEND=noninteractive
-apt-get update -qq
-apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+# A new machine often runs its automatic updates at this time.
+apt-get install -y -qq --no-install-recommends -o DPkg::Lock::Timeout=300 "${available[@]}" >/dev/null

@@ -12,19 +12,28 @@ set -euo pipefail
 turned_off=/var/lib/pyswarm/services-turned-off # one per line; a service that is re-enabled later is left alone
 
 turn_off() {
+  local enable_again="systemctl enable --now $*"
   if command -v systemctl >/dev/null; then
     systemctl --quiet disable "$@"
     if [ -d /run/systemd/system ]; then systemctl --quiet stop "$@"; fi
   else
-    for unit in "$@"; do
-      update-rc.d "${unit%.service}" disable
-      service "${unit%.service}" stop
-    done
+    for unit in "$@"; do turn_off_without_systemd "$unit"; done
+    enable_again="update-rc.d NAME enable && service NAME start"
   fi
   mkdir -p "$(dirname "$turned_off")"
   printf '%s\n' "$@" >> "$turned_off"
   echo "Turned off, as pyswarm does not need it: $*" >&2
-  echo "To enable it again: systemctl enable --now $*" >&2
+  echo "To enable it again: $enable_again" >&2
+}
+
+turn_off_without_systemd() {
+  local name=${1%.service}
+  # Packages enable their units even where systemd is absent, and these would start once it is installed.
+  find /etc/systemd/system -path '*.wants/*' -type l -name "$1" -delete
+  [ -x "/etc/init.d/$name" ] || return 0
+  update-rc.d "$name" disable
+  # Some init scripts fail to stop a daemon that does not run.
+  if service "$name" status >/dev/null 2>&1; then service "$name" stop; fi
 }
 
 if [ $# -gt 0 ]; then

@@ -1,10 +1,12 @@
 """Packages installed for pyswarm start no services, now or after a boot, and those of earlier releases are disabled."""
 
 import hashlib
+import re
 import subprocess
 from pathlib import Path
 
 import pytest
+from lib.declared_programs import declared_packages
 from lib.installation.machine_copy import on_copy
 
 pytestmark = pytest.mark.kernel
@@ -54,6 +56,53 @@ def test_a_registry_that_an_earlier_release_left_on_a_node_is_turned_off(
     assert (done.returncode, done.stdout.strip()) == (0, state), done.stderr
     assert message in done.stderr
     assert bool(done.stderr) == bool(message)
+
+
+def test_without_systemd_a_stopped_service_is_disabled_for_both_init_systems(tmp_path: Path):
+    script = f"""
+        {REGISTRY}
+        update-rc.d docker-registry defaults
+        mv /usr/bin/systemctl /srv
+        {TURN_OFF} {UNIT} docker.socket
+        ls /etc/rc2.d | grep docker-registry
+        mv /srv/systemctl /usr/bin
+        {STATE}"""
+    done = on_copy(script, at=tmp_path, shown=TREE)
+    assert (done.returncode, done.stdout.split()) == (0, ["K01docker-registry", "disabled"]), done.stderr
+
+
+OLD_PYTHON = """
+rm /usr/bin/python3
+printf '#!/bin/sh\\necho Python 3.9.2; [ $1 = --version ]' > /usr/bin/python3
+chmod +x /usr/bin/python3
+"""
+
+
+@pytest.mark.parametrize(
+    ("system", "cause"),
+    [
+        pytest.param("rm /usr/bin/apt-get", "this system has no apt", id="no apt"),
+        pytest.param(OLD_PYTHON, "Python 3.9.2 is too old", id="old Python"),
+        pytest.param(
+            "rm -rf /etc/apt/sources.list* /var/lib/apt/lists/*", "sources lack pyswarm-unknown.", id="no such package"
+        ),
+    ],
+)
+def test_an_unsupported_system_gets_the_cause_and_what_to_install(system: str, cause: str, tmp_path: Path):
+    install = f"{INSTALL} pyswarm-unknown"
+    script = f"{system}\n{install} || echo status $?; PREREQUISITES=installed {install}"
+    done = on_copy(script, at=tmp_path, shown=TREE)
+    assert (done.returncode, done.stdout) == (0, "status 1\n"), done.stderr
+    first, _, packages, remedy = done.stderr.splitlines()[-4:]
+    assert cause in first
+    assert "pyswarm-unknown" in packages
+    assert "PREREQUISITES=installed" in remedy
+
+
+def test_no_package_is_named_by_the_version_of_one_release():
+    names = declared_packages()
+    assert "postgresql" in names
+    assert [name for name in names if re.search(r"-\d+$|\d\.\d", name)] == []
 
 
 @pytest.mark.long
