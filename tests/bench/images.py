@@ -41,7 +41,8 @@ ROUNDS_SECONDS = 270.0
 """No round begins that would end later; the rest of the time is for the benchmarks of several nodes."""
 PARTS = ("pull", "save", "push", "builds")
 LAYERS_MB = (80, 70, 50, 30, 10)
-_SOURCES = ("/usr/lib/python3", "/usr/lib/python3.11", "/usr/share/perl", "/usr/bin", "/usr/lib", "/usr/share")
+_PYTHON_LIBRARY = f"/usr/lib/{Path('/usr/bin/python3').resolve().name}"
+_SOURCES = ("/usr/lib/python3", _PYTHON_LIBRARY, "/usr/share/perl", "/usr/bin", "/usr/lib", "/usr/share")
 _FILE_BYTES_MAX = 1 << 20
 """Larger ones are left out, which gives about as many files as a Debian image of that size has."""
 

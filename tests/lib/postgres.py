@@ -5,11 +5,14 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import count
+from pathlib import Path
 
 from lib.cluster import Cluster
 from lib.images.debian_image import ImageRecipe
 
-BIN = "/usr/lib/postgresql/15/bin"
+_VERSION = max(int(server.parts[-3]) for server in Path("/usr/lib/postgresql").glob("*/bin/postgres"))
+"""Each Debian release has another one."""
+BIN = f"/usr/lib/postgresql/{_VERSION}/bin"
 DATA = "/data"
 PORT = 5432
 
@@ -28,7 +31,7 @@ exec postgres -c listen_addresses='*' -c unix_socket_directories=/tmp -c shared_
 """
 
 POSTGRES = ImageRecipe(
-    packages=("postgresql-15", "postgresql-client-15"),
+    packages=(f"postgresql-{_VERSION}", f"postgresql-client-{_VERSION}"),
     paths=("/usr/bin/flock",),
     exclude=("*/bitcode/*", "*/llvmjit*"),
     files=(("/entry.sh", _ENTRY),),

@@ -33,12 +33,13 @@ from pyswarm.deploy.lab.topology import ACME_DIRECTORY, GATEWAY
 from pyswarm.proto.v1 import routes_pb2, routes_pb2_grpc
 
 CLIENT_ADDRESS = GATEWAY
+_PYTHON = Path("/usr/bin/python3").resolve()
 
 ECHO = ImageRecipe(
-    packages=("python3.11-minimal", "libpython3.11-minimal"),
+    packages=(f"{_PYTHON.name}-minimal", f"lib{_PYTHON.name}-minimal"),
     exclude=("*/_ssl.*", "*/_hashlib.*"),
     files=(("/echo.py", Path(__file__).with_name("echo_backend.py").read_text()),),
-    command=("/usr/bin/python3.11", "-S", "/echo.py"),
+    command=(str(_PYTHON), "-S", "/echo.py"),
 )
 
 

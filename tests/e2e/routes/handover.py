@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import shlex
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +10,7 @@ from contextlib import contextmanager
 from threading import Event
 
 import pytest
-from lib.route_lab import RouteClient, RouteLab, route_lab
+from lib.route_lab import ECHO, RouteClient, RouteLab, route_lab
 
 from pyswarm.proto.model.routes import PROXY_NAME
 
@@ -49,7 +50,7 @@ def deploy(routes: RouteLab, **addresses: str) -> None:
     services = {
         name: {
             "image": routes.backend_image,
-            "entrypoint": ["sh", "-c", "sleep 7; exec /usr/bin/python3.11 -S /echo.py"],
+            "entrypoint": ["sh", "-c", f"sleep 7; exec {shlex.join(ECHO.command)}"],
             "environment": {"NAME": name},
             "healthcheck": {"test": "nc 127.0.0.1 8000 </dev/null", "start_period": "60s", "start_interval": "500ms"},
             "ports": [f"{address}:8000/https"] if address else [],
