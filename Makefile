@@ -6,7 +6,7 @@ VENV ?= .venv
 PYTHON ?= $$(for python in /usr/bin/python3 python3; do $$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
   2>/dev/null && echo $$python && break; done || echo python3)
 PY := $(VENV)/bin/python
-export PATH := $(CURDIR)/$(VENV)/bin:$(PATH)
+export PATH := $(abspath $(VENV))/bin:$(PATH)
 # Tests and labs start thousands of processes, and each would compile all it imports.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -16,10 +16,16 @@ build: $(VENV)/.ready
 	@$(PY) proto/generate.py
 	@$(PY) -m compileall -q proto common cli engine manager worker agent_runtime deploy
 
-$(VENV)/.ready: pyproject.toml setup.py requirements.lock agent_runtime/kernel/_executor.c agent_runtime/kernel/_init.c \
+# Created again when it no longer works, as after an upgrade of the distribution has replaced its Python.
+$(VENV)/pyvenv.cfg: FORCE
+	@$(PY) -c 'import pip' 2>/dev/null || \
+	  { deploy/install-prerequisites.sh && rm -f $(VENV)/bin/python* && $(PYTHON) -m venv $(VENV); }
+
+.PHONY: FORCE
+
+$(VENV)/.ready: $(VENV)/pyvenv.cfg pyproject.toml setup.py requirements.lock agent_runtime/kernel/_executor.c agent_runtime/kernel/_init.c \
   agent_runtime/kernel/_unlocked.c manager/raft/disk/_disk_writer.c manager/store/_untrack.c manager/_huge_pages.c
 	@deploy/install-prerequisites.sh
-	@test -x $(PY) || $(PYTHON) -m venv $(VENV)
 	@$(PY) deploy/package/locked.py grpcio-tools > $(VENV)/node.lock
 	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/node.lock
 	@$(PY) proto/generate.py
@@ -41,7 +47,7 @@ dev: build $(VENV)/.ready-for-tests
 	@$(PY) -m compileall -q tests
 	@$(XTERM) --optional
 
-$(VENV)/.ready-for-tests: requirements.lock | $(VENV)/.ready
+$(VENV)/.ready-for-tests: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
 	@$(PY) deploy/package/locked.py '[dev]' > $(VENV)/dev.lock
 	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/dev.lock
 	@touch $@
@@ -50,7 +56,7 @@ $(VENV)/.ready-for-tests: requirements.lock | $(VENV)/.ready
 .PHONY: long-prerequisites
 long-prerequisites: test-prerequisites xterm $(VENV)/.ready-for-long-tests
 
-$(VENV)/.ready-for-long-tests: requirements.lock | $(VENV)/.ready-for-tests
+$(VENV)/.ready-for-long-tests: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready-for-tests
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-compile -r requirements.lock
 	@touch $@
 
@@ -63,7 +69,7 @@ package: build xterm $(VENV)/.ready-for-packages
 	@$(PY) -m pyswarm.deploy.package --windows $(PYTHONS)
 
 # This pip is run by each of PYTHONS, and Debian 12's fails under 3.12 and later.
-$(VENV)/.ready-for-packages: requirements.lock | $(VENV)/.ready
+$(VENV)/.ready-for-packages: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
 	@$(PY) deploy/package/locked.py pip > $(VENV)/package.lock
 	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/package.lock
 	@touch $@
@@ -93,16 +99,17 @@ PARALLEL = -n 4 --dist loadgroup
 test-prerequisites: dev
 	@deploy/install-prerequisites.sh --node --lab --tests
 
+TESTS ?= tests
 .PHONY: test test-long test-quick test-e2e lint
 test: test-prerequisites
-	@$(PYTEST) -q $(PARALLEL) tests -m "not long"
+	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "not long"
 
 # Tests that take more than about two seconds, and most end-to-end tests. CI runs them.
 test-long: long-prerequisites
-	@$(PYTEST) -q $(PARALLEL) tests -m "long and not thorough"
+	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "long and not thorough"
 
 test-quick: test-prerequisites
-	@$(PYTEST) -q $(PARALLEL) tests -m "not kernel and not e2e and not long"
+	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "not kernel and not e2e and not long"
 
 test-e2e: test-prerequisites
 	@$(PYTEST) -q tests/e2e
@@ -367,8 +374,7 @@ bench-logs: test-prerequisites
 	@$(PY) tests/bench/logs.py $(OPTIONS)
 
 .PHONY: lock
-lock:
-	@test -x $(PY) || $(PYTHON) -m venv $(VENV)
+lock: $(VENV)/pyvenv.cfg
 	@$(PY) -m pip install --quiet pip-tools
 	@pip-compile --quiet --all-extras --generate-hashes --no-emit-index-url --no-emit-trusted-host \
 	  --no-emit-find-links --allow-unsafe --strip-extras -o requirements.lock pyproject.toml
