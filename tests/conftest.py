@@ -61,7 +61,7 @@ def pytest_configure(config: pytest.Config) -> None:
         prerequisites_plugin.restrict_programs(config)
 
 
-_APART = [Path(__file__).parent / name for name in ("vm", "package", "cloud", "e2e/windows")]
+_APART = [Path(__file__).parent / name for name in ("vm", "package", "platforms", "cloud", "e2e/windows")]
 
 
 def _is_named(folder: Path, config: pytest.Config) -> bool:
@@ -70,7 +70,7 @@ def _is_named(folder: Path, config: pytest.Config) -> bool:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Skip collecting the VM, package, cloud and Windows tests unless they are named explicitly: they take minutes."""
+    """Skip collecting the suites in `_APART` unless they are named explicitly: they take minutes."""
     return True if collection_path in _APART and not _is_named(collection_path, config) else None
 
 

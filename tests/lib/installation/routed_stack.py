@@ -1,0 +1,75 @@
+"""Check that an installed node runs a real stack: a web server behind a route, and PostgreSQL on a cluster volume.
+
+write_stack(folder)                     # on this machine; the node must see the folder
+check_stack(machine, "/srv/stack")      # on a manager that has python3 and btrfs-progs
+"""
+
+from pathlib import Path
+
+from lib.images.debian_image import debian_image
+from lib.installation.packages import AnyMachine
+from lib.postgres import DATA, POSTGRES
+from lib.route_lab import ECHO
+from lib.vm_node import until
+
+from pyswarm.deploy.lab import images
+
+_REGISTRY = "registry.test"
+"""No such registry exists: the images are loaded from archives."""
+_SECONDS = 900.0
+_STACK = f"""
+services:
+  web:
+    image: {_REGISTRY}/echo:1
+    environment: [NAME=shop]
+    ports: ["shop.test:8000/https"]
+  db:
+    image: {_REGISTRY}/postgres:1
+    volumes: ["data:{DATA}"]
+volumes:
+  data:
+    driver: cluster
+"""
+_FETCH = """
+import http.client, socket, ssl, sys
+tls = ssl.create_default_context(cadata=sys.argv[2])
+connection = http.client.HTTPConnection("shop.test")
+connection.sock = tls.wrap_socket(socket.create_connection((sys.argv[1], 443), 30), server_hostname="shop.test")
+connection.request("GET", "/")
+print(connection.getresponse().getheader("X-Backend"))
+"""
+
+
+def write_stack(folder: Path) -> None:
+    """Write the stack file, and images of this machine's Python, PostgreSQL and HAProxy."""
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / "shop.yaml").write_text(_STACK)
+    built = {"echo": debian_image(ECHO), "postgres": debian_image(POSTGRES), "haproxy": images.proxy_image()}
+    for name, image in built.items():
+        images.write_layout(image, folder / f"{name}.tar", f"{_REGISTRY}/{name}:1")
+
+
+def check_stack(machine: AnyMachine, folder: str, *, address: str) -> None:
+    """Deploy the stack `shop`, fetch its page at the node's `address`, and keep a row through a new task."""
+
+    def pyswarm(*words: str) -> str:
+        return machine.check("pyswarm", *words, seconds=_SECONDS)
+
+    def sql(statement: str) -> str:
+        psql = ("psql", "-XAt", "--host=127.0.0.1", "--command", statement)
+        ran = machine.run("pyswarm", "service", "exec", "shop_db.1", *psql)
+        return ran.output.strip() if ran.status == 0 else ""
+
+    for name in ("echo", "postgres", "haproxy"):
+        pyswarm("image", "load", "--input", f"{folder}/{name}.tar")
+    pyswarm("proxy", "update", "--image", f"{_REGISTRY}/haproxy:1")
+    pyswarm("stack", "deploy", "--compose-file", f"{folder}/shop.yaml", "shop")
+
+    local_ca = pyswarm("proxy", "ca")
+    until("the page", lambda: machine.run("python3", "-c", _FETCH, address, local_ca).output == "shop\n")
+
+    until("PostgreSQL", lambda: sql("select 1"))
+    assert sql("insert into rows values (42)") == "INSERT 0 1"
+    assert "shop_data" in pyswarm("volume", "ls", "--cluster")
+    pyswarm("service", "update", "--force", "shop_db")
+    assert until("PostgreSQL", lambda: sql("select count(*), max(id) from rows")) == "1|42"
