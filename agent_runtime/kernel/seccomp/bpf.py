@@ -91,8 +91,12 @@ def write_filter(tables: Sequence[Table], *, denied: Code, unknown: Code) -> byt
 
 
 def _intervals(table: Table, denied: Code, unknown: Code) -> list[tuple[int, Code]]:
-    intervals = [*_merged(range(table.newest + 1), lambda number: table.known.get(number, denied))]
-    intervals.append((table.newest + 1, unknown))
+    def action(number: int) -> Code:
+        return table.known.get(number, denied if number <= table.newest else unknown)
+
+    # 32-bit ARM numbers its private calls, such as set_tls, far above the newest call.
+    edges = {*range(table.newest + 2), *table.known, *(number + 1 for number in table.known)}
+    intervals = _merged(sorted(edges), action)
     if table.machine == X86_64:
         intervals.append((_X32_BIT, return_action(KILL)))  # a number with this bit is of x32's table
     return [*intervals, (_ALL_BITS, denied)]  # -1, which a tracer sets to skip a call

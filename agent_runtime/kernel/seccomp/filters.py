@@ -35,6 +35,7 @@ _LOAD_WORD = 0x20
 _JUMP_EQUAL, _JUMP_GREATER = 0x15, 0x25
 _RETURN = 0x06
 _AUDIT_ARCHITECTURE = {"x86_64": X86_64, "aarch64": 0xC00000B7}
+_OF_64_BITS = {"x86_64": pyseccomp.Arch.X86_64, "aarch64": pyseccomp.Arch.AARCH64}
 _OF_32_BITS = {"x86_64": (pyseccomp.Arch.X86, 0x40000003), "aarch64": (pyseccomp.Arch.ARM, 0x40000028)}
 """The 32-bit architecture that the host also runs, as libseccomp and the kernel identify it."""
 _X32_BIT = 0x3FFFFFFF
@@ -48,7 +49,7 @@ _DIRECT_ON_X86 = {
 _SUBVOLUME_IOCTLS = (0x9401, 0x940E, 0x9417, 0x9418, 0x941A, 0x9425)
 """BTRFS_IOC_SNAP_CREATE, SUBVOL_CREATE, their V2, SUBVOL_SETFLAGS and SET_RECEIVED_SUBVOL: none needs a capability."""
 _NEWEST_CHECKED = 1024
-_COMPILER_VERSION = 3
+_COMPILER_VERSION = 4
 """Part of the cache key, so that filters compiled by another version of this code are not used."""
 
 
@@ -88,9 +89,9 @@ class SeccompFilters:
         return blob
 
 
-def compile_profile(wanted: Profile) -> bytes:
+def compile_profile(wanted: Profile, architecture: str = ARCHITECTURE) -> bytes:
     """Return the profile as BPF. The library is only asked for the numbers of calls: its own filters are longer."""
-    tables = [(pyseccomp.Arch.NATIVE, _AUDIT_ARCHITECTURE[ARCHITECTURE]), _OF_32_BITS[ARCHITECTURE]]
+    tables = [(_OF_64_BITS[architecture], _AUDIT_ARCHITECTURE[architecture]), _OF_32_BITS[architecture]]
     return write_filter(
         [Table(machine, _actions(wanted, names), newest_known_call(names)) for names, machine in tables],
         denied=return_action(errno_action(EPERM)),

@@ -1,5 +1,6 @@
 """The default filter and capability sets: never wider than Docker's."""
 
+import errno
 import threading
 from itertools import product
 from pathlib import Path
@@ -8,7 +9,7 @@ import pyseccomp
 import pytest
 from lib.runtime.seccomp_filters import answer_of, decoded, made_by_libseccomp
 
-from pyswarm.agent_runtime.kernel import capabilities
+from pyswarm.agent_runtime.kernel import capabilities, numbers
 from pyswarm.agent_runtime.kernel.numbers import ARCHITECTURE
 from pyswarm.agent_runtime.kernel.seccomp import bpf, default_profile, filters
 from pyswarm.agent_runtime.kernel.seccomp.default_profile import CLONE_NAMESPACES, profile
@@ -118,6 +119,37 @@ def test_32_bit_programs_may_do_what_others_may() -> None:
     assert [answers(socket, family) for family in (2, 10, 38, 40)] == [allowed, allowed, denied, denied]
     assert [answers(socketcall, call) for call in (make_one, 2, 20, 21)] == [denied, allowed, allowed, denied]
     assert answers(120, CLONE_NAMESPACES & 0x10000000) == denied
+
+
+_ARM, _AARCH64 = 0x40000028, 0xC00000B7
+_BREAKPOINT, _CACHEFLUSH, _USR26, _SET_TLS = 0xF0001, 0xF0002, 0xF0003, 0xF0005
+"""ARM's private calls, whose numbers lie far above all others. Every C library starts with set_tls."""
+
+
+@pytest.mark.parametrize(
+    ("machine", "number", "action"),
+    [
+        *((_ARM, number, bpf.ALLOW) for number in (_BREAKPOINT, _CACHEFLUSH, _SET_TLS)),
+        *((_ARM, number, bpf.errno_action(errno.ENOSYS)) for number in (1000, _BREAKPOINT - 1, _USR26, _SET_TLS + 1)),
+        pytest.param(_ARM, 192, bpf.ALLOW, id="arm mmap2"),
+        pytest.param(_ARM, 21, bpf.errno_action(errno.EPERM), id="arm mount"),
+        pytest.param(_AARCH64, 56, bpf.ALLOW, id="aarch64 openat"),
+        pytest.param(_AARCH64, 40, bpf.errno_action(errno.EPERM), id="aarch64 mount"),
+        pytest.param(_AARCH64, _SET_TLS, bpf.errno_action(errno.ENOSYS), id="aarch64 has no set_tls"),
+        pytest.param(bpf.X86_64, 0, bpf.KILL, id="another architecture"),
+    ],
+)
+def test_the_filter_of_arm64_serves_64_and_32_bit_programs(machine: int, number: int, action: int) -> None:
+    code = decoded(filters.compile_profile(profile(capabilities.DEFAULT, "aarch64"), "aarch64"))
+    assert answer_of(code, number, machine, (0,) * 6) == action
+
+
+@pytest.mark.parametrize(
+    ("architecture", "table"), [(pyseccomp.Arch.X86_64, numbers._X86_64), (pyseccomp.Arch.AARCH64, numbers._AARCH64)]
+)
+def test_system_call_numbers_are_those_of_libseccomp(architecture: int, table: dict[str, int]) -> None:
+    names = numbers.SYS.keys()
+    assert table | numbers._EVERYWHERE == {name: pyseccomp.resolve_syscall(architecture, name) for name in names}
 
 
 def test_a_filter_is_compiled_once_and_kept_on_disk(tmp_path: Path) -> None:
