@@ -57,9 +57,26 @@ class CabledMachine(Machine):
 
 
 @contextmanager
-def two_machines(folder: Path, shown: Sequence[Path]) -> Iterator[tuple[CabledMachine, CabledMachine]]:
+def one_machine(
+    folder: Path, shown: Sequence[Path], recipe: vm_image.Recipe = vm_image.DEBIAN_12
+) -> Iterator[CabledMachine]:
+    """Yield vm1 switched on. Its cable leads nowhere."""
+    cable, loose_end = socket.socketpair()
+    with cable, loose_end:
+        machine = CabledMachine(vm_image.debian(recipe), folder, number=1, cable=cable, shown=shown)
+        try:
+            machine.switch_on()
+            yield machine
+        finally:
+            machine.cut_power()
+
+
+@contextmanager
+def two_machines(
+    folder: Path, shown: Sequence[Path], recipe: vm_image.Recipe = vm_image.DEBIAN_12
+) -> Iterator[tuple[CabledMachine, CabledMachine]]:
     """Yield them switched on; `folder` is for their consoles and what passes the cable."""
-    disk = vm_image.debian()
+    disk = vm_image.debian(recipe)
     with ExitStack() as stack:
         machines = []
         for number, end in enumerate(socket.socketpair(), start=1):

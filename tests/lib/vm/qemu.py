@@ -10,9 +10,9 @@ from lib import vm_image
 SHARE_OPTIONS = "ro,trans=virtio,version=9p2000.L,cache=loose,msize=512000"
 """Mount options for the directories in `shown`, whose 9p tags are shown0, shown1 and so on."""
 
-_MEMORY = "1536M"
-_KERNEL_ARGUMENTS = (
-    "root=/dev/vda rw fstab=no console=ttyS0 quiet net.ifnames=0 mitigations=off "
+MEMORY = "1536M"
+KERNEL_ARGUMENTS = (
+    "root=/dev/vda rw fstab=no quiet net.ifnames=0 mitigations=off "
     "systemd.mask=systemd-networkd-wait-online.service"  # the card gets its address after the boot
 )
 
@@ -28,9 +28,9 @@ def start_qemu(
 ) -> subprocess.Popen[bytes]:
     kernel, initrd = vm_image.boot_files(image)
     command = [
-        "qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none", "-m", _MEMORY,
+        "qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none", "-m", MEMORY,
         "-accel", "tcg", "-cpu", "Westmere",
-        "-kernel", str(kernel), "-initrd", str(initrd), "-append", _KERNEL_ARGUMENTS,
+        "-kernel", str(kernel), "-initrd", str(initrd), "-append", f"{KERNEL_ARGUMENTS} console=ttyS0",
         "-device", "virtio-rng-pci",
         "-chardev", "file,id=console,path=/dev/stdout,append=on", "-serial", "chardev:console",
         "-chardev", f"socket,id=commands,fd={agent_fd}", "-serial", "chardev:commands",
