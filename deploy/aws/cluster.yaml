@@ -761,6 +761,7 @@ Resources:
                   import http.client
                   import json
                   import os
+                  import ssl
                   import subprocess
                   import sys
                   import tempfile
@@ -810,7 +811,9 @@ Resources:
                       for name, value in headers.items():
                           request.add_unredirected_header(name, value)
                       proxies = urllib.request.ProxyHandler({} if url.startswith(METADATA) else None)
-                      return urllib.request.build_opener(proxies).open(request, timeout=60)
+                      tls = ssl.create_default_context()
+                      tls.verify_flags = ssl.VERIFY_X509_PARTIAL_CHAIN  # as curl, on every Python
+                      return urllib.request.build_opener(proxies, urllib.request.HTTPSHandler(context=tls)).open(request, timeout=60)
 
 
                   def call_aws(region: str, service: str, path: str, body: bytes | None = None) -> Any:
@@ -1015,6 +1018,7 @@ Resources:
                   import http.client
                   import json
                   import os
+                  import ssl
                   import subprocess
                   import sys
                   import tempfile
@@ -1064,7 +1068,9 @@ Resources:
                       for name, value in headers.items():
                           request.add_unredirected_header(name, value)
                       proxies = urllib.request.ProxyHandler({} if url.startswith(METADATA) else None)
-                      return urllib.request.build_opener(proxies).open(request, timeout=60)
+                      tls = ssl.create_default_context()
+                      tls.verify_flags = ssl.VERIFY_X509_PARTIAL_CHAIN  # as curl, on every Python
+                      return urllib.request.build_opener(proxies, urllib.request.HTTPSHandler(context=tls)).open(request, timeout=60)
 
 
                   def call_aws(region: str, service: str, path: str, body: bytes | None = None) -> Any:

@@ -14,6 +14,7 @@ import hmac
 import http.client
 import json
 import os
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -63,7 +64,9 @@ def open_url(url: str, headers: dict[str, str], method: str = "GET", body: bytes
     for name, value in headers.items():
         request.add_unredirected_header(name, value)
     proxies = urllib.request.ProxyHandler({} if url.startswith(METADATA) else None)
-    return urllib.request.build_opener(proxies).open(request, timeout=60)
+    tls = ssl.create_default_context()
+    tls.verify_flags = ssl.VERIFY_X509_PARTIAL_CHAIN  # as curl, on every Python
+    return urllib.request.build_opener(proxies, urllib.request.HTTPSHandler(context=tls)).open(request, timeout=60)
 
 
 def call_aws(region: str, service: str, path: str, body: bytes | None = None) -> Any:
