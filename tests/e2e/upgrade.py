@@ -4,15 +4,20 @@ make test-upgrade      some minutes; its name keeps it out of `make test`
 """
 
 import json
+import os
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from lib import http_load, release
 from lib.cluster import REGISTRY, SERVICE, Cluster, daemon_pid
+from lib.route_lab import RouteClient, RouteLab
+from lib.volume_lab import wait_for_standby
 from lib.workload_spec import WORKLOAD
 
 from pyswarm.deploy.lab import demo
@@ -21,7 +26,7 @@ from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import types_pb2
 
-FORMAT_1_RELEASE, FORMAT_2_RELEASE = "7de8cba", "7e450e6c"
+FORMAT_1_RELEASE, FORMAT_2_RELEASE, FORMAT_3_RELEASE = "7de8cba", "7e450e6c", "f4c4e27c"
 IMAGE = f"{REGISTRY}/web:1"
 NEW = ("pyswarm",)
 LONE_PORT, OWN_PORT = 8081, 8082
@@ -42,6 +47,23 @@ services:
     extra_hosts: ["node:host-gateway"]
     deploy: {{placement: {{constraints: [node.hostname == m1]}}, update_config: {{monitor: 100ms}}}}
 """
+
+VAULT = f"""
+services:
+  keep:
+    image: {IMAGE}
+    entrypoint: [busybox, httpd, -f, -p, "8000", -h, /data]
+    healthcheck: {{disable: true}}
+    stop_grace_period: 100ms
+    ports: ["vault.test:8000/https"]
+    volumes: [data:/data]
+    deploy:
+      placement: {{constraints: [node.hostname != m2, node.hostname != m3]}}
+      update_config: {{monitor: 100ms}}
+volumes:
+  data: {{driver: cluster, driver_opts: {{standby: 10s}}}}
+"""
+ROWS_URL = "https://vault.test/rows"
 
 POD = f"""
 apiVersion: apps/v1
@@ -204,7 +226,7 @@ def versions(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 @pytest.fixture
 def walk(versions: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory) -> Iterator[UpgradeScenario]:
-    lab = Lab.create("upgrade", managers=3, workers=1, labs=tmp_path_factory.mktemp("labs"))
+    lab = Lab.create(f"u{os.getpid():x}", managers=3, workers=1, labs=tmp_path_factory.mktemp("labs"))
     try:
         for host in lab.hosts.values():
             release.install(versions[0], host)
@@ -285,6 +307,40 @@ def test_a_cluster_with_networks_and_volumes_keeps_serving_during_the_upgrade(
     _check_container_connectivity(walk)
 
 
+@pytest.mark.parametrize("versions", [FORMAT_3_RELEASE], indirect=True)
+@pytest.mark.parametrize("order", ["m1 m2 m3 w1", "w1 m3 m2 m1"], ids=["managers_first", "worker_first"])
+def test_a_route_and_a_cluster_volume_keep_serving_during_the_upgrade(walk: UpgradeScenario, order: str) -> None:
+    cluster, hosts, routes = walk.cluster, order.split(), RouteLab(walk.cluster)
+    deploy = ("stack", "deploy", "-q", "-c", "-", "vault")
+    # The volume starts on the node that is upgraded first, and moves to the one that is upgraded last.
+    walk.typed(walk.old, "node", "update", "--availability", "pause", hosts[-1])
+    walk.typed(walk.old, *deploy, input=VAULT)
+    walk.typed(walk.old, "node", "update", "--availability", "active", hosts[-1])
+    rows = _append_row(walk, walk.old, "released")
+    clients = [routes.client(name) for name in hosts]
+    assert [routes.wait_for(client, ROWS_URL).body for client in clients] == [rows] * len(hosts)
+    before, (task,) = walk.containers(), cluster.running("vault_keep")
+    assert task.host == hosts[0]
+
+    for step, name in enumerate(hosts, start=1):
+        if name == hosts[-1]:
+            walk.typed(NEW, "volume", "move", "--to", name, "vault_data")
+            assert [routes.wait_for(client, ROWS_URL).body for client in clients] == [rows] * len(hosts)
+            (task,) = cluster.running("vault_keep")
+            assert task.host == name
+        with walk.under_load(), _under_route_load(clients, rows):
+            walk.upgrade(name)
+            # Each command line meets a manager of the other version, as long as there is one.
+            for command_line, on in ((walk.old, _manager(hosts[:step])), (NEW, _manager(hosts[step:]))):
+                assert "is unchanged" in walk.typed(command_line, *deploy, on=on, input=VAULT)
+            rows += _append_row(walk, NEW if step % 2 else walk.old, name)
+        assert [each.id for each in cluster.running("vault_keep")] == [task.id]
+
+    assert [client.get(ROWS_URL).body for client in clients] == [rows] * len(hosts)
+    assert walk.containers() == before
+    wait_for_standby(cluster, "vault_data")
+
+
 @pytest.mark.parametrize("versions", [FORMAT_1_RELEASE, FORMAT_2_RELEASE], indirect=True)
 def test_a_release_decodes_a_service_with_every_newer_setting(versions: tuple[Path, Path]) -> None:
     wire = to_message(WORKLOAD, types_pb2.ServiceSpec).SerializeToString()
@@ -315,6 +371,34 @@ def test_kubernetes_workloads_run_beside_released_nodes_and_clients(walk: Upgrad
     assert walk.containers() == before
     _check_old_runtime_gets_no_task_volume(walk)
     assert "Secret shop_db" in walk.typed(walk.old, "stack", "rm", "shop")
+
+
+def _append_row(walk: UpgradeScenario, command_line: Sequence[str], row: str) -> str:
+    walk.typed(command_line, "service", "exec", "vault_keep", "busybox", "sh", "-c", f"echo {row} >> /data/rows")
+    return f"{row}\n"
+
+
+@contextmanager
+def _under_route_load(clients: Sequence[RouteClient], rows: str) -> Iterator[None]:
+    """Every node must answer every request with the rows written so far, and a certificate of the release's CA."""
+    stopped = threading.Event()
+
+    def send_requests() -> int:
+        rounds = 0
+        while not stopped.wait(0.1):
+            for client in clients:
+                response = client.get(ROWS_URL)
+                assert (response.status, response.body[: len(rows)]) == (200, rows)
+            rounds += 1
+        return rounds
+
+    with ThreadPoolExecutor(max_workers=1) as pool:
+        load = pool.submit(send_requests)
+        try:
+            yield
+        finally:
+            stopped.set()
+    assert load.result() > 1
 
 
 def _refusal(walk: UpgradeScenario, *command: str, on: str = "m1", input: str | None = None) -> str:
