@@ -29,11 +29,12 @@ _RAFT: Final = {
 
 FORCE_ROTATE: Final = "CAConfig.ForceRotate"
 EXTERNAL_CA_PATHS: Final = ("CAConfig.ExternalCAs", "CAConfig.ExternalCA")
-_REMEDIES: Final = {
-    "Raft": "Leave it out: managers take snapshots by size, and their timing is set in config.toml.",
-    "CAConfig": "Leave it out, and change the CA with `docker swarm ca --rotate`.",
-    "TaskDefaults": "Leave it out, and set the log driver on each service.",
-}
+_LOG_DRIVER: Final = "TaskDefaults.LogDriver"
+_ON_NODE_LOG_DRIVERS: Final = ("", "json-file", "local")
+"""Tasks log to bounded files on their node anyway. Other drivers keep logs off its disk, or safe from its loss."""
+_LOG_DRIVER_REMEDY: Final = "Set the log driver on each service, or `log-driver` in each node's config.toml."
+_CA_REMEDY: Final = "Change the CA with `docker swarm ca --rotate`."
+_RAFT_REMEDY: Final = "Managers take snapshots by size, and their timing is set in config.toml."
 _CLI_SUBNET_SIZE: Final = 24
 """Docker's CLI sends its default also when the user has named no pool."""
 
@@ -65,23 +66,27 @@ def cluster_json(cluster: Cluster, tls_info: Json) -> Json:
         "Spec": shown,
         "TLSInfo": tls_info,
         "RootRotationInProgress": root_ca.rotation is not None,
-        "DefaultAddrPool": list(spec.default_address_pools or DEFAULT_ADDRESS_POOLS),
-        "SubnetSize": spec.subnet_size or DEFAULT_SUBNET_SIZE,
-        "DataPathPort": spec.data_path_port or DEFAULT_DATA_PATH_PORT,
+        **_network_settings_json(spec),
     }
 
 
 def cluster_warnings(spec: ClusterSpec) -> list[str]:
     paths = sorted(spec.without_effect.keys() - {FORCE_ROTATE})
-    return [f"WARNING: the swarm's setting {path} is stored, but has no effect" for path in paths]
+    return [f"WARNING: the swarm's setting {path} is stored, but has no effect. {_remedy_for(path)}" for path in paths]
+
+
+def _remedy_for(path: str) -> str:
+    if path in EXTERNAL_CA_PATHS:
+        return _CA_REMEDY
+    return _LOG_DRIVER_REMEDY if path == _LOG_DRIVER else _RAFT_REMEDY
 
 
 def read_cluster(body: RecordingObject, stored: ClusterSpec | None = None) -> ClusterSpec:
     """Return the spec of a new cluster, or what the `stored` one becomes. Raises InvalidArgument.
 
-    A number that is left out, or 0, stays what it is. A setting that would have no effect is refused, unless an
-    earlier release has stored it: clients send back what they have read. The CA is read by ca_config.py and
-    ca_update.py; only the `ForceRotate` counter is kept in the spec.
+    A number that is left out, or 0, stays what it is. Tuning is stored without effect until a request omits it. A log
+    driver that protects logs is refused, unless an earlier release has stored it: clients send back what they have
+    read. The CA is read by ca_config.py and ca_update.py; only the `ForceRotate` counter is kept in the spec.
     """
     before, authority = stored or ClusterSpec(), body.inner("CAConfig")
     if body.text("Name") not in ("", _NAME):
@@ -91,10 +96,13 @@ def read_cluster(body: RecordingObject, stored: ClusterSpec | None = None) -> Cl
     for path, value in _without_effect(body):
         if _pruned(value) == _pruned(msgspec.json.decode(before.without_effect.get(path, "null"))):
             kept[path] = before.without_effect[path]
-        elif path == FORCE_ROTATE and stored is not None:
-            kept[path] = str(value)
+        elif path == _LOG_DRIVER and value.get("Name", "") not in _ON_NODE_LOG_DRIVERS:
+            raise InvalidArgument(
+                f'{body.path_of(path)} "{value["Name"]}" is not supported: tasks would still log to their node\'s disk',
+                remedy=_LOG_DRIVER_REMEDY,
+            )
         elif path not in EXTERNAL_CA_PATHS:
-            raise body.unsupported(path, _REMEDIES[path.partition(".")[0]])
+            kept[path] = msgspec.json.encode(value, order="sorted").decode()
     history = body.inner("Orchestration").integer_or("TaskHistoryRetentionLimit", before.task_history_retention_limit)
     encryption = body.inner("EncryptionConfig")
     return replace(
@@ -115,21 +123,12 @@ def subnet_size_of(body: RecordingObject) -> int:
 
 
 def check_recovery(body: RecordingObject) -> None:
-    """Raise InvalidArgument for a field of a `ForceNewCluster` request that cannot take effect."""
-    fixed = {
-        "DefaultAddrPool": body.texts("DefaultAddrPool"),
-        "SubnetSize": subnet_size_of(body),
-        "DataPathPort": body.integer("DataPathPort"),
-    }
-    if given := [name for name, value in fixed.items() if value]:
-        raise InvalidArgument(
-            f"{' and '.join(given)} cannot be changed with ForceNewCluster",
-            remedy="Leave it out: the cluster keeps its address pools and its data path port.",
-        )
+    """Raise InvalidArgument if a `ForceNewCluster` request is malformed, or asks for another CA."""
+    ignored_in_recovery(body, ClusterSpec())  # reading the fields checks their types
     authority = body.inner("Spec").inner("CAConfig")
     for name in ("SigningCACert", "SigningCAKey", "ExternalCAs", "ExternalCA", "ForceRotate"):
         if authority.value(name):
-            raise authority.unsupported(name, _REMEDIES["CAConfig"])
+            raise authority.unsupported(name, f"Leave it out. {_CA_REMEDY}")
     read_enum(body, "Availability", Availability.ACTIVE)
     validate_cluster_spec(read_recovered_cluster(body, ClusterSpec()))
 
@@ -141,7 +140,30 @@ def read_recovered_cluster(body: RecordingObject, stored: ClusterSpec) -> Cluste
     """
     spec = read_cluster(body.inner("Spec"), stored)
     autolock = stored.autolock or spec.autolock or body.flag("AutoLockManagers")
-    return replace(spec, labels=spec.labels or stored.labels, autolock=autolock, without_effect=stored.without_effect)
+    # Docker's defaults are not stored, so a field that is set to its default must lose its stored value.
+    given = {f"Raft.{name}" for name in _RAFT if body.inner("Spec").inner("Raft").integer(name)}
+    omitted = {path: text for path, text in stored.without_effect.items() if path not in given}
+    return replace(
+        spec, labels=spec.labels or stored.labels, autolock=autolock, without_effect={**omitted, **spec.without_effect}
+    )
+
+
+def ignored_in_recovery(body: RecordingObject, stored: ClusterSpec) -> list[str]:
+    """Return the network settings of a `ForceNewCluster` request that differ from the cluster's, which are fixed."""
+    requested = {
+        "DefaultAddrPool": list(body.texts("DefaultAddrPool")),
+        "SubnetSize": subnet_size_of(body),
+        "DataPathPort": body.integer("DataPathPort"),
+    }
+    return [name for name, value in _network_settings_json(stored).items() if requested[name] not in (0, [], value)]
+
+
+def _network_settings_json(spec: ClusterSpec) -> Json:
+    return {
+        "DefaultAddrPool": list(spec.default_address_pools or DEFAULT_ADDRESS_POOLS),
+        "SubnetSize": spec.subnet_size or DEFAULT_SUBNET_SIZE,
+        "DataPathPort": spec.data_path_port or DEFAULT_DATA_PATH_PORT,
+    }
 
 
 def _pruned(value: Any) -> Any:
@@ -163,7 +185,7 @@ def _without_effect(body: RecordingObject) -> Iterator[tuple[str, Any]]:
     if authority.inner("ExternalCA"):  # docker-py's spelling below API 1.25
         yield "CAConfig.ExternalCA", [_external(authority.inner("ExternalCA"))]
     if any([log.text("Name"), log.text_map("Options")]):
-        yield "TaskDefaults.LogDriver", log.recorded
+        yield _LOG_DRIVER, log.recorded
 
 
 def _external(body: RecordingObject) -> Mapping[str, Any]:

@@ -45,6 +45,7 @@ async def init(request: Request) -> Response:
         cert_expiry_seconds=spec.node_cert_expiry_seconds,
         task_history_limit=spec.task_history_retention_limit,
         labels=spec.labels,
+        without_effect=spec.without_effect,
         **ca_options,
         **network_settings(pools, mask_length=subnet_size_of(body), port=body.integer("DataPathPort")),
         **_node_options(body),

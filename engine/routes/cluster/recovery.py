@@ -9,8 +9,9 @@ from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.read_service import read_enum
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
-from pyswarm.common.docker_api.cluster.swarm_json import check_recovery, read_recovered_cluster
+from pyswarm.common.docker_api.cluster.swarm_json import check_recovery, ignored_in_recovery, read_recovered_cluster
 from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.log import get_logger
 from pyswarm.common.node.addresses import machine_addresses, with_port
 from pyswarm.common.node.data_path_options import data_path_address
 from pyswarm.common.node.node_record import NodeRecord
@@ -22,6 +23,8 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.proto.model import objects
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
+
+log = get_logger(__name__)
 
 _QUORUM_SECONDS: Final = 5.0
 _WITHOUT_TOKENS: Final = pb.GetClusterRequest(omit_join_tokens=True)
@@ -76,6 +79,9 @@ async def _apply_settings(node: Node, node_id: str, body: RecordingObject) -> No
     """The writes name no version: the new leader is still updating both objects, though not their specs."""
     async with manager(node) as control:
         stored = from_message(await control.GetCluster(_WITHOUT_TOKENS), objects.Cluster).spec
+        if ignored := ignored_in_recovery(body, stored):
+            # The response is a bare node id, which has no place for a warning.
+            log.warning("ForceNewCluster cannot change network settings; ignoring them", fields=",".join(ignored))
         if (spec := read_recovered_cluster(body, stored)) != stored:
             await control.UpdateCluster(pb.UpdateClusterRequest(spec=to_message(spec, types_pb2.ClusterSpec)))
         if body.text("Availability"):

@@ -12,7 +12,6 @@ from pyswarm.engine.http.responses import Response, empty, json_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.routes.cluster.managers import check_version, manager, requested_version
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import Cluster, ExternalCA, RootCA
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -37,13 +36,8 @@ async def update(request: Request) -> Response:
         cluster = from_message(await control.GetCluster(pb.GetClusterRequest(omit_join_tokens=True)), Cluster)
         check_version(cluster.version, version)
         spec = read_cluster(body, cluster.spec)
-        if request.flag("rotateManagerUnlockKey") and not spec.autolock:
-            raise InvalidArgument(
-                "rotateManagerUnlockKey needs autolock: without it there is no unlock key",
-                remedy="Turn it on with `docker swarm update --autolock`, which makes a new key.",
-            )
-        # Enabling autolock generates a new key anyway.
-        rotates_unlock_key = request.flag("rotateManagerUnlockKey") and cluster.spec.autolock
+        # Enabling autolock generates a new key anyway, and without autolock there is no key.
+        rotates_unlock_key = request.flag("rotateManagerUnlockKey") and spec.autolock and cluster.spec.autolock
         ca_update = await asyncio.to_thread(read_ca_update, body, cluster, spec, _read_servers)
         if ca_update is not None:
             await _update_ca(request, ca_update, spec, version)

@@ -24,6 +24,7 @@ from pyswarm.common.docker_api.cluster.swarm_json import (
     check_recovery,
     cluster_json,
     cluster_warnings,
+    ignored_in_recovery,
     read_cluster,
     read_node,
     read_recovered_cluster,
@@ -329,16 +330,28 @@ def test_the_cluster_spec_round_trips_and_keeps_pyswarm_settings() -> None:
         ("Raft", "LogEntriesForSlowFollowers", 5),
         ("Raft", "ElectionTick", 30),
         ("Raft", "HeartbeatTick", 3),
-        ("TaskDefaults", "LogDriver", {"Name": "none"}),
+        ("TaskDefaults", "LogDriver", {"Name": "local"}),
+        ("TaskDefaults", "LogDriver", {"Name": "json-file", "Options": {"max-file": "10"}}),
         ("TaskDefaults", "LogDriver", {"Options": {"max-size": "1m"}}),
     ],
 )
-def test_a_setting_that_would_have_no_effect_is_refused_by_name(part: str, field: str, value: object) -> None:
-    spec = {part: {field: value}}
+def test_tuning_is_stored_and_returned_with_a_warning(part: str, field: str, value: object) -> None:
+    for before in (None, ClusterSpec()):
+        stored = read_cluster(RecordingObject({part: {field: value}}), before)
+        shown = cluster_json(a_cluster(spec=stored), {})["Spec"]
+        assert shown[part][field] == value
+        assert read_cluster(RecordingObject(shown), stored) == stored
+        (warning,) = cluster_warnings(stored)
+        assert f"{part}.{field} is stored, but has no effect" in warning
+
+
+@pytest.mark.parametrize("driver", ["none", "syslog"])
+def test_a_default_log_driver_that_keeps_logs_off_the_node_is_refused(driver: str) -> None:
+    spec = {"TaskDefaults": {"LogDriver": {"Name": driver}}}
     for stored in (None, ClusterSpec()):
-        with pytest.raises(InvalidArgument, match=f"{part}.{field} is not supported"):
+        with pytest.raises(InvalidArgument, match=rf'TaskDefaults\.LogDriver "{driver}" is not supported'):
             read_cluster(RecordingObject(spec), stored)
-    with pytest.raises(InvalidArgument, match=f"Spec.{part}.{field} is not supported"):
+    with pytest.raises(InvalidArgument, match=r"Spec\.TaskDefaults\.LogDriver"):
         check_recovery(RecordingObject({"Spec": spec}))
 
 
@@ -368,12 +381,30 @@ def test_a_recovery_changes_only_the_settings_that_were_asked_for() -> None:
     assert read_recovered_cluster(RecordingObject(body), ClusterSpec()) == ClusterSpec(0, autolock=True)
 
 
+def test_a_recovery_adds_to_the_stored_tuning() -> None:
+    stored = ClusterSpec(without_effect={"Raft.ElectionTick": "30", "Raft.HeartbeatTick": "3"})
+    body = RecordingObject({**CLI_INIT, "Spec": {"Raft": {"KeepOldSnapshots": 2, "HeartbeatTick": 1}}})
+    check_recovery(body)
+    recovered = read_recovered_cluster(body, stored)
+    assert recovered.without_effect == {"Raft.ElectionTick": "30", "Raft.KeepOldSnapshots": "2"}
+
+
+@pytest.mark.parametrize(
+    ("field", "value"), [("DefaultAddrPool", ["10.9.0.0/16"]), ("SubnetSize", 26), ("DataPathPort", 7789)]
+)
+def test_a_recovery_keeps_the_network_settings_and_names_those_that_differ(field: str, value: object) -> None:
+    body = RecordingObject({field: value})
+    check_recovery(body)
+    assert read_recovered_cluster(body, ClusterSpec()) == ClusterSpec()
+    assert ignored_in_recovery(body, ClusterSpec()) == [field]
+    same = ClusterSpec(default_address_pools=("10.9.0.0/16",), subnet_size=26, data_path_port=7789)
+    assert ignored_in_recovery(body, same) == []
+
+
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
-        ({"DefaultAddrPool": ["10.9.0.0/16"]}, "DefaultAddrPool"),
-        ({"SubnetSize": 26}, "SubnetSize"),
-        ({"DataPathPort": 7789}, "DataPathPort"),
+        ({"DataPathPort": "7789"}, "DataPathPort"),
         ({"Availability": "away"}, "Availability"),
         ({"Spec": {"CAConfig": {"NodeCertExpiry": 1}}}, "the certificate expiry is too short"),
     ],
@@ -398,9 +429,10 @@ def test_a_recovery_cannot_change_the_ca(field: str, value: object) -> None:
         check_recovery(RecordingObject({"Spec": {"CAConfig": {field: value}}}))
 
 
-def test_a_new_cluster_has_no_root_to_rotate() -> None:
-    with pytest.raises(InvalidArgument, match=r"CAConfig\.ForceRotate is not supported"):
-        read_cluster(RecordingObject({"CAConfig": {"ForceRotate": 1}}))
+def test_a_new_cluster_starts_at_the_given_rotation_counter() -> None:
+    spec = read_cluster(RecordingObject({"CAConfig": {"ForceRotate": 1}}))
+    assert cluster_json(a_cluster(spec=spec), {})["Spec"]["CAConfig"]["ForceRotate"] == 1
+    assert cluster_warnings(spec) == []
 
 
 def test_a_node_keeps_its_drain_timeout() -> None:

@@ -5,8 +5,10 @@ import os
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
+import docker
 import pytest
 from lib.own_node import IMAGE, busybox_image
 from lib.timeouts import TIMEOUT_SECONDS
@@ -154,12 +156,32 @@ def test_what_was_built_on_the_manager_runs_on_the_worker_once_its_port_is_open(
     assert "1 (former)" in manager.run("pyswarm", "image", "ls", "--cluster").stdout
 
 
+def test_tuning_from_docker_py_and_the_cli_is_returned_with_a_warning(two: TwoNodeCluster) -> None:
+    host = two.lab.host("m1")
+    socket = host.manager_socket.with_name(NodePaths(host.state).docker_socket.name)
+    with closing(docker.DockerClient(f"unix://{socket}")) as client:
+        tuning = {"snapshot_interval": 5000, "election_tick": 20, "log_driver": {"Name": "local"}}
+        client.swarm.init(advertise_addr=host.address, data_path_port=7789, ca_force_rotate=1, **tuning)
+        root = client.swarm.attrs["TLSInfo"]["TrustRoot"]
+        two.docker("m1", "swarm", "update", "--max-snapshots", "2")
+        client.swarm.init(force_new_cluster=True, data_path_port=7790, heartbeat_tick=2)
+        swarm = client.swarm.attrs
+    assert swarm["Spec"]["Raft"] == {
+        "SnapshotInterval": 5000, "KeepOldSnapshots": 2, "LogEntriesForSlowFollowers": 500, "ElectionTick": 20,
+        "HeartbeatTick": 2,
+    }  # fmt: skip
+    assert swarm["Spec"]["TaskDefaults"] == {"LogDriver": {"Name": "local"}}
+    assert (swarm["TLSInfo"]["TrustRoot"], swarm["RootRotationInProgress"]) == (root, False)
+    assert swarm["DataPathPort"] == 7789
+    assert "Raft.KeepOldSnapshots is stored, but has no effect" in two.attempt("m1", "info").stderr
+    assert "DataPathPort" in (host.state / "var/log/pyswarm/pyswarm-engine.log").read_text()
+
+
 def test_options_of_a_recovery_take_effect_or_are_refused(two: TwoNodeCluster) -> None:
     refused = two.attempt("m1", "swarm", "init", "--external-ca", "protocol=cfssl,url=https://ca.test")
     assert "needs the CA's certificate" in refused.stderr
     two.until_state("m1", "inactive")
     two.docker("m1", "swarm", "init", "--listen-addr", "0.0.0.0:4000")
-    assert "Raft.KeepOldSnapshots" in two.attempt("m1", "swarm", "update", "--max-snapshots", "2").stderr
     recover = ("swarm", "init", "--force-new-cluster")
     assert "ListenAddr cannot be changed" in two.attempt("m1", *recover, "--listen-addr", "0.0.0.0:5000").stderr
 

@@ -218,6 +218,7 @@ async def test_nodes_and_the_swarm_are_updated(cluster: Cluster) -> None:
     (node,) = await cluster.get("/nodes", {"node.label": ["a"]})
     assert node["Spec"] == {"Availability": "pause", "Role": "worker", "Labels": {"a": "b"}}
     assert {"Type": "Network", "Name": "overlay"} in node["Description"]["Engine"]["Plugins"]
+    assert (await cluster.update("/swarm", {}, "&rotateManagerUnlockKey=1")).status == 200
     assert await cluster.get("/swarm/unlockkey") == {"UnlockKey": ""}
     assert (await cluster.update("/swarm", {"EncryptionConfig": {"AutoLockManagers": True}})).status == 200
     assert (await cluster.get("/swarm/unlockkey"))["UnlockKey"].startswith("SWMKEY-1-")

@@ -48,9 +48,16 @@ def outcome_of(field: Field, before: Observation, after: Observation) -> Outcome
         is_named = _names(_warnings(after), field)
         return Outcome.WARNED if is_named and after.calls == before.calls else f"warned: {after.body}"
     if after.effects != before.effects:
-        return Outcome.APPLIED
+        return Outcome.STORED if _is_only_stored(field, before, after) else Outcome.APPLIED
     # Inspect also echoes some fields that have no effect.
     return Outcome.SHOWN if after.shown != before.shown and field.outcome is Outcome.SHOWN else Outcome.INERT
+
+
+def _is_only_stored(field: Field, before: Observation, after: Observation) -> bool:
+    """Whether the same methods are called, with the field among the cluster's settings that have no effect."""
+    key = ".".join(field.path.removeprefix("Spec.").split(".")[:2])
+    is_stored = any(re.search(rf"without_effect.*['\"]{re.escape(key)}['\"]", call) for call in after.calls)
+    return is_stored and [call.split()[0] for call in after.calls] == [call.split()[0] for call in before.calls]
 
 
 def _warnings(observation: Observation) -> str:

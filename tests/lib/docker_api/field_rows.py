@@ -22,6 +22,7 @@ NOTHING: Values = MappingProxyType({})
 class Outcome(enum.StrEnum):
     APPLIED = "carried out"
     SHOWN = "stored and shown"
+    STORED = "stored without effect"
     WARNED = "ignored with a warning"
     REFUSED = "refused"
     INERT = "no effect"

@@ -14,7 +14,7 @@ from lib.pki.imported_cas import make_ca
 
 from pyswarm.common.pki.unlock_key import format_unlock_key
 
-applied, shown, warned, refused, inert = (partial(rows, outcome) for outcome in Outcome)
+applied, shown, stored, warned, refused, inert = (partial(rows, outcome) for outcome in Outcome)
 
 REGISTRY = "registry.test"
 IMAGE = f"{REGISTRY}/web:1"
@@ -492,12 +492,12 @@ _SWARM = (
     ),
     *applied({"AutoLockManagers": True}, under="EncryptionConfig.", given={"AutoLockManagers": False}),
     *refused({"Name": "other"}, note="except `default`, as in Docker"),
-    *refused(
+    *stored(
         dict.fromkeys(
             ("SnapshotInterval", "KeepOldSnapshots", "LogEntriesForSlowFollowers", "ElectionTick", "HeartbeatTick"), 77
         ),
         under="Raft.",
-        note="except Docker's default",
+        note="`/info` warns of it",
     ),
     *applied({"SigningCACert": _CA.certificate_pem}, under="CAConfig.", given=_SIGNING_CA),
     *applied({"SigningCAKey": _CA.key_pem}, under="CAConfig.", given={"SigningCACert": _CA.certificate_pem}),
@@ -506,7 +506,12 @@ _SWARM = (
         under="CAConfig.",
         given={"SigningCACert": _CA.certificate_pem, "ExternalCAs": [{"Protocol": "cfssl", "URL": "https://a.test"}]},
     ),
-    *refused({"TaskDefaults.LogDriver": {"Name": "none"}}),
+    *stored(
+        {"Name": "local", "Options": {"max-size": "1m"}},
+        under="TaskDefaults.LogDriver.",
+        note="`json-file` and `local`; `/info` warns of it",
+    ),
+    *refused({"TaskDefaults.LogDriver.Name": "none"}, note="other drivers, which would keep logs off the node"),
 )  # fmt: skip
 _LOOPBACK = {"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "127.0.0.1"}
 _ADDRESSES = applied({"ListenAddr": "127.0.0.1:2377", "AdvertiseAddr": "127.0.0.2", "DataPathAddr": "eth0"})
@@ -514,7 +519,7 @@ _INIT = (
     *_ADDRESSES,
     *applied({"DataPathPort": 4790, "DefaultAddrPool": ["10.9.0.0/16"], "SubnetSize": 25}),
     *nested("Spec.", _SWARM),
-    *refused({"Spec.CAConfig.ForceRotate": 1}, note="a new cluster has no root to rotate"),
+    *stored({"Spec.CAConfig.ForceRotate": 1}, note="the counter's first value; a later change rotates the root"),
 )
 _KEY, _OTHER_KEY = (format_unlock_key(byte * 32) for byte in (b"a", b"b"))
 _AT_VERSION = {"?version": VERSION}

@@ -37,6 +37,7 @@ the API does not define are ignored.
 _MEANINGS = {
     Outcome.APPLIED: "it is passed on to the node or the managers, or shapes the response",
     Outcome.SHOWN: "inspect returns it, and the container runs the same; as in Docker",
+    Outcome.STORED: "the managers store and return it, so that scripts see no change on their next run",
     Outcome.WARNED: "the request succeeds, and the response or the build's output has a warning",
     Outcome.REFUSED: "the request fails, and the error names the field",
     Outcome.INERT: "there is nothing for it to change",
