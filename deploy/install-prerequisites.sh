@@ -46,6 +46,7 @@ tests=(
   iptables            # other firewalls beside the node's rules
   jq                  # scenarios for Docker's clients
   libfaketime         # wall clocks that jump
+  make                # tests of the Makefile
   nftables            # to list and break a node's rules
   openssh-client      # ssh agents for builds
   openssh-server      # machines for `pyswarm deploy up ssh`, in namespaces; git over ssh for builds
@@ -133,8 +134,12 @@ if [ ${#unavailable[@]} -gt 0 ]; then
   unsupported "Nothing was installed: apt's sources lack ${unavailable[*]}." "${missing[@]}"
 fi
 
-# Units that a boot starts: each is linked from the target that wants it.
-wanted_at_boot() { find /etc/systemd/system -path '*.wants/*' -type l -printf '%f\n' 2>/dev/null | sort -u; }
+# Units that a boot starts: each is linked from the target that wants it. Those that systemd itself brings are left out,
+# because a machine that is later booted with it needs its console and its mounts.
+wanted_at_boot() {
+  find /etc/systemd/system -path '*.wants/*' -type l ! -name 'getty@*' ! -name remote-fs.target ! -name 'systemd-*' \
+    -printf '%f\n' 2>/dev/null | sort -u
+}
 
 policy=/usr/sbin/policy-rc.d
 own_policy='exit 101 # pyswarm installs packages'
