@@ -23,8 +23,8 @@ def cgroup_paths(name: str) -> list[Path]:
     return [path for path in (root / name for root in hierarchies()) if path.is_dir()]
 
 
-def set_lab_cpu_weight() -> None:
-    """Give the labs' cgroup the CPU weight of several processes.
+def set_lab_cpu_weight(name: str = "pyswarm-lab") -> None:
+    """Give the labs' cgroup, or another top-level one, the CPU weight of several processes.
 
     The daemons of every host move into it. With the default weight, all of them together would get no more CPU time
     than one busy process of this machine.
@@ -39,8 +39,8 @@ def set_lab_cpu_weight() -> None:
             continue
         # Another lab that goes down removes the cgroup while it is empty. The next host to boot sets the weight again.
         with suppress(FileNotFoundError):
-            (root / "pyswarm-lab").mkdir(exist_ok=True)
-            (root / "pyswarm-lab" / file).write_text(str(_WEIGHT_IN_PROCESSES * weight))
+            (root / name).mkdir(exist_ok=True)
+            (root / name / file).write_text(str(_WEIGHT_IN_PROCESSES * weight))
 
 
 def thaw_cgroup_tree(name: str) -> None:

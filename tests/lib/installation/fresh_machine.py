@@ -19,7 +19,7 @@ from lib.source import ROOT
 from lib.vm.guest_agent import CommandResult
 from lib.vm_node import until
 
-from pyswarm.deploy.lab.cgroups import hierarchies, remove_cgroup_tree, thaw_cgroup_tree
+from pyswarm.deploy.lab.cgroups import hierarchies, remove_cgroup_tree, set_lab_cpu_weight, thaw_cgroup_tree
 
 ADDRESS = "10.0.2.100"
 """slirp4netns assigns this address, and forwards DNS queries to `_RESOLVER`."""
@@ -135,6 +135,7 @@ def booted(system: System, root: Path) -> Iterator[FreshMachine]:
     with ExitStack() as stack:
         stack.callback(remove_cgroup_tree, cgroup)
         _create_cgroups(cgroup)
+        set_lab_cpu_weight(cgroup)
         namespaces = ("--mount", "--net", "--pid", "--uts", "--ipc", "--cgroup")
         command = _in_cgroup(cgroup, "unshare", *namespaces, "--kill-child", "bash", "-euc", _boot_script(system, root))
         outer = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
