@@ -114,6 +114,12 @@ test-quick: test-prerequisites
 test-e2e: test-prerequisites
 	@$(PYTEST) -q tests/e2e
 
+# Every end-to-end suite that `make test` and `make test-long` leave out. A failing suite does not stop the others.
+E2E_SUITES = test-upgrade test-volumes test-routes test-kubernetes test-identity test-operations test-windows walks
+.PHONY: test-e2e-all
+test-e2e-all:
+	@$(MAKE) --keep-going --jobs=1 $(E2E_SUITES)
+
 # The procedures of docs/guides/operating-managers.md after 120 days, on new disks and full ones; needs the git history.
 .PHONY: walks
 walks: test-prerequisites
@@ -122,7 +128,7 @@ walks: test-prerequisites
 # A lab of the last release, built from the repository's history, is upgraded node by node under load.
 .PHONY: test-upgrade
 test-upgrade: test-prerequisites
-	@$(PYTEST) -q tests/e2e/upgrade.py
+	@$(PYTEST) -q tests/e2e/upgrade.py $(OPTIONS)
 
 # Users, contexts, the audit log, external CAs and root rotation on labs, with the real cfssl, OpenSSH and Docker client.
 .PHONY: test-identity
@@ -237,6 +243,17 @@ test-package: test-prerequisites package
 
 test-package-short: test-prerequisites xterm
 	@$(PYTEST) -q tests/package -k "checksums or copy-deb or data_files"
+
+# HEAD on newly installed Debian 12, 13 and testing, then under QEMU with AppArmor and on arm64. The short form, for CI:
+# `make lab` and some of the tests on Debian 13.
+.PHONY: test-platforms test-platforms-short
+test-platforms: test-prerequisites
+	@deploy/install-prerequisites.sh mmdebstrap slirp4netns qemu-system-x86 qemu-system-arm
+	@$(PYTEST) -v tests/platforms -k "not short_run" $(OPTIONS)
+
+test-platforms-short: test-prerequisites
+	@deploy/install-prerequisites.sh mmdebstrap slirp4netns
+	@$(PYTEST) -q tests/platforms -k short_run
 
 # The test suites of crun, runc and podman, run on our runtime, and Docker commands compared with runc.
 SUITES ?= crun runc podman docker
