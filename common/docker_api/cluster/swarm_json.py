@@ -126,7 +126,7 @@ def check_recovery(body: RecordingObject) -> None:
     """Raise InvalidArgument if a `ForceNewCluster` request is malformed, or asks for another CA."""
     ignored_in_recovery(body, ClusterSpec())  # reading the fields checks their types
     authority = body.inner("Spec").inner("CAConfig")
-    for name in ("SigningCACert", "SigningCAKey", "ExternalCAs", "ExternalCA", "ForceRotate"):
+    for name in ("SigningCACert", "SigningCAKey", "ExternalCAs", "ExternalCA"):
         if authority.value(name):
             raise authority.unsupported(name, f"Leave it out. {_CA_REMEDY}")
     read_enum(body, "Availability", Availability.ACTIVE)
@@ -143,9 +143,15 @@ def read_recovered_cluster(body: RecordingObject, stored: ClusterSpec) -> Cluste
     # Docker's defaults are not stored, so a field that is set to its default must lose its stored value.
     given = {f"Raft.{name}" for name in _RAFT if body.inner("Spec").inner("Raft").integer(name)}
     omitted = {path: text for path, text in stored.without_effect.items() if path not in given}
-    return replace(
-        spec, labels=spec.labels or stored.labels, autolock=autolock, without_effect={**omitted, **spec.without_effect}
-    )
+    tuning = {path: text for path, text in spec.without_effect.items() if path != FORCE_ROTATE}
+    return replace(spec, labels=spec.labels or stored.labels, autolock=autolock, without_effect=omitted | tuning)
+
+
+def check_no_rotation(body: RecordingObject, stored: ClusterSpec) -> None:
+    """Raise InvalidArgument if a `ForceNewCluster` request changes `ForceRotate`. Playbooks repeat the stored value."""
+    authority = body.inner("Spec").inner("CAConfig")
+    if authority.integer("ForceRotate") not in (0, int(stored.without_effect.get(FORCE_ROTATE, 0))):
+        raise InvalidArgument(f"{authority.path_of('ForceRotate')} has changed, but the root CA was not rotated")
 
 
 def ignored_in_recovery(body: RecordingObject, stored: ClusterSpec) -> list[str]:

@@ -1,6 +1,7 @@
 """`POST /swarm/init` with `ForceNewCluster` on a member: this manager becomes the only one, and keeps the state.
 
-Every field is checked before anything changes. The settings are written once the manager leads again, as in dockerd.
+Every field is checked before anything changes, except against the stored settings, which cannot be read without a
+quorum. The settings are written once the manager leads again, as in dockerd.
 """
 
 from typing import Any, Final
@@ -9,7 +10,12 @@ from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.read_service import read_enum
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
-from pyswarm.common.docker_api.cluster.swarm_json import check_recovery, ignored_in_recovery, read_recovered_cluster
+from pyswarm.common.docker_api.cluster.swarm_json import (
+    check_no_rotation,
+    check_recovery,
+    ignored_in_recovery,
+    read_recovered_cluster,
+)
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.addresses import machine_addresses, with_port
@@ -47,7 +53,7 @@ async def force_new_cluster(node: Node, record: NodeRecord, body: RecordingObjec
     except SwarmError as error:
         raise Unavailable(
             f"the cluster is recovered, but its new settings were not all applied: {error.message}",
-            remedy="Set them with `docker swarm update` and `docker node update`.",
+            remedy="Set them with `docker swarm update`, `docker swarm ca --rotate` and `docker node update`.",
         ) from error
     return str(reply["node_id"])
 
@@ -88,3 +94,4 @@ async def _apply_settings(node: Node, node_id: str, body: RecordingObject) -> No
             node_spec = from_message((await list_nodes(node, node_id)).nodes[0], objects.Node).spec
             node_spec = replace(node_spec, availability=read_enum(body, "Availability", node_spec.availability))
             await control.UpdateNode(pb.UpdateNodeRequest(id=node_id, spec=to_message(node_spec, types_pb2.NodeSpec)))
+    check_no_rotation(body, stored)

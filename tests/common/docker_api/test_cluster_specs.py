@@ -21,6 +21,7 @@ from pyswarm.common.docker_api.cluster.read_service import read_service
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.docker_api.cluster.responses import TaskResponses
 from pyswarm.common.docker_api.cluster.swarm_json import (
+    check_no_rotation,
     check_recovery,
     cluster_json,
     cluster_warnings,
@@ -419,7 +420,6 @@ def test_a_recovery_is_refused_before_it_starts_for_what_it_cannot_apply(fields:
     [
         ("ExternalCAs", [{"Protocol": "cfssl", "URL": "https://ca.test"}]),
         ("ExternalCA", {"Protocol": "cfssl", "URL": "https://ca.test"}),
-        ("ForceRotate", 1),
         ("SigningCACert", "pem"),
         ("SigningCAKey", "pem"),
     ],
@@ -427,6 +427,15 @@ def test_a_recovery_is_refused_before_it_starts_for_what_it_cannot_apply(fields:
 def test_a_recovery_cannot_change_the_ca(field: str, value: object) -> None:
     with pytest.raises(InvalidArgument, match=f"Spec.CAConfig.{field} is not supported"):
         check_recovery(RecordingObject({"Spec": {"CAConfig": {field: value}}}))
+
+
+def test_a_recovery_may_repeat_the_rotation_counter_but_not_change_it() -> None:
+    body = RecordingObject({"Spec": {"CAConfig": {"ForceRotate": 1}}})
+    check_recovery(body)
+    check_no_rotation(body, ClusterSpec(without_effect={"CAConfig.ForceRotate": "1"}))
+    assert read_recovered_cluster(body, ClusterSpec()) == ClusterSpec()
+    with pytest.raises(InvalidArgument, match="the root CA was not rotated"):
+        check_no_rotation(body, ClusterSpec())
 
 
 def test_a_new_cluster_starts_at_the_given_rotation_counter() -> None:

@@ -164,8 +164,10 @@ def test_tuning_from_docker_py_and_the_cli_is_returned_with_a_warning(two: TwoNo
         client.swarm.init(advertise_addr=host.address, data_path_port=7789, ca_force_rotate=1, **tuning)
         root = client.swarm.attrs["TLSInfo"]["TrustRoot"]
         two.docker("m1", "swarm", "update", "--max-snapshots", "2")
-        client.swarm.init(force_new_cluster=True, data_path_port=7790, heartbeat_tick=2)
+        client.swarm.init(force_new_cluster=True, data_path_port=7790, heartbeat_tick=2, ca_force_rotate=1)
         swarm = client.swarm.attrs
+        with pytest.raises(docker.errors.APIError, match="the root CA was not rotated"):
+            client.swarm.init(force_new_cluster=True, ca_force_rotate=2)
     assert swarm["Spec"]["Raft"] == {
         "SnapshotInterval": 5000, "KeepOldSnapshots": 2, "LogEntriesForSlowFollowers": 500, "ElectionTick": 20,
         "HeartbeatTick": 2,
