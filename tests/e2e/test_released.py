@@ -2,20 +2,26 @@
 
 `released/7de8cba/lab.tar.zst` is the directory of a lab of that version, one manager and one worker, which lost power
 while services, jobs and volumes were in use. `released/7e450e6c` is the same lab after an upgrade to that version, with
-overlay networks, an image that only the cluster holds, and standalone containers added.
+overlay networks, an image that only the cluster holds, and standalone containers added. `released/f4c4e27c` adds a
+route, a sidecar, a cluster volume with a standby, a snapshot and a backup, a StatefulSet, a user and autoscaling. To
+keep it small, its registry lacks the proxy's layer, which both nodes hold.
 """
 
+import json
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
+from lib.cluster import REGISTRY, Cluster
 from lib.private_mounts import private_mounts
+from lib.route_lab import RouteClient
+from lib.volume_lab import wait_for_standby
 
 from pyswarm.deploy.lab.lab import LABS, Lab
 
 RELEASED = Path(__file__).with_name("released")
+IMAGE = f"{REGISTRY}/web:1"
 REPLICAS = {"everywhere": "2/2", "full": "3/3", "keeper": "1/1", "web_web": "6/6"}
 """The replicas that `service ls` showed when the power was cut."""
 
@@ -73,3 +79,31 @@ def test_networks_volumes_and_standalone_containers_of_format_2_still_work(relea
     released.until(lambda: bool(output("page", "cat", "/data/page", "/layer")), "the standalone container to restart")
     released.pyswarm("start", "guest", on="w1")
     released.until(lambda: output("guest", "wget", "-qO-", "http://shop_front/health") == "ok\n", "the overlay")
+
+
+@pytest.mark.parametrize("released", ["f4c4e27c"], indirect=True)
+def test_routes_cluster_volumes_backups_and_users_of_format_3_still_work(released: Cluster) -> None:
+    def output(service: str, *command: str) -> str:
+        return released.pyswarm("service", "exec", service, *command)
+
+    def is_routed() -> bool:
+        try:
+            return client.get("https://vault.test/health", timeout_seconds=3).body == "ok\n"
+        except OSError:
+            return False
+
+    released.until(lambda: output("vault_keep", "cat", "/data/rows") == "vault\n", "the cluster volume's rows", 90)
+    released.until(lambda: output("kube_notes", "cat", "/data/rows") == "kept\n", "the StatefulSet's rows")
+    assert output("kube_notes", "sh", "-c", "echo $WORD") == "kept\n"
+    assert "helper" in released.pyswarm("container", "ls", on="m1")
+    client = RouteClient(released.lab, "w1", ca_pem=released.pyswarm("proxy", "ca"))
+    released.until(is_routed, "the route to answer with a certificate of the stored CA")
+    assert "reader" in released.pyswarm("user", "ls")
+    assert json.loads(released.pyswarm("service", "inspect", "shop_front"))[0]["Spec"]["Autoscale"]["MaxReplicas"] == 4
+
+    wait_for_standby(released, "vault_data")
+    for name, source in (("snapshot", ["first"]), ("backup", [])):
+        released.pyswarm("volume", "restore", "--as", name, "vault_data", *source, timeout_seconds=120)
+    mounts = [f"--mount=type=cluster,source={name},target=/{name}" for name in ("snapshot", "backup")]
+    released.pyswarm("service", "create", "--name", "restored", "--update-monitor", "100ms", *mounts, IMAGE)
+    assert output("restored", "cat", "/snapshot/rows", "/backup/rows") == "vault\n" * 2
