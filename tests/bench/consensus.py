@@ -2,8 +2,8 @@
 
 Both sides run on loopback with mutual TLS between members, and sync every write to the same disk. Rounds are
 interleaved, and the side that is not being measured is paused. pyswarm proposes in the leader's process, as the
-manager's loops do; etcd is written to through its own Go client, without TLS, and that client's CPU share is shown. The
-API is compared with a bare grpc.aio echo server with mutual TLS.
+manager's loops do; etcd is written to through its own Go client, without TLS, and that client's CPU share is shown.
+Only `api` has a network client on both sides. It also compares the API with a bare grpc.aio echo server.
 
     python tests/bench/consensus.py                     # the table, and one line of JSON at the end
     python tests/bench/consensus.py --only rates api    # some parts
@@ -61,6 +61,7 @@ class Bench:
     # -- writes, compared with etcd
 
     def rates(self) -> None:
+        print("Proposals inside our leader, and etcd through its network client: not like for like. See `--only api`.")
         print(
             f"{'':26} {'ours: /s':>9} {'p50 ms':>7} {'p99 ms':>7}   {'etcd: /s':>9} {'p50 ms':>7} {'p99 ms':>7} ratio"
         )
