@@ -23,6 +23,7 @@ from pyswarm.common.restic.failures import (
     RepositoryMissing,
     WrongPassword,
     explain_failure,
+    failed_to_remove,
     reports_damage,
     unreadable_snapshots,
 )
@@ -243,7 +244,6 @@ class Restic:
         return self._version
 
     async def _run(self, command: ResticCommand, directory: Path | None = None) -> ResticResult:
-        await self.version()
         try:
             return await self._run_once(command, directory)
         except RepositoryLocked:
@@ -252,6 +252,8 @@ class Restic:
 
     async def _run_once(self, command: ResticCommand, directory: Path | None = None) -> ResticResult:
         name = command.arguments[0]
+        if command != commands.VERSION:
+            commands.check_supported(self.repository, await self.version())
         environment = commands.environment(self.repository, os.environ)
         if name == "backup":
             environment |= commands.BACKUP_VARIABLES
@@ -263,6 +265,6 @@ class Restic:
         result = await run_restic(command, environment, directory)
         if self._cache_directory is not None and reports_damage(result.error_lines):
             await asyncio.to_thread(cache.remove_damaged_files, self._cache_directory)
-        if result.status not in command.success_statuses:
+        if result.status not in command.success_statuses or (name == "forget" and failed_to_remove(result.error_lines)):
             raise explain_failure(self.repository, name, result.status, result.error_lines)
         return result

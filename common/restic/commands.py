@@ -13,10 +13,13 @@ from msgspec.structs import replace
 
 from pyswarm.common.restic.output import COMPLETE_TAG, DRAFT_TAG, LIVE_TAG, OPERATION_TAG
 from pyswarm.common.restic.repository import Repository, check_credentials, check_target_url
+from pyswarm.proto.errors import FailedPrecondition
 
 HOST: Final = "pyswarm"
 OLDEST_VERSION: Final = (0, 14)
 SPARSE_SINCE: Final = (0, 15)
+_AZURE_SUFFIX_SINCE: Final = (0, 16)
+_AZURE_GLOBAL_SUFFIX: Final = "core.windows.net"
 BACKUP_VARIABLES: Final = {"RESTIC_PROGRESS_FPS": "1", "PWD": "/proc/self/cwd"}
 """restic records a snapshot's paths below $PWD and groups snapshots by them, so they must not vary with the source."""
 OPENING_RETRIES_MAX: Final = 4
@@ -105,6 +108,18 @@ def dump(snapshot_id: str, name: str) -> ResticCommand:
 
 def check(read_percent: int) -> ResticCommand:
     return ResticCommand(("check", "--quiet", f"--read-data-subset={read_percent}%"), _DAY_SECONDS, retries_max=None)
+
+
+def check_supported(repository: Repository, version: tuple[int, int]) -> None:
+    """Raise FailedPrecondition if this version of restic would ignore one of the repository's settings."""
+    suffix = repository.credentials.get("AZURE_ENDPOINT_SUFFIX") or _AZURE_GLOBAL_SUFFIX
+    if repository.url.startswith("azure:") and suffix != _AZURE_GLOBAL_SUFFIX and version < _AZURE_SUFFIX_SINCE:
+        raise FailedPrecondition(
+            f"restic {version[0]}.{version[1]} on this node ignores AZURE_ENDPOINT_SUFFIX, and would send the "
+            f"credentials to {_AZURE_GLOBAL_SUFFIX} instead of {suffix}",
+            remedy="Install restic 0.16 or later on every node: Debian 13 and Ubuntu 24.04 have it, and "
+            "https://restic.net has binaries for other systems.",
+        )
 
 
 def environment(repository: Repository, inherited: Mapping[str, str]) -> dict[str, str]:

@@ -69,6 +69,8 @@ _DAMAGED: Final = re.compile(
     re.I,
 )
 _UNREADABLE_SNAPSHOT: Final = re.compile(r"(?:could not|failed to) load snapshot ([0-9a-f]{8})")
+_NOT_REMOVED: Final = re.compile(r"unable to remove .{1,200} from the repository")
+_CONTAINER_TOKEN: Final = re.compile(r"(?:^|[?&])sr=c(?:&|$)")
 _QUERY: Final = re.compile(r"\?[^\s\"]+")
 
 
@@ -84,6 +86,11 @@ def is_permanent_failure(line: str) -> bool:
 
 def reports_damage(lines: Sequence[str]) -> bool:
     return any(_DAMAGED.search(line) for line in lines)
+
+
+def failed_to_remove(lines: Sequence[str]) -> bool:
+    """Whether `forget` has left a snapshot behind. Versions 0.17 and 0.18 exit with 0 then."""
+    return any(_NOT_REMOVED.search(line) for line in lines)
 
 
 def unreadable_snapshots(lines: Sequence[str]) -> list[str]:
@@ -125,10 +132,10 @@ def explain_failure(repository: Repository, command: str, status: int | None, li
             remedy="Check the URL. Install ca-certificates, and add a private CA with update-ca-certificates.",
         )
     if detail := matching(_DENIED):
-        return PermissionDenied(
-            f"restic {command} was denied access with {location}: {detail}",
-            remedy="Check the target's credentials and permissions: they must allow list, read, write and delete.",
-        )
+        remedy = "Check the target's credentials and permissions: they must allow list, read, write and delete."
+        if command == "init" and _CONTAINER_TOKEN.search(repository.credentials.get("AZURE_ACCOUNT_SAS", "")):
+            remedy += " A container's SAS token needs restic 0.17.2 or later; with older ones, use the account's."
+        return PermissionDenied(f"restic {command} was denied access with {location}: {detail}", remedy=remedy)
     lacks_config = any(_NO_CONFIG.search(line) and _ABSENT.search(line) for line in lines)
     if (lacks_config or status == _MISSING_STATUS or matching(_NO_BUCKET)) and not matching(_UNREACHABLE):
         return RepositoryMissing(

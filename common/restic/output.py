@@ -91,6 +91,28 @@ def parse_backup_message(line: bytes) -> BackupMessage | None:
         return None
 
 
+class _ErrorCause(Struct, frozen=True):
+    message: str = ""
+
+
+class _ErrorMessage(Struct, frozen=True):
+    """With `--json`: a file's `error`, which has a message from 0.17.1 on, or from 0.18 on the final `exit_error`."""
+
+    message: str = ""
+    item: str = ""
+    error: _ErrorCause = _ErrorCause()
+
+
+def parse_error_line(line: bytes) -> str:
+    """Return a line of restic's standard error as text. JSON's escapes would hide causes and secrets from matching."""
+    try:
+        parsed = msgspec.json.decode(line, type=_ErrorMessage)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        parsed = _ErrorMessage()
+    text = f"{parsed.item}: {parsed.error.message}" if parsed.error.message else parsed.message
+    return (text or line.decode(errors="replace")).replace("\n", " ").strip()
+
+
 def parse_snapshots(output: bytes) -> list[ResticSnapshot]:
     """Parse `restic snapshots --json`, and return the oldest first."""
     try:

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from pyswarm.common.restic.commands import OPENING_RETRIES_MAX, ResticCommand
 from pyswarm.common.restic.failures import is_permanent_failure, is_retry
-from pyswarm.common.restic.output import parse_backup_message
+from pyswarm.common.restic.output import parse_backup_message, parse_error_line
 from pyswarm.proto.errors import FailedPrecondition
 
 _DIE_WITH_PARENT: Final = ("setpriv", "--pdeathsig", "KILL", "--")
@@ -21,7 +21,7 @@ _LOW_PRIORITY: Final = ("nice", "-n", "10", "ionice", "--ignore", "-c", "2", "-n
 _GRACE_SECONDS: Final = 2.0
 _CHUNK_BYTES: Final = 1 << 16
 _ERROR_LINES_MAX: Final = 100
-_ERROR_LINE_BYTES_MAX: Final = 4096
+_ERROR_LINE_CHARACTERS_MAX: Final = 4096
 
 
 class ResticResult(Struct, frozen=True):
@@ -108,7 +108,7 @@ class _Monitor:
     async def _read_errors(self, stream: asyncio.StreamReader) -> None:
         retries = 0
         while raw_line := await _read_line(stream):
-            line = raw_line[:_ERROR_LINE_BYTES_MAX].decode(errors="replace").strip()
+            line = parse_error_line(raw_line)[:_ERROR_LINE_CHARACTERS_MAX]
             if line:
                 self._error_lines.append(line)
             retries += is_retry(line)

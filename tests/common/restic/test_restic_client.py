@@ -9,13 +9,15 @@ from pathlib import Path
 from subprocess import PIPE
 
 import pytest
+from lib.private_mounts import private_mounts
 from msgspec.structs import replace
 
 from pyswarm.common.restic import commands
 from pyswarm.common.restic.client import Restic
+from pyswarm.common.restic.commands import BackupPass
 from pyswarm.common.restic.failures import RepositoryLocked, StoreUnreachable
 from pyswarm.common.restic.repository import Repository
-from pyswarm.proto.errors import ResourceExhausted
+from pyswarm.proto.errors import FailedPrecondition, ResourceExhausted, SwarmError
 
 CREDENTIALS = {"AWS_ACCESS_KEY_ID": "test-id", "AWS_SECRET_ACCESS_KEY": "test-secret"}
 
@@ -34,6 +36,37 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", disk], check=True)
     yield disk
     subprocess.run(["umount", disk], check=True)
+
+
+def install_fake_restic(folder: Path, monkeypatch: pytest.MonkeyPatch, version: str, script: str) -> None:
+    """Put a restic on PATH that has this version, and runs `script` for every other command."""
+    program = folder / "restic"
+    program.write_text(f'#!/bin/sh\nif [ "$1" = version ]; then echo restic {version}; exit; fi\n{script}\n')
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(folder), prepend=":")
+
+
+async def test_a_restic_that_would_use_the_wrong_azure_cloud_is_not_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    install_fake_restic(tmp_path, monkeypatch, "0.14.0", f"touch {tmp_path}/ran; echo []")
+    credentials = {"AZURE_ACCOUNT_NAME": "shop", "AZURE_ACCOUNT_SAS": "s", "AZURE_ENDPOINT_SUFFIX": "cloud.test"}
+    restic = Restic(Repository("azure:box:/", "cluster", "password", credentials))
+    for command in (restic.snapshots, restic.init, restic.unlock):
+        with pytest.raises(FailedPrecondition, match="ignores AZURE_ENDPOINT_SUFFIX"):
+            await command()
+    assert not (tmp_path / "ran").exists()
+
+
+async def test_a_secret_in_an_error_that_is_printed_as_json_is_hidden(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    line = r'{"message_type":"exit_error","code":1,"message":"Fatal: bad token sv=1\u0026sig=hunter2"}'
+    install_fake_restic(tmp_path, monkeypatch, "0.18.0", f"printf '%s\\n' '{line}' >&2; exit 1")
+    credentials = {"AZURE_ACCOUNT_NAME": "shop", "AZURE_ACCOUNT_SAS": "sv=1&sig=hunter2"}
+    with pytest.raises(FailedPrecondition) as raised:
+        await Restic(Repository("azure:box:/", "cluster", "password", credentials)).snapshots()
+    assert raised.value.message.endswith("status 1: Fatal: bad token ***")
 
 
 async def test_a_silent_store_is_given_up(
@@ -73,6 +106,20 @@ async def test_a_full_target_fails_the_backup(small_disk: Path, tmp_path: Path) 
     (tmp_path / "state").write_bytes(os.urandom(2 << 20))
     with pytest.raises(ResourceExhausted, match="no space is left"):
         await restic.backup(tmp_path, ["state"])
+
+
+@pytest.mark.long
+@pytest.mark.kernel
+async def test_a_snapshot_that_cannot_be_removed_is_not_reported_as_removed(tmp_path: Path) -> None:
+    restic = Restic(Repository(str(tmp_path), "cluster", "password"))
+    await restic.init()
+    (tmp_path / "state").touch()
+    await restic.save_draft(tmp_path, ["state"], BackupPass.SINGLE)
+    snapshots = tmp_path / "cluster/snapshots"
+    with private_mounts():
+        subprocess.run(["mount", "--bind", "-o", "ro", snapshots, snapshots], check=True)
+        with pytest.raises(SwarmError, match="restic forget was denied access"):
+            await restic.forget(await restic.all_snapshots(), keep={})
 
 
 @pytest.mark.long

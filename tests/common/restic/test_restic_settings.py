@@ -1,15 +1,20 @@
 """Target URLs, credentials, retention policies, and the secrecy of errors."""
 
+from dataclasses import replace
+
 import pytest
 
 from pyswarm.common.restic import commands
 from pyswarm.common.restic.failures import RepositoryMissing, explain_failure, is_permanent_failure
-from pyswarm.common.restic.output import ResticSnapshot
+from pyswarm.common.restic.output import ResticSnapshot, parse_error_line
 from pyswarm.common.restic.repository import Repository, check_target_url, parse_credentials
 from pyswarm.common.restic.retention import expired_snapshots, parse_keep
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 S3 = Repository("s3:h/bucket", "cluster", "hunter1", {"AWS_ACCESS_KEY_ID": "ID", "AWS_SECRET_ACCESS_KEY": "hunter2"})
+AZURE = Repository(
+    "azure:box:/", "cluster", "p", {"AZURE_ACCOUNT_NAME": "shop", "AZURE_ACCOUNT_SAS": "sr=c&sig=hunter3"}
+)
 
 
 @pytest.mark.parametrize("url", ["/mnt/a b@c", "s3:s3.amazonaws.com/bkt/p", "s3:http://[::1]:90/bkt", "azure:box:/"])
@@ -59,6 +64,40 @@ def test_restic_gets_no_settings_of_the_daemon_and_no_instance_role() -> None:
     assert "RESTIC_PASSWORD_COMMAND" not in commands.environment(S3, {"RESTIC_PASSWORD_COMMAND": "x"})
     with pytest.raises(InvalidArgument, match="AWS_ACCESS_KEY_ID"):
         commands.environment(Repository(S3.url, "cluster", "p"), {})
+
+
+@pytest.mark.parametrize("version", [(0, 14), (0, 15)])
+def test_another_azure_cloud_needs_a_restic_that_reads_its_suffix(version: tuple[int, int]) -> None:
+    def with_suffix(repository: Repository, suffix: str) -> Repository:
+        return replace(repository, credentials={**repository.credentials, "AZURE_ENDPOINT_SUFFIX": suffix})
+
+    with pytest.raises(FailedPrecondition, match=f"restic 0.{version[1]} .* ignores AZURE_ENDPOINT_SUFFIX"):
+        commands.check_supported(with_suffix(AZURE, "core.chinacloudapi.cn"), version)
+    commands.check_supported(with_suffix(AZURE, "core.chinacloudapi.cn"), (0, 16))
+    for unaffected in (AZURE, with_suffix(AZURE, "core.windows.net"), with_suffix(S3, "core.chinacloudapi.cn")):
+        commands.check_supported(unaffected, version)
+
+
+def test_a_container_token_that_cannot_create_a_repository_is_explained() -> None:
+    lines = ["Fatal: create repository at azure:box:/cluster failed: ErrorCode=AuthorizationFailure"]
+    assert "restic 0.17.2" in explain_failure(AZURE, "init", 1, lines).remedy
+    assert "restic 0.17.2" not in explain_failure(AZURE, "backup", 1, lines).remedy
+
+
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        (
+            rb'{"message_type":"exit_error","code":1,"message":"Load(\u003cdata/1\u003e)\nagain"}',
+            "Load(<data/1>) again",
+        ),
+        (b'{"message_type":"error","error":{"message":"no access"},"item":"/rows"}', "/rows: no access"),
+        (b'{"message_type":"error","error":{"Op":"open","Err":5},"item":"/rows"}', None),
+        (b"Fatal: {", None),
+    ],
+)
+def test_errors_that_newer_versions_print_as_json_become_text(line: bytes, text: str | None) -> None:
+    assert parse_error_line(line + b"\n") == (text or line.decode())
 
 
 def test_errors_contain_no_secrets() -> None:
