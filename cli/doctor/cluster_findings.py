@@ -1,10 +1,10 @@
 """Turn facts about this node and its connectivity to the managers into findings (pure)."""
 
 from collections.abc import Iterable, Iterator
-from ipaddress import ip_address
 
 from pyswarm.cli.doctor.facts import Facts, Finding, Level, ManagerProbe, Node, Reply
 from pyswarm.common.rules.silent_nodes import SILENT_REMEDY
+from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.model.conditions import NodeCondition
 
 SKEW_SECONDS = 2.0
@@ -101,7 +101,7 @@ def _is_open(probe: ManagerProbe) -> bool:
 
 
 def _lookup(probe: ManagerProbe) -> Iterator[Finding]:
-    if ip_address(probe.address).is_loopback and probe.name != probe.address:
+    if unmapped_address(probe.address).is_loopback and probe.name != probe.address:
         message = f"{probe.name} resolves to the loopback address {probe.address}"
         yield Finding("names", "warning", message, "Correct /etc/hosts, or use the manager's IP address.")
     if probe.lookup_seconds > SLOW_LOOKUP_SECONDS:

@@ -10,6 +10,7 @@ from aiohttp import web
 
 from pyswarm.cli.metrics.exposition import CONTENT_TYPE
 from pyswarm.cli.metrics.scraper import Scraper
+from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.common.values.units import whole_number
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, Unavailable
 
@@ -55,7 +56,7 @@ async def serve(scraper: Scraper, address: ListenAddress, *, report: Callable[[s
         try:
             bound = await _listen(runner, address)
             report(f"Serving metrics on http://{bound}{PATH}")
-            if not address.host.is_loopback:
+            if not unmapped_address(str(address.host)).is_loopback:
                 report("Warning: there is no authentication. Whoever reaches this port can read the metrics.")
             if failure is not None:
                 report(f"Warning: failed to read the metrics: {failure}")

@@ -1,11 +1,11 @@
 """Validate the data path and address pool flags of `init` and `join` before anything is created."""
 
-import ipaddress
 import socket
 from collections.abc import Sequence
 from typing import Any
 
 from pyswarm.common.node.addresses import InterfaceAddress, listen_address
+from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.errors import InvalidArgument
 
 _REMEDY = (
@@ -22,7 +22,7 @@ def data_path_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> dic
         raise InvalidArgument(
             f'the data path address "{wanted}" has a port', remedy="Leave it out: `init --data-path-port` sets it."
         )
-    address = ipaddress.ip_address(listen_address(wanted, addresses))
+    address = unmapped_address(listen_address(wanted, addresses))
     if address.is_unspecified or address.is_multicast or address.is_loopback or address.is_link_local:
         raise InvalidArgument(f"{address} cannot be used as a data path address", remedy=_REMEDY)
     # Unlike the advertise address, this cannot be a NAT router's: it is the tunnels' source address.

@@ -1,7 +1,7 @@
 """Derive an endpoint's IPv6 address from its IPv4 address (pure). Managers allocate only the latter."""
 
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 
 CACHE_SIZE = 1_024
 
@@ -14,6 +14,15 @@ def derive_ipv6(address: str, *, subnet: str, subnet6: str) -> str:
 @lru_cache(maxsize=CACHE_SIZE)
 def _distance(subnet: str, subnet6: str) -> int:
     return int(IPv6Network(subnet6).network_address) - int(IPv4Network(subnet).network_address)
+
+
+def unmapped_address(text: str) -> IPv4Address | IPv6Address:
+    """Parse an address to classify it: `::ffff:127.0.0.1` becomes `127.0.0.1`. Raises ValueError.
+
+    Whether `is_loopback`, `is_link_local` and the like look into an IPv4-mapped address depends on Python's version.
+    """
+    address = ip_address(text)
+    return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
 
 
 def is_remote_host_address(text: str) -> bool:

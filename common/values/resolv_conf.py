@@ -4,8 +4,9 @@ A container has its own loopback interface. It reaches such a server at its addr
 worker's rules forward the queries.
 """
 
-import ipaddress
 from typing import Final, NamedTuple
+
+from pyswarm.common.values.network_address import unmapped_address
 
 EMBEDDED_DNS_ADDRESS: Final = "127.0.0.11"
 """The DNS server of a container on a network. It is Docker's address, which applications hard-code."""
@@ -40,7 +41,7 @@ def search_domains(resolv_conf: str) -> list[str]:
 def is_on_loopback(server: str) -> bool:
     """Whether a DNS server is reachable only from the host itself."""
     try:
-        return ipaddress.ip_address(server).is_loopback
+        return unmapped_address(server).is_loopback
     except ValueError:
         return False
 

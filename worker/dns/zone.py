@@ -4,11 +4,11 @@ Records are applied incrementally; answers.py resolves queries. Addresses are fo
 """
 
 from collections.abc import Collection, Sequence
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
+from ipaddress import IPv4Address, IPv4Network, IPv6Address
 from sys import intern
 from typing import NamedTuple, TypeVar
 
-from pyswarm.common.values.network_address import derive_ipv6
+from pyswarm.common.values.network_address import derive_ipv6, unmapped_address
 from pyswarm.worker.dns import records
 
 K = TypeVar("K")
@@ -105,7 +105,7 @@ class Client(NamedTuple):
 
     def has_within(self, address: str) -> bool:
         """Whether only the container itself reaches an address: one of its networks, or of its loopback."""
-        parsed = ip_address(address)
+        parsed = unmapped_address(address)
         return parsed.is_loopback or parsed.is_unspecified or any(n.within(parsed.packed) for n in self.networks)
 
 

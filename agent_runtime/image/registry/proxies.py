@@ -4,6 +4,8 @@ import ipaddress
 from collections.abc import Mapping
 from urllib.parse import urlsplit
 
+from pyswarm.common.values.network_address import unmapped_address
+
 
 def proxy_for(url: str, environment: Mapping[str, str]) -> str | None:
     """Return the proxy for a URL, or None. Loopback addresses never use a proxy."""
@@ -50,6 +52,6 @@ def _matches_no_proxy(host: str, port: int, exception: str) -> bool:
 
 def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
-        return ipaddress.ip_address(host)
+        return unmapped_address(host)
     except ValueError:
         return None

@@ -1,6 +1,5 @@
 """`pyswarm service port-forward`: its arguments. forwarder.py does the work."""
 
-import ipaddress
 import re
 from collections.abc import Sequence
 from typing import Final
@@ -13,6 +12,7 @@ from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.tasks.forwarder import Forwarder, PortMapping
 from pyswarm.cli.commands.tasks.streams import run_stream
 from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.errors import InvalidArgument
 
 _MAPPING: Final = re.compile(r"(?:([0-9]{0,5}):)?([0-9]{1,5})")
@@ -34,7 +34,7 @@ _PORT_MAX: Final = 65535
 def port_forward(settings: Settings, address: str, target: str, ports: Sequence[str]) -> int:
     mappings = [parse_port_mapping(text) for text in ports]
     try:
-        is_loopback = ipaddress.ip_address(address).is_loopback
+        is_loopback = unmapped_address(address).is_loopback
     except ValueError:
         raise click.BadParameter(f'"{address}" is not an IP address.', param_hint="--address") from None
     if not is_loopback:

@@ -2,11 +2,11 @@
 
 import socket
 from collections.abc import Sequence
-from ipaddress import ip_address
 from typing import Any
 
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.node.addresses import InterfaceAddress, advertise_address, candidates_of, listen_address, with_port
+from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.paths import API_PORT
 
@@ -29,12 +29,12 @@ def parse_addresses(
             f"a node cannot listen on port {port} and advertise port {advertised_port}",
             remedy="Use the same port for both.",
         )
-    if not advertised and not ip_address(listens).is_unspecified:
+    if not advertised and not unmapped_address(listens).is_unspecified:
         advertised = listens
     # A machine without a network can still be a single-node cluster.
     advertised = advertised or default_address or ("" if candidates_of(addresses) else "127.0.0.1")
     advertised = advertise_address(advertised, addresses)
-    if ip_address(advertised).is_unspecified:
+    if unmapped_address(advertised).is_unspecified:
         raise InvalidArgument(
             "advertise address must be a non-zero IP address or network interface (with optional port number)",
             remedy="Name the address at which other nodes reach this one.",

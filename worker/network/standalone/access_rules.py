@@ -5,9 +5,9 @@ Both lead to the link that has the container's default route. Sources are transl
 """
 
 from collections.abc import Iterable
-from ipaddress import ip_address
 from typing import NamedTuple
 
+from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.model.standalone import PortBinding
 from pyswarm.worker.network.host.plan import FAMILIES, IPV4, IPV6, Family
 from pyswarm.worker.network.host.ports import BoundPort, Opened, Port, Target
@@ -64,7 +64,7 @@ def access_of(sandbox: Sandbox) -> ContainerAccess:
     for port in sandbox.open_ports:
         family = IPV6 if ":" in port.host_address else IPV4
         # Also for a port that is relayed.
-        if port.host_address not in ANYWHERE and not ip_address(port.host_address).is_loopback:
+        if port.host_address not in ANYWHERE and not unmapped_address(port.host_address).is_loopback:
             bound_ports.add(BoundPort(port.host_address, port.protocol, port.host_port))
         if not (address := targets[family]) or port.host_address == LOOPBACK6:
             continue

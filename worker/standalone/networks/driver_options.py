@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from ipaddress import ip_address
 
-from pyswarm.common.values.network_address import derive_ipv6
+from pyswarm.common.values.network_address import derive_ipv6, unmapped_address
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import MTU_OPTION, NetworkSpec
 from pyswarm.proto.model.objects import Network
@@ -91,7 +91,7 @@ def link_options_of(endpoint: StandaloneEndpoint) -> LinkOptions:
 
 def _link_local(text: str) -> str:
     try:
-        address = ip_address(text.replace("%", "?"))
+        address = unmapped_address(text.replace("%", "?"))
     except ValueError:
         address = None
     if address is None or not address.is_link_local:

@@ -6,6 +6,7 @@ from itertools import chain
 
 from msgspec.structs import replace
 
+from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument, ResourceExhausted
 from pyswarm.proto.model.standalone import PortBinding, StandaloneSpec
 
@@ -86,7 +87,7 @@ class PortChooser:
             is_optional = address == ANY6 and not has_ipv6 and (port.protocol, port.target_port) in for_ipv4
             if is_optional and (port.protocol == "sctp" or not can_relay):
                 continue
-            if ":" in address and ip_address(address).is_link_local:
+            if ":" in address and unmapped_address(address).is_link_local:
                 raise InvalidArgument(f"publishing a port at {address} is not supported", remedy="Use another address.")
             addresses = [address] if address else [ANY, ANY6] if has_ipv6 else [ANY]
             number = self._number(port, addresses)
