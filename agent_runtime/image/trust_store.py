@@ -10,10 +10,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 
+from pyswarm.common.pki.client_tls import client_tls_context
+
 
 @cache
 def system_tls_context() -> ssl.SSLContext:
-    context = ssl.create_default_context()
+    context = client_tls_context()
     context.set_alpn_protocols(["http/1.1"])
     return context
 

@@ -9,6 +9,7 @@ import aiohttp
 
 from pyswarm.common import log
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.deploy.boot import files, registries, settings
 from pyswarm.deploy.boot.interface import Connect
@@ -35,7 +36,7 @@ async def run(boot_settings: settings.BootSettings) -> None:
         log.get_logger(__name__).error("failed to configure the cloud's registries", reason=str(error))
     node = LocalNode(paths, init_flags=[f"--{n}={text}" for n, text in flags.items() if text])
     boot_files = files.BootFiles(files.FOLDER)
-    async with aiohttp.ClientSession() as session:
+    async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=client_tls_context())) as session:
         cloud = connect(boot_settings, session, metadata_url=METADATA_URL)
         identity = await retry_logged(
             cloud.identity, event="failed to read instance metadata", pause_seconds=RETRY_SECONDS

@@ -11,6 +11,7 @@ import msgspec
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.machine_tokens import RegistryToken, TokenFailure
+from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.common.values.cloud_registries import parse_cloud_registry
 from pyswarm.deploy.registry_token.acr import acr_token
@@ -36,7 +37,7 @@ async def get_token(host: str, client_id: str, environment: Mapping[str, str]) -
         async with (
             asyncio.timeout(_TIMEOUT_SECONDS),
             aiohttp.ClientSession() as direct,
-            aiohttp.ClientSession(trust_env=True) as proxied,
+            aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=client_tls_context()), trust_env=True) as proxied,
         ):
             if registry.cloud == "aws":
                 return await ecr_token(

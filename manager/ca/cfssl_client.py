@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 import h11
 
+from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.common.pki.external_ca import EXTERNAL_CAS_MAX, SIGN_PATH
 from pyswarm.manager.ca.cfssl_protocol import ExternalCAFailure
 from pyswarm.proto.model.objects import ExternalCA
@@ -59,11 +60,8 @@ async def post(
 @lru_cache(maxsize=EXTERNAL_CAS_MAX)
 def _tls_context(server: ExternalCA, root_pem: str, own: Certificates | None) -> ssl.SSLContext:
     """Trust `cacert=` alone; without it, the CA itself and the system's roots."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context = client_tls_context(loads_system_cas=not server.ca_certificate_pem)
     context.load_verify_locations(cadata=server.ca_certificate_pem or root_pem)
-    if not server.ca_certificate_pem:
-        context.load_default_certs()
     chain = (server.certificate_pem + server.key_pem).encode() or (own.certificate + own.key if own else b"")
     if chain:
         # Python loads a key only from a file, and this one must not reach the disk.

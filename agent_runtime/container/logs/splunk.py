@@ -19,6 +19,7 @@ import msgspec
 
 from pyswarm.agent_runtime.container.logs.format import Line
 from pyswarm.agent_runtime.container.logs.relay import LinesRejectedError
+from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.common.specs.log_settings import SplunkSettings
 
 ENDPOINT = "/services/collector/event/1.0"
@@ -138,7 +139,9 @@ class _Connection:
 
     async def exchange(self, request: h11.Request, body: bytes) -> tuple[int, bytes]:
         """Return the response's status and the beginning of its body."""
-        self._writer.writelines(self._http.send(each) or b"" for each in (request, h11.Data(body), h11.EndOfMessage()))
+        # Not `writelines`: on some Pythons since 3.12, an empty last part keeps the event loop busy.
+        events = (request, h11.Data(body), h11.EndOfMessage())
+        self._writer.write(b"".join(self._http.send(each) or b"" for each in events))
         await self._writer.drain()
         status, content = 0, b""
         while len(content) < _MAX_RESPONSE_BYTES:
@@ -160,8 +163,10 @@ class _Connection:
 
 
 def _tls_context(settings: SplunkSettings) -> ssl.SSLContext:
+    context = client_tls_context(loads_system_cas=not settings.ca_path)
     try:
-        context = ssl.create_default_context(cafile=settings.ca_path or None)
+        if settings.ca_path:
+            context.load_verify_locations(settings.ca_path)
     except OSError as error:
         raise OSError(f"splunk-capath {settings.ca_path} is not a readable PEM file on this node: {error}") from error
     if settings.skips_tls_verification:

@@ -21,6 +21,8 @@ from pyswarm.agent_runtime.image.registry.proxies import proxy_for
 from pyswarm.agent_runtime.image.registry.resolver import ThreadPerNameResolver
 from pyswarm.agent_runtime.image.registry.retries import RateLimits
 from pyswarm.agent_runtime.image.trust_store import system_tls_context
+from pyswarm.common.pki.client_tls import client_tls_context
+from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 
 CONNECT_SECONDS = 5.0
@@ -170,7 +172,7 @@ def _context(folder: Path, *, is_verified: bool) -> ssl.SSLContext:
     """Trust `*.crt` in addition to the system's CAs, and use each `NAME.cert` with `NAME.key` as a client
     certificate.
     """
-    context = ssl.create_default_context()
+    context = client_tls_context()
     if not is_verified:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     file = folder
@@ -207,7 +209,7 @@ def uses_plain_http(host: str, insecure: Sequence[str]) -> bool:
     if name == "localhost" or host in insecure or name in insecure:
         return True
     try:
-        address = ipaddress.ip_address(name.strip("[]"))
+        address = unmapped_address(name.strip("[]"))
     except ValueError:
         return False
     if address.is_loopback:
