@@ -21,6 +21,7 @@ from pyswarm.common.pki.identity import check_time
 from pyswarm.common.pki.trust import check_trusted
 from pyswarm.common.pki.unlock_key import format_unlock_key
 from pyswarm.common.retry import run_periodically
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.manager.api.audit import AuditServicer
 from pyswarm.manager.api.ca import manager_addresses
 from pyswarm.manager.api.caller import authorize_caller
@@ -279,7 +280,7 @@ class ManagerDaemon:
     async def _write_initial_objects(self, engine: RaftEngine, writer: Writer, kek: Kek) -> None:
         """Write the objects created by `pyswarm init` as the first manager's first entry."""
         file = initial_objects_file(self._config.paths)
-        if not file.exists():
+        if not path_exists(file):
             return
         objects = read_initial_objects(file, unlock_key=kek.key)
         async for leadership in engine.watch_leadership():

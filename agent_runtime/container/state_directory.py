@@ -44,6 +44,7 @@ from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.agent_runtime.kernel.top_directory import mark_top_directory
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import list_matching, path_exists
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
@@ -195,12 +196,12 @@ class StateDirectory:
         """Return the directories of containers that a previous daemon was creating or removing, or that
         were damaged.
         """
-        return [str(path) for path in self.root.glob(".*")]
+        return [str(path) for path in list_matching(self.root, ".*")]
 
     def load_all(self) -> list[StoredContainer]:
         """Return every container. A damaged one is discarded; one that cannot be read is left to the next daemon."""
         containers = []
-        for path in sorted(self.root.glob("[!.]*")):
+        for path in sorted(list_matching(self.root, "[!.]*")):
             try:
                 container = self._load(path)
                 if container is None:
@@ -218,14 +219,14 @@ class StateDirectory:
             created = msgspec.json.decode((path / "container.json").read_bytes(), type=Created)
             created = msgspec.structs.replace(created, image=normalised_settings(created.image))
             updated = path / _LIMITS_FILE
-            limits = types.Resources.FromString(updated.read_bytes()) if updated.exists() else None
+            limits = types.Resources.FromString(updated.read_bytes()) if path_exists(updated) else None
             tuned = path / _TUNING_FILE
-            tuning = types.Tuning.FromString(tuned.read_bytes()) if limits is not None and tuned.exists() else None
+            tuning = types.Tuning.FromString(tuned.read_bytes()) if limits is not None and path_exists(tuned) else None
         except (FileNotFoundError, DecodeError, msgspec.DecodeError) as error:
             log.error("discarding a damaged container", directory=path.name, error=error)
             return None
         process = _read(path / PROCESS_FILE, ProcessRecord)
-        if process is None and (path / PROCESS_FILE).exists():
+        if process is None and path_exists(path / PROCESS_FILE):
             process = _TORN_PROCESS_RECORD
         outcome = _read(path / lives.OUTCOME_FILE, ContainerOutcome)
         record = ContainerRecord(

@@ -13,6 +13,7 @@ from pyswarm.agent_runtime.image.origins import Origins
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.values.image_reference import parse_reference
 
 log = get_logger(__name__)
@@ -24,7 +25,7 @@ class References:
     def __init__(self, file: Path, is_complete: Callable[[str], bool]) -> None:
         """Read `file`. Incomplete images are dropped, so that they are pulled again."""
         self._file = file
-        stored: dict[str, str] = json.loads(file.read_text()) if file.exists() else {}
+        stored: dict[str, str] = json.loads(file.read_text()) if path_exists(file) else {}
         lost = {digest for digest in set(stored.values()) if not is_complete(digest)}
         self._digests = {name: digest for name, digest in stored.items() if digest not in lost}
         for digest in sorted(lost):

@@ -13,6 +13,7 @@ from pyswarm.agent_runtime.volume.plugins import is_plugin_installed
 from pyswarm.agent_runtime.volume.volumes import CONVERTED, Volumes
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.specs.cluster_volumes import CLUSTER
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.values import human
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
@@ -65,18 +66,18 @@ def _local_data(local: Volumes, volume: pb.JobVolume) -> Path | None:
             f"volume {name} exists on this node as a mounted file system or a plugin's volume, and cannot be converted",
             remedy="Give the cluster volume another name, and copy the files with a job.",
         )
-    if volume.pool.is_conversion and not (local.root / name).exists():
+    if volume.pool.is_conversion and not path_exists(local.root / name):
         raise FailedPrecondition(
             f"the local volume {name} that was to be converted is not on this node",
             remedy="Find it with `pyswarm volume ls --nodes`, or give the cluster volume another name to start empty.",
         )
     mark = local.root / name / CONVERTED
-    if not volume.pool.is_conversion and mark.exists() and mark.read_text() != volume.pool.volume_id:
+    if not volume.pool.is_conversion and path_exists(mark) and mark.read_text() != volume.pool.volume_id:
         raise FailedPrecondition(
             f"this node's local volume {name} may be outdated: it was converted to an earlier cluster volume",
             remedy=f"To start empty, run `pyswarm volume rm {name}` on that node. To use its files, delete {mark}.",
         )
-    return local.directory(name) if local.directory(name).exists() else None
+    return local.directory(name) if path_exists(local.directory(name)) else None
 
 
 def _mark_converted(local: Volumes, volume: pb.JobVolume) -> None:

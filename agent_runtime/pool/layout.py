@@ -22,6 +22,7 @@ from msgspec import Struct
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.volume.copies.store import check_id
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition
 
 _RECORD = "user.pyswarm"
@@ -84,7 +85,7 @@ class VolumeDirectory:
     def active_copy(self) -> Path:
         """Return the active copy, which may be sealed. Raises FailedPrecondition if there is none."""
         record = self.read_record()
-        if not record.active_copy_id or not self.copy(record.active_copy_id).exists():
+        if not record.active_copy_id or not path_exists(self.copy(record.active_copy_id)):
             raise no_active_copy(record.name)
         return self.copy(record.active_copy_id)
 
@@ -138,7 +139,7 @@ def delete_tree(path: Path) -> None:
     """Delete a subvolume, or a directory with its subvolumes, if it exists."""
     for subvolume in subvolumes_below(path):
         btrfs.delete_subvolume(subvolume)
-    if path.exists():
+    if path_exists(path):
         remove_tree(str(path))
 
 

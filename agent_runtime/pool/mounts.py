@@ -16,6 +16,7 @@ from pyswarm.agent_runtime.volume.plugins import is_plugin_installed
 from pyswarm.agent_runtime.volume.populate import DEFAULT_MARK, needs_populating, populate_mounted
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.specs.cluster_volumes import CLUSTER
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.values.container_name import TASK_LABEL
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.paths import POOL_FILE
@@ -51,11 +52,11 @@ class PoolMounts:
 
     def delete_unfinished_pool(self) -> None:
         """Free the gibibyte that a crash during the pool's creation leaves. Call before the first job."""
-        if (unfinished := self._runtime_directory / f"{POOL_FILE}.new").exists():
+        if path_exists(unfinished := self._runtime_directory / f"{POOL_FILE}.new"):
             unfinished.unlink()
 
     def has_pool(self) -> bool:
-        return "pool" in vars(self) or bool(self._dedicated_mount) or (self._runtime_directory / POOL_FILE).exists()
+        return "pool" in vars(self) or bool(self._dedicated_mount) or path_exists(self._runtime_directory / POOL_FILE)
 
     def close(self) -> None:
         if self.has_pool():

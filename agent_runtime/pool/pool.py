@@ -20,6 +20,7 @@ from pyswarm.agent_runtime.threads import run_in
 from pyswarm.agent_runtime.volume.copies.store import Staging, StoredCopy, check_id, disk_errors
 from pyswarm.common.keyed_locks import KeyedLocks
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.values import human
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.proto.errors import FailedPrecondition, NotFound, ResourceExhausted, SwarmError
@@ -239,19 +240,19 @@ async def _repeat(check: Callable[[], Awaitable[None]], interval_seconds: float)
 
 
 def _find_copy(directory: VolumeDirectory, copy_id: str) -> StoredCopy | None:
-    return _describe(directory, copy_id) if directory.copy(copy_id).exists() else None
+    return _describe(directory, copy_id) if path_exists(directory.copy(copy_id)) else None
 
 
 def _describe(directory: VolumeDirectory, copy_id: str) -> StoredCopy:
     btrfs.sync(directory.path)  # the previous daemon may have died before it synced
     backup_id_file = directory.backup_id_file(copy_id)
-    backup_id = backup_id_file.read_text() if backup_id_file.exists() else ""
+    backup_id = backup_id_file.read_text() if path_exists(backup_id_file) else ""
     return StoredCopy(btrfs.usage(directory.copy(copy_id)).referenced_bytes, backup_id)
 
 
 def _clone(source: Path, directory: VolumeDirectory, copy_id: str) -> StoredCopy:
     copy = directory.copy(copy_id)
-    if not copy.exists():
+    if not path_exists(copy):
         btrfs.snapshot(source, copy, read_only=False)
     return StoredCopy(btrfs.usage(copy).referenced_bytes, "")
 
@@ -263,7 +264,7 @@ def _lay_out(staging: Staging) -> None:
 
 
 def _publish(data: Path, directory: VolumeDirectory, copy_id: str, backup_id: str) -> None:
-    if not directory.copy(copy_id).exists():
+    if not path_exists(directory.copy(copy_id)):
         if backup_id:
             directory.backup_id_file(copy_id).write_text(backup_id)
         btrfs.sync(data)

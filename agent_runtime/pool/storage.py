@@ -17,6 +17,7 @@ from pyswarm.agent_runtime.pool.sizing import (
 )
 from pyswarm.common.atomic_file import sync_directory
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.values import human
 from pyswarm.proto.errors import DISK_FULL_REMEDY, FailedPrecondition, ResourceExhausted
 from pyswarm.proto.paths import POOL_FILE
@@ -55,13 +56,13 @@ class PoolFile:
         self._image = runtime_directory / POOL_FILE
 
     def exists(self) -> bool:
-        return self._image.exists()
+        return path_exists(self._image)
 
     def is_mounted(self) -> bool:
         return self.root.is_mount()
 
     def mount(self) -> None:
-        if not Path("/dev/loop-control").exists():
+        if not path_exists(Path("/dev/loop-control")):
             raise FailedPrecondition(
                 "cluster volumes need a loop device, but this node has no /dev/loop-control",
                 remedy="Run `modprobe loop`, or set `volumes.pool` in config.toml to a btrfs mount.",
@@ -185,11 +186,11 @@ class DedicatedPool:
         return True
 
     def is_mounted(self) -> bool:
-        return self.root.exists()
+        return path_exists(self.root)
 
     def mount(self) -> None:
         point = self.root.parent.resolve()
-        if self._image.exists():
+        if path_exists(self._image):
             raise FailedPrecondition(
                 f"`volumes.pool` is set, but this node already has the pool {self._image}",
                 remedy="Remove the setting. To change pools, first move the volumes away and delete that file.",

@@ -13,6 +13,7 @@ from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.layout import VolumeDirectory, VolumeRecord
 from pyswarm.agent_runtime.pool.snapshots import check_no_nested_subvolume
 from pyswarm.agent_runtime.volume.copies.switch import missing_copy
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
@@ -23,7 +24,7 @@ def check_activatable(directory: VolumeDirectory, volume: pb.JobVolume) -> bool:
     is_other_copy = record.active_copy_id != volume.copy_id
     if volume.pool.epoch < record.epoch or (volume.pool.epoch == record.epoch and is_other_copy):
         raise _outdated(record, volume)
-    if not directory.copy(volume.copy_id).exists():
+    if not path_exists(directory.copy(volume.copy_id)):
         raise missing_copy(volume.copy_id)
     return is_other_copy
 
@@ -66,7 +67,7 @@ def seal(directory: VolumeDirectory, operation_id: str) -> None:
         btrfs.delete_subvolume(final)  # one from an earlier epoch lacks the later writes
         directory.write_record(replace(record, sealed_by=operation_id))
     btrfs.set_limit(copy, 0)  # a subvolume at its limit cannot even change its flags
-    if not final.exists():
+    if not path_exists(final):
         btrfs.snapshot(copy, final, read_only=True)
     btrfs.set_read_only(copy, True)
 

@@ -11,6 +11,7 @@ from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import syscall, unmount
 from pyswarm.agent_runtime.volume.file_system import FileSystem, remedy_for
+from pyswarm.common.stored_paths import is_directory
 from pyswarm.proto.errors import FailedPrecondition
 
 _MESSAGE_BYTES = 4096
@@ -52,7 +53,7 @@ class KernelMounter:
 
 def _directory(wanted: FileSystem) -> int:
     """Return a detached copy of a directory of the node."""
-    if not Path(wanted.source).is_dir():
+    if not is_directory(Path(wanted.source)):
         os.stat(wanted.source)
         raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR))
     tree = mounts.clone_tree(Path(wanted.source), recursive=wanted.recursive)

@@ -16,6 +16,7 @@ import msgspec
 
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.common.specs.volume_options import PLUGIN_SOCKETS
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition
 
 SOCKETS: Final = Path(PLUGIN_SOCKETS)
@@ -89,7 +90,7 @@ class Plugins:
 
 
 def is_plugin_installed(driver: str) -> bool:
-    return (SOCKETS / f"{driver}.sock").exists()
+    return path_exists(SOCKETS / f"{driver}.sock")
 
 
 def _failure(driver: str, what: str) -> FailedPrecondition:

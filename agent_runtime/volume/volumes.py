@@ -37,6 +37,7 @@ from pyswarm.agent_runtime.volume.populate import (
 )
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.specs.cluster_volumes import CLUSTER
+from pyswarm.common.stored_paths import list_matching, path_exists
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
 from pyswarm.proto.v1 import types_pb2 as types
@@ -85,7 +86,7 @@ class Volumes:
 
     def leftovers(self) -> list[str]:
         """Return the temporary directories that a previous daemon left, to be erased."""
-        return [str(path) for folder in (self.root, self.copies_root()) for path in folder.glob(".*")]
+        return [str(path) for folder in (self.root, self.copies_root()) for path in list_matching(folder, ".*")]
 
     def copies_root(self) -> Path:
         """Return the directory of `copies/store.py`. Renames do not cross mounts, so it is inside the volumes'
@@ -130,7 +131,7 @@ class Volumes:
     def check_mountable(self, name: str, *, must_exist: bool) -> None:
         """Raise FailedPrecondition if a container must not be given the volume."""
         self.check_unsealed(name)
-        if must_exist and not (self.root / name).exists():
+        if must_exist and not path_exists(self.root / name):
             raise FailedPrecondition(
                 f"volume {name} is no longer on this node",
                 remedy=f"`pyswarm volume history {name}` shows whether it was moved. To start with an empty volume, "
@@ -256,7 +257,7 @@ class Volumes:
 
     def _fill(self, directory: Path, rootfs: int, target: str, *, copy: bool, sync: bool) -> None:
         temporary = directory.with_name(f".new-{directory.name}")
-        if temporary.exists():
+        if path_exists(temporary):
             remove_tree(str(temporary))
         temporary.mkdir(parents=True)
         temporary.chmod(0o755)
@@ -265,7 +266,7 @@ class Volumes:
         if sync and has_files:
             with directory_descriptor(temporary) as descriptor:
                 syncfs(descriptor)
-        if not directory.exists():
+        if not path_exists(directory):
             temporary.rename(directory)
             return
         # Other containers may have it mounted, so it must remain the same directory.

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from pyswarm.common.atomic_file import Sync, atomic_write, sync_directory
 from pyswarm.common.node.lock_file import try_lock
+from pyswarm.common.stored_paths import is_directory, is_regular_file, path_exists
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.paths import POOL_FILE, NodePaths
 
@@ -45,7 +46,7 @@ def prepare_data_root(paths: NodePaths, setting: str) -> None:
             _switch(paths, target)
         if not paths.runtime.is_symlink():
             paths.data_root_mark.unlink(missing_ok=True)
-        elif not paths.data_root_mark.exists():
+        elif not path_exists(paths.data_root_mark):
             if setting:
                 _adopt(paths, paths.data_root)
         elif not _is_data_root(paths.data_root):
@@ -62,7 +63,7 @@ def prepare_data_root(paths: NodePaths, setting: str) -> None:
 
 def _change_to(paths: NodePaths, setting: str) -> Path | None:
     """Return the directory to change to; None if the node uses it already."""
-    if not setting and not paths.data_root_mark.exists():
+    if not setting and not path_exists(paths.data_root_mark):
         return None
     target = Path(setting) if setting else paths.runtime
     if target == paths.data_root:
@@ -85,7 +86,7 @@ def _target_error(paths: NodePaths, target: Path) -> str:
 def _source_error(paths: NodePaths, target: Path) -> str:
     source = paths.data_root
     has_moved = target != paths.runtime and _is_data_root(target)
-    if not paths.runtime.is_symlink() and source.is_dir() and _has_mounted_disk(source):
+    if not paths.runtime.is_symlink() and is_directory(source) and _has_mounted_disk(source):
         return f"a disk is mounted at or in {source}. Stop pyswarmd, and mount it at {target} instead."
     if _has_data(source):
         if has_moved:
@@ -95,39 +96,39 @@ def _source_error(paths: NodePaths, target: Path) -> str:
             f"{source} has images, containers or volumes, which {target} would hide. Undo the change, or move them: "
             f"pyswarm-runtime --end-containers 60; systemctl stop pyswarmd; {unlink}mv -T {source} {target}"
         )
-    if paths.data_root_mark.exists() and paths.runtime.is_symlink() and not _is_data_root(source) and not has_moved:
+    if path_exists(paths.data_root_mark) and paths.runtime.is_symlink() and not _is_data_root(source) and not has_moved:
         return f"the current data root {source} is missing. Mount its disk, or give up its data: rm {paths.runtime}"
     return ""
 
 
 def _has_mounted_disk(directory: Path) -> bool:
     """The volume pool does not count: `--end-containers` unmounts it, and its file is data like any other."""
-    own = directory / "pool" if (directory / POOL_FILE).exists() else None
+    own = directory / "pool" if path_exists(directory / POOL_FILE) else None
     return any(os.path.ismount(path) for path in (directory, *directory.iterdir()) if path != own)
 
 
 def _is_data_root(directory: Path) -> bool:
     """Return whether a pyswarm runtime has used a directory. Docker's data root has no `lock`."""
-    return (directory / _LOCK).is_file() and (directory / "containers").is_dir()
+    return is_regular_file(directory / _LOCK) and is_directory(directory / "containers")
 
 
 def _has_data(directory: Path) -> bool:
     """Return whether a data root has anything that would be missed. Anything unknown counts."""
-    if not directory.is_dir():
+    if not is_directory(directory):
         return False
     entries = (entry for entry in directory.iterdir() if entry.name not in _DISPOSABLE)
-    return any(not entry.is_dir() or any(entry.iterdir()) for entry in entries)
+    return any(not is_directory(entry) or any(entry.iterdir()) for entry in entries)
 
 
 def _switch(paths: NodePaths, target: Path) -> None:
     """Replace a data root that has no data. If this is interrupted, the next start completes it."""
-    if paths.runtime.is_dir() and not try_lock(paths.runtime / _LOCK):
+    if is_directory(paths.runtime) and not try_lock(paths.runtime / _LOCK):
         raise FailedPrecondition(f"another runtime daemon is using {paths.root}", remedy="Stop that daemon.")
     if target != paths.runtime:
         _adopt(paths, target)
     if paths.runtime.is_symlink():
         paths.runtime.unlink()
-    elif paths.runtime.exists():
+    elif path_exists(paths.runtime):
         shutil.rmtree(paths.runtime)
     if target != paths.runtime:
         paths.runtime.symlink_to(target)

@@ -9,6 +9,7 @@ import shutil
 from pathlib import Path
 
 from pyswarm.common.atomic_file import rename, retry_while_in_use, sync_directory
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.rpc.tls import CERTIFICATE, KEY, ROOT_CA
 
 
@@ -35,7 +36,7 @@ def replace_certificates(directory: Path, fresh: Path) -> None:
 
     def set_aside() -> None:
         shutil.rmtree(old, ignore_errors=True)
-        if directory.exists():
+        if path_exists(directory):
             directory.replace(old)
 
     retry_while_in_use(set_aside)
@@ -47,5 +48,5 @@ def replace_certificates(directory: Path, fresh: Path) -> None:
 def recover(directory: Path) -> None:
     """Roll back a replacement that a crash interrupted."""
     old = directory.with_name(directory.name + ".old")
-    if old.exists() and not directory.exists():
+    if path_exists(old) and not path_exists(directory):
         rename(old, directory)

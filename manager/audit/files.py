@@ -11,6 +11,7 @@ from typing import BinaryIO, Final
 
 from pyswarm.common.atomic_file import sync_directory
 from pyswarm.common.audit_record import Record, parse_line
+from pyswarm.common.stored_paths import path_exists
 
 FILE_BYTES_MAX: Final = 10_000_000
 
@@ -69,7 +70,7 @@ class LogFiles:
     def _rotate(self) -> None:
         self.sync()
         # Shift only up to the first free name, so that a repeated attempt drops no further file.
-        free = next((age for age, path in enumerate(self._paths) if not path.exists()), len(self._paths) - 1)
+        free = next((age for age, path in enumerate(self._paths) if not path_exists(path)), len(self._paths) - 1)
         for age in range(free, 0, -1):
             self._paths[age - 1].replace(self._paths[age])
 

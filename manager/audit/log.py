@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.audit_record import to_lines
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import list_matching, path_exists
 from pyswarm.manager.audit.files import Line, LogFiles, read_lines
 from pyswarm.manager.store.apply import AuditPayload
 from pyswarm.proto.paths import NodePaths
@@ -195,9 +196,9 @@ class AuditLogs:
 
     def _set_earlier_logs_aside(self) -> None:
         with self._lock:
-            if self._marker.exists():
+            if path_exists(self._marker):
                 return
-            if earlier := list(self._directory.glob("*.log*")):
+            if earlier := list_matching(self._directory, "*.log*"):
                 previous = self._directory / "previous"
                 shutil.rmtree(previous, ignore_errors=True)
                 previous.mkdir(mode=0o700)

@@ -22,6 +22,7 @@ from pyswarm.common.pki.identity import expiry_of
 from pyswarm.common.pki.imported_ca import import_ca
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES, format_unlock_key
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.manager.ca.lifetimes import with_certificate_until
 from pyswarm.manager.ca.root import certificate_to_pem, key_to_pem, new_key, self_signed_root
@@ -45,7 +46,7 @@ def bootstrap(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: 
     Raises InvalidArgument, or FailedPrecondition if this machine is already a node, whose key must not be overwritten,
     or if an external CA does not sign.
     """
-    if paths.node_file.exists():
+    if path_exists(paths.node_file):
         raise FailedPrecondition(
             "this machine is already part of a cluster", remedy="Leave its cluster first: `pyswarm leave`."
         )

@@ -18,6 +18,7 @@ from pyswarm.common.daemon import one_shot
 from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.pki.unlock_key import parse_unlock_key
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.manager.audit.log import AuditLogs
 from pyswarm.manager.config import join_host_port
 from pyswarm.manager.member.state_lock import hold_state
@@ -101,7 +102,7 @@ def replace_state(directory: Path, write: Any) -> None:
     except BaseException:
         shutil.rmtree(staging, ignore_errors=True)
         raise
-    if directory.exists():
+    if path_exists(directory):
         shutil.rmtree(replaced, ignore_errors=True)
         directory.rename(replaced)
     staging.rename(directory)
@@ -112,7 +113,7 @@ def undo_interrupted_replace(directory: Path) -> None:
     """Restore the old state after a crash between the two renames of `replace_state`."""
     replaced = directory.with_name(REPLACED_DIRECTORY)
     # Without a staging directory, the backup is from an earlier replacement and the current state has been lost.
-    if not directory.exists() and replaced.exists() and directory.with_name(STAGING_DIRECTORY).exists():
+    if not path_exists(directory) and path_exists(replaced) and path_exists(directory.with_name(STAGING_DIRECTORY)):
         replaced.rename(directory)
 
 

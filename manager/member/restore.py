@@ -21,6 +21,7 @@ from pyswarm.common.pki.ca_options import decode_ca
 from pyswarm.common.pki.external_ca import validate_external_cas
 from pyswarm.common.pki.identity import expiry_of
 from pyswarm.common.pki.unlock_key import format_unlock_key
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.manager.ca.lifetimes import with_certificate_until
 from pyswarm.manager.config import join_host_port
 from pyswarm.manager.member.first_manager import certify_first_manager
@@ -52,7 +53,7 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
 
     Raises FailedPrecondition if this machine is already a node or an external CA does not sign, or BackupUnreadable.
     """
-    if paths.node_file.exists():
+    if path_exists(paths.node_file):
         raise FailedPrecondition(
             "this machine is already part of a cluster", remedy="Leave its cluster first: `pyswarm leave`."
         )

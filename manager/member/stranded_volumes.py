@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from pyswarm.common.stored_paths import is_directory
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.scheduler.volume_locations import local_volumes, reattach_command
 from pyswarm.manager.scheduler.volume_placement import is_pinned_to_data, volumes_of
@@ -34,7 +35,7 @@ def stranded_volumes(snapshot: Snapshot, paths: NodePaths, own_node_id: str) -> 
     for node_id in sorted(hostnames, key=hostnames.__getitem__):
         values = {".Node.ID": node_id, ".Node.Hostname": hostnames[node_id]}
         names = sorted(expand_placeholders(volume, values) for volume in volumes[node_id])
-        is_here = bool(names) and all((paths.volumes / name).is_dir() for name in names)
+        is_here = bool(names) and all(is_directory(paths.volumes / name) for name in names)
         report.append(
             {
                 "node": hostnames[node_id],

@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from pyswarm.common.atomic_file import sync_directory
 from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.manager.sealing.sealer import DATA_KEY_BYTES, KeysUnchanged, Sealer
 from pyswarm.proto.errors import Internal, Locked
 from pyswarm.proto.rpc.tls import Certificates
@@ -223,7 +224,7 @@ def open_sealer(directory: Path, *, unlock_keys: Sequence[bytes] = (), entropy: 
 
 
 def has_key_file(directory: Path) -> bool:
-    return (directory / FILE).exists()
+    return path_exists(directory / FILE)
 
 
 def wrap(key: bytes, plain: bytes, aad: bytes, entropy: Entropy) -> bytes:

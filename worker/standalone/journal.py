@@ -14,6 +14,7 @@ from msgspec import Struct, field, json
 
 from pyswarm.common.atomic_file import Sync, open_atomic, sync_directory
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.model.standalone import StandaloneSpec
 from pyswarm.worker.standalone.lifecycle import LifecycleState
 
@@ -54,7 +55,7 @@ class Journal:
     def load(self) -> list[ContainerRecord]:
         """Return every container, sorted by id. A file that cannot be read is named in the log, and left as it is."""
         records = []
-        for path in sorted(self.directory.glob("*.log")):
+        for path in sorted(list_matching(self.directory, "*.log")):
             lines = path.read_bytes().split(b"\n")
             if (record := _read(path, lines)) is not None:
                 self._written[record.id] = (record.spec, len(lines))

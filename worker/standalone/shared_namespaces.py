@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.confinement import OF_CONTAINER
 from pyswarm.proto.paths import NodePaths
@@ -29,7 +30,7 @@ class SharedNamespaces:
     def __init__(self, paths: NodePaths, provider: NetworkProvider) -> None:
         self._directory = paths.run / "shared-netns"
         self._provider = provider
-        self._kept = {path.name for path in self._directory.glob("*")}
+        self._kept = {path.name for path in list_matching(self._directory, "*")}
 
     async def keep_if_shared(self, owner_id: str) -> None:
         """Call before a container leaves its networks."""

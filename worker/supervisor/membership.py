@@ -12,6 +12,7 @@ from typing import Any
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.node_record import NodeRecord, managers_from_json, read_node_record, to_json
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition, Reason, SwarmError
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker import node_file
@@ -221,7 +222,7 @@ class Membership:
             try:
                 record: NodeRecord | None = self._require_member()
             except FailedPrecondition:
-                if not (request.force and self._paths.node_file.exists()):
+                if not (request.force and path_exists(self._paths.node_file)):
                     raise
                 record = None  # it is damaged: there is no other way out
             if record is not None and record.is_manager and not request.force:
@@ -312,7 +313,7 @@ class Membership:
                 yield
             except BaseException:
                 # Without a record, the worker knows nothing of this attempt and need not restart.
-                await self._reset_node(with_worker=self._paths.node_file.exists())
+                await self._reset_node(with_worker=path_exists(self._paths.node_file))
                 raise
 
     def _require_member(self) -> NodeRecord:
@@ -348,7 +349,7 @@ class Membership:
         """Remove tasks that the worker left behind, because it was not running or a container was slow to stop."""
         # Nothing may start it again meanwhile.
         await self.daemons.worker.stop(signal.SIGKILL)
-        if not self._paths.network_file.exists():
+        if not path_exists(self._paths.network_file):
             return  # a leaving worker removes this file last
         try:
             await self._run("pyswarm.worker.remains", {})
@@ -380,7 +381,7 @@ class Membership:
     def _recover_certificates(self) -> None:
         """Undo a certificate replacement that a crash interrupted (common/pki/certificate_files.py)."""
         old = self._paths.certificates.with_name("certificates.old")
-        if old.exists() and not self._paths.certificates.exists():
+        if path_exists(old) and not path_exists(self._paths.certificates):
             old.rename(self._paths.certificates)
 
 

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.specs.task_directory import SHARED_MEMORY, task_volume_path
+from pyswarm.common.stored_paths import is_directory, path_exists
 from pyswarm.proto.model.spec import TaskSpec, containers_of, mounts_of
 from pyswarm.proto.model.states import MountType
 from pyswarm.worker.commands import run_command
@@ -64,7 +65,7 @@ class TaskVolumes:
 
     async def keep_only(self, task_ids: Collection[str]) -> None:
         """Remove the volumes of all other tasks, such as those that the journal lost in a power failure."""
-        present = os.listdir(self._root) if self._root.is_dir() else []
+        present = os.listdir(self._root) if is_directory(self._root) else []
         for task_id in sorted(set(present) - set(task_ids)):
             try:
                 await self.remove(task_id)
@@ -93,7 +94,7 @@ def _memory_limit(task: TaskSpec) -> int:
 
 
 async def _create(data: Path, volume: _Volume) -> None:
-    if data.exists():
+    if path_exists(data):
         return
     data.parent.mkdir(parents=True, exist_ok=True)
     if volume.in_memory and not data.parent.is_mount():

@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 from pyswarm.agent_runtime.image.content import disk_error
+from pyswarm.common.stored_paths import list_matching
 
 Stack = tuple[str, ...]
 """Layers by their diff ids, the lowest first."""
@@ -58,6 +59,6 @@ class LayerHolds:
 
     def all(self) -> Iterator[tuple[str, CachedStep | None, float]]:
         """Yield each step's key, its record (None if torn) and the time of its last use. Blocks."""
-        for path in self._directory.glob("*"):
+        for path in list_matching(self._directory, "*"):
             with suppress(FileNotFoundError):
                 yield path.name, self._read(path.name), path.stat().st_mtime

@@ -24,6 +24,7 @@ from pyswarm.agent_runtime.pool.replication.state import (
 )
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.errors import Unavailable
 
 log = get_logger(__name__)
@@ -113,7 +114,7 @@ def list_snapshots(directory: VolumeDirectory) -> list[StoredSnapshot]:
     """Return the internal snapshots, then the named ones, each newest first: the best parent comes first."""
     snapshots = []
     for parent in (directory.replication, directory.snapshots):
-        for path in parent.glob("[!.]*"):
+        for path in list_matching(parent, "[!.]*"):
             with suppress(FileNotFoundError):  # deleted meanwhile
                 info = btrfs.subvolume_info(path)
                 is_internal = parent == directory.replication

@@ -27,6 +27,7 @@ from pyswarm.agent_runtime.pool.replication.state import (
 from pyswarm.agent_runtime.pool.replication.streams import SnapshotStreams
 from pyswarm.agent_runtime.pool.snapshots import Snapshotter
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
@@ -130,7 +131,7 @@ class ReplicationJobs:
                 remedy=f"Bring its node back, or restore a backup: `pyswarm volume restore {volume.name}`.",
             )
         source = snapshot_path(directory, replica.uuid)
-        if copy.exists() and btrfs.subvolume_info(copy).parent_uuid != btrfs.subvolume_info(source).uuid:
+        if path_exists(copy) and btrfs.subvolume_info(copy).parent_uuid != btrfs.subvolume_info(source).uuid:
             raise FailedPrecondition(
                 f"copy {volume.copy_id} of volume {volume.name} was not made from the latest snapshot",
                 remedy="Run the command again.",

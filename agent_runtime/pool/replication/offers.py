@@ -15,6 +15,7 @@ from pyswarm.agent_runtime.pool.replication.catalog import (
 )
 from pyswarm.agent_runtime.pool.replication.state import with_hold
 from pyswarm.agent_runtime.pool.snapshots import Snapshotter
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
@@ -93,6 +94,6 @@ def _check_primary(directory: VolumeDirectory, volume: pb.JobVolume, request: pb
             remedy=f"If this lasts, see `pyswarm volume inspect {volume.name}`.",
         )
     if request.kind == pb.SnapshotRequest.FINAL and not (
-        operation_id and record.sealed_by == operation_id and directory.final_snapshot(operation_id).exists()
+        operation_id and record.sealed_by == operation_id and path_exists(directory.final_snapshot(operation_id))
     ):
         raise FailedPrecondition(f"volume {volume.name} is not sealed for this move", remedy="Start the move again.")

@@ -22,6 +22,7 @@ from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume.copies.digest import tree_digest
 from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.common.descriptors import wait_until_ready
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
@@ -140,6 +141,6 @@ def _publish(target: Path, directory: VolumeDirectory, transfer: pb.SnapshotTran
             f"the stream of volume {transfer.volume.name} did not contain the requested snapshot", remedy=_REMEDY
         )
     destination = directory.snapshot(transfer.snapshot_id) if transfer.snapshot_id else new_snapshot_path(directory)
-    if not destination.exists():
+    if not path_exists(destination):
         # A read-only subvolume cannot change its directory. A read-only snapshot of it inherits its received UUID.
         btrfs.snapshot(entries[0], destination, read_only=True)

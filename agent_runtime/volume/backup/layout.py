@@ -14,6 +14,7 @@ import msgspec
 from pyswarm.agent_runtime.volume import DATA
 from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.agent_runtime.volume.volumes import Volume, Volumes, write_volume
+from pyswarm.common.stored_paths import is_directory, is_regular_file
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 
@@ -36,7 +37,7 @@ def local_folder(volumes: Volumes, name: str) -> Path:
                 f"volume {name} is not a plain local volume: its data is mounted or linked from elsewhere",
                 remedy="Back it up where its data is stored.",
             )
-        if not data.is_dir():
+        if not is_directory(data):
             raise FailedPrecondition(
                 f"volume {name} has no data to back up, as no container has mounted it yet",
                 remedy="Back it up after a container has started with it.",
@@ -67,7 +68,7 @@ def estimate_allocated_bytes(folder: Path) -> int:
 def move_restored_data(restored: Path, destination: Path, backup_id: str) -> None:
     """Raises FailedPrecondition unless `restored` has the files of a volume's backup."""
     data, record = restored / DATA, restored / _RECORD
-    if data.is_symlink() or not data.is_dir() or record.is_symlink() or not record.is_file():
+    if data.is_symlink() or not is_directory(data) or record.is_symlink() or not is_regular_file(record):
         raise FailedPrecondition(
             f"snapshot {backup_id} is not a backup of a volume: it lacks /{DATA} or /{_RECORD}",
             remedy="Restore another backup; `pyswarm volume history NAME` lists them.",

@@ -27,6 +27,7 @@ from pyswarm.agent_runtime.volume import DATA
 from pyswarm.agent_runtime.volume.volumes import Volume, Volumes, write_volume
 from pyswarm.common.atomic_file import sync_directory
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import is_directory, path_exists
 from pyswarm.common.values import human
 from pyswarm.proto.errors import DISK_FULL_REMEDY, FailedPrecondition, InvalidArgument, ResourceExhausted
 
@@ -114,7 +115,7 @@ class VolumeCopies:
 
     def prepare(self) -> None:
         """Create the copies' directory. Only root may enter it, since copies contain setuid programs and devices."""
-        if not self.root.exists():
+        if not path_exists(self.root):
             self.root.mkdir(mode=0o700, exist_ok=True)
             sync_directory(self.root.parent)
 
@@ -162,11 +163,11 @@ def disk_errors(action: str, directory: Path) -> Iterator[None]:
 
 
 def _describe(folder: Path) -> StoredCopy | None:
-    if not folder.is_dir():
+    if not is_directory(folder):
         return None
     sync_directory(folder.parent)  # the previous daemon may have died right after the rename
     backup = folder / _BACKUP
-    return StoredCopy(tree_bytes(str(folder / DATA)), backup.read_text() if backup.exists() else "")
+    return StoredCopy(tree_bytes(str(folder / DATA)), backup.read_text() if path_exists(backup) else "")
 
 
 def _lay_out(folder: Path, scratch: Path, volume: Volume, backup_id: str) -> None:
@@ -189,7 +190,7 @@ def _publish(folder: Path, path: Path) -> None:
         syncfs(descriptor)
     finally:
         os.close(descriptor)
-    if not path.exists():
+    if not path_exists(path):
         folder.rename(path)
     sync_directory(path.parent)
 

@@ -17,6 +17,7 @@ from pyswarm.agent_runtime.volume import DATA
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
 from pyswarm.agent_runtime.volume.volumes import SEAL, Volume, Volumes, read_volume, write_volume
 from pyswarm.common.atomic_file import Sync, atomic_write, sync_directory
+from pyswarm.common.stored_paths import list_matching, path_exists
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
 
 _ACTIVATED = "activated"
@@ -67,14 +68,14 @@ class VolumeSwitch:
         """Return the directory that `activate` would make the volume, or None if it has done so. Raises SwarmError."""
         source = self._copies.path(copy_id)
         replaced = self._copies.path(replaced_copy_id) if replaced_copy_id else None
-        if not source.exists():
+        if not path_exists(source):
             if replaced is not None and _read(replaced / _ACTIVATED) == copy_id:
                 source = replaced  # interrupted before the exchange
             elif self._was_activated(name, copy_id):
                 return None
             else:
                 raise missing_copy(copy_id)
-        has_no_place = replaced is None or (replaced != source and replaced.exists())
+        has_no_place = replaced is None or (replaced != source and path_exists(replaced))
         if self._local_volume(name) is not None and has_no_place:
             raise AlreadyExists(
                 f"volume {name} already exists on the destination node",
@@ -100,7 +101,7 @@ class VolumeSwitch:
         self._sync()
 
     def needs_retiring(self, name: str, copy_id: str) -> bool:
-        if self._copies.path(copy_id).exists() or self._retired_mark(copy_id).exists():
+        if path_exists(self._copies.path(copy_id)) or path_exists(self._retired_mark(copy_id)):
             return False
         volume = self._volumes.find(name)
         return volume is not None and not volume.origin.is_mounted
@@ -129,7 +130,7 @@ class VolumeSwitch:
 
     def _was_activated(self, name: str, copy_id: str) -> bool:
         """The volume may have been replaced or retired since."""
-        folders = (self._volumes.root / name, *self._copies.root.glob("[!._]*"))
+        folders = (self._volumes.root / name, *list_matching(self._copies.root, "[!._]*"))
         return any(_read(folder / _ACTIVATED) == copy_id for folder in folders)
 
     def _retired_mark(self, copy_id: str) -> Path:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Protocol
 
 from pyswarm.common.atomic_file import sync_directory
+from pyswarm.common.stored_paths import is_directory
 
 
 class Disk(Protocol):
@@ -63,7 +64,7 @@ class RealDisk:
 
     def make_directory(self, path: Path) -> None:
         missing = []
-        while not path.is_dir():
+        while not is_directory(path):
             missing.append(path)
             path = path.parent
         for directory in reversed(missing):

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from pyswarm.common.entropy import Entropy
+from pyswarm.common.stored_paths import list_matching
 from pyswarm.manager.raft.disk.files import REAL_DISK, Disk
 from pyswarm.manager.raft.disk.journal import Add, Frame, Journal, decode_frame
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore, SnapshotWriter
@@ -203,12 +204,13 @@ class DiskState:
 
 def has_state(directory: Path) -> bool:
     """Whether a group's state is there: a member that was never given a snapshot has none."""
-    return any(path.name.removeprefix("snapshot-").isdecimal() for path in (directory / "snapshots").glob("snapshot-*"))
+    snapshots = list_matching(directory / "snapshots", "snapshot-*")
+    return any(path.name.removeprefix("snapshot-").isdecimal() for path in snapshots)
 
 
 def has_journal(directory: Path) -> bool:
     """Whether a member has run in `directory`. Its journal holds its votes and acknowledged entries."""
-    return any((directory / "journal").glob("*.wal"))
+    return any(list_matching(directory / "journal", "*.wal"))
 
 
 def open_state(

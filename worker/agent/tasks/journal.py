@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.atomic_file import Sync, open_atomic, sync_directory
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.model.objects import Task, TaskStatus
 from pyswarm.proto.model.spec import PortConfig, TaskSpec
 from pyswarm.worker.agent.coalescing import Coalescer
@@ -175,7 +176,7 @@ def _read(path: Path) -> dict[str, Accepted]:
     repeat.
     """
     live: dict[str, Accepted] = {}
-    if not path.exists():
+    if not path_exists(path):
         return live
     decoder = json.Decoder(_Line)
     for number, text in enumerate(path.read_bytes().splitlines(), start=1):

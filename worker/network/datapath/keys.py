@@ -9,6 +9,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from pyswarm.common.atomic_file import sync_directory
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.paths import NodePaths
 
 log = get_logger(__name__)
@@ -23,10 +24,10 @@ def key_file(paths: NodePaths) -> Path:
 def private_key(paths: NodePaths) -> bytes:
     """Return the node's key, making it if there is none or the file is damaged. Raises OSError."""
     file = key_file(paths)
-    if file.exists() and file.stat().st_size != KEY_BYTES:
+    if path_exists(file) and file.stat().st_size != KEY_BYTES:
         log.warning("the node's WireGuard key is corrupt; generating a new one", file=file)
         file.unlink(missing_ok=True)
-    if not file.exists():
+    if not path_exists(file):
         _create(file)
     return file.read_bytes()
 

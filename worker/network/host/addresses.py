@@ -17,6 +17,7 @@ import msgspec
 
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.worker.network.host.joining import PLAIN, Joining
 
@@ -102,7 +103,7 @@ class Addresses:
 def _read(file: Path) -> dict[str, _Entry]:
     """Return the entries by task id. A line that cannot be read is named in the log: a power cut has torn it."""
     held: dict[str, _Entry | None] = {}
-    if not file.exists():
+    if not path_exists(file):
         return {}
     for number, line in enumerate(file.read_text(errors="replace").splitlines(), start=1):
         try:

@@ -6,6 +6,7 @@ from msgspec import DecodeError, json
 
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network.standalone.sandbox import Sandbox
 
@@ -19,7 +20,7 @@ class SandboxFiles:
     def read(self) -> dict[str, Sandbox]:
         """Return them by id. One that is damaged is named in the log, and removed."""
         sandboxes = {}
-        for file in sorted(self._directory.glob("*.json")):
+        for file in sorted(list_matching(self._directory, "*.json")):
             try:
                 sandboxes[file.stem] = json.decode(file.read_bytes(), type=Sandbox)
             except DecodeError as error:

@@ -17,6 +17,7 @@ from pyswarm.common.atomic_file import Sync, open_atomic, sync_directory
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
 from pyswarm.common.node_config.docker_checks import AddressPool
+from pyswarm.common.stored_paths import list_matching
 from pyswarm.common.validation.network import validate_network
 from pyswarm.common.values.standalone_ids import STANDALONE_ID_CHARACTERS, built_in_id
 from pyswarm.common.values.subnets import AnySubnet, parse_subnet
@@ -147,7 +148,7 @@ def _check_bridge_name(spec: NetworkSpec, others: Iterable[Network]) -> None:
 
 def _read(directory: Path) -> list[Network]:
     networks = []
-    for file in sorted(directory.glob("*.json")):
+    for file in sorted(list_matching(directory, "*.json")):
         try:
             networks.append(json.decode(file.read_bytes(), type=Network))
         except DecodeError as error:

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
@@ -36,7 +37,7 @@ class NetworkProvider:
     @property
     def has_sandbox_files(self) -> bool:
         """Whether there are files of containers that hold network resources."""
-        return any(self._paths.own_networks.glob("*.json"))
+        return any(list_matching(self._paths.own_networks, "*.json"))
 
     @property
     def is_settled(self) -> bool:
