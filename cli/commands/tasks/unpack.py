@@ -7,12 +7,13 @@ symbolic link, whether it comes from the archive or was there before. `tarfile`'
 
 import os
 import posixpath
+import re
 import stat
 import sys
 import tarfile
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path, PureWindowsPath
+from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import IO, Final
 
@@ -25,6 +26,7 @@ DEPTH_MAX: Final = 300
 _BUFFER_BYTES: Final = 256 * 1024
 _PERMISSION_BITS: Final = 0o777
 """Without setuid and setgid: the files would lend the local user's rights to a container's programs."""
+_WINDOWS_DEVICE: Final = re.compile(r"(?:CON|CONIN\$|CONOUT\$|PRN|AUX|NUL|(?:COM|LPT)[1-9¹²³]) *(?:\.|\Z)", re.I)
 
 Parts = tuple[str, ...]
 
@@ -60,7 +62,7 @@ def entry_parts(path: str, name: str, *, is_windows: bool) -> Parts:
 
 def _is_special_on_windows(part: str) -> bool:
     """A separator, a drive or a stream; a name that is trimmed, as `.. ` is; or a device such as NUL."""
-    return "\\" in part or ":" in part or part.endswith((" ", ".")) or PureWindowsPath(part).is_reserved()
+    return "\\" in part or ":" in part or part.endswith((" ", ".")) or bool(_WINDOWS_DEVICE.match(part))
 
 
 async def _extract_in_thread(archive: AsyncIterator[bytes], extractor: "_Extractor") -> None:

@@ -139,7 +139,7 @@ async def test_random_and_damaged_archives_stay_inside_the_target(target: Path, 
     assert sorted(os.listdir(target)) == ["a", "b"]
 
 
-@pytest.mark.parametrize("part", ["..\\x", "C:x", "a:stream", ".. ", "NUL", "con.txt"])
+@pytest.mark.parametrize("part", ["..\\x", "C:x", "a:stream", ".. ", "NUL", "con.txt", "aux .c", "COM¹", "conin$"])
 def test_names_with_a_special_meaning_are_refused_on_windows(part: str):
     assert entry_parts(f"conf/{part}", "conf", is_windows=False) == ("conf", part)
     with pytest.raises(InvalidArgument, match="not a valid file name"):
