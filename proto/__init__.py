@@ -17,7 +17,7 @@ legacy_imports.install()
 _UNUSABLE_TLS_1_2_SUITE: Final = "AES128-GCM-SHA256"
 
 IS_TLS_1_3_ONLY: Final = (
-    "grpc._cython.cygrpc" not in sys.modules or os.environ.get("GRPC_SSL_CIPHER_SUITES") == _UNUSABLE_TLS_1_2_SUITE
+    "grpc" not in sys.modules or os.environ.get("GRPC_SSL_CIPHER_SUITES") == _UNUSABLE_TLS_1_2_SUITE
 )
 """False when gRPC was imported before this package: `rpc/tls.py` makes no credentials then."""
 

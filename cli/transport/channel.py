@@ -5,7 +5,7 @@ lost connection, an expired deadline, an unexpected frame) the command moves to 
 call in the time that is left. So only grpcio reports transport errors, and only calls that are safe to repeat qualify.
 """
 
-import _socket  # the `socket` module adds 3% to a command, mostly to build enumerations
+import socket
 import sys
 import time
 from collections.abc import Callable
@@ -77,10 +77,10 @@ class _BlockingChannel:
         return call
 
 
-def _unix_socket() -> _socket.socket:
+def _unix_socket() -> socket.socket:
     if sys.platform == "win32":
         raise AssertionError("only a Linux node has daemons")
-    return _socket.socket(_socket.AF_UNIX)
+    return socket.socket(socket.AF_UNIX)
 
 
 def _open_grpc_channel(path: Path) -> Any:

@@ -16,41 +16,37 @@ T = TypeVar("T")
 if sys.platform == "win32":
     # Its event loop has no signal handlers. `asyncio.run` cancels the command on Ctrl-C.
     _TERMINATION_SIGNALS: tuple[signal.Signals, ...] = ()
+    _DefaultLoop = asyncio.ProactorEventLoop
 else:
     _TERMINATION_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    _DefaultLoop = asyncio.SelectorEventLoop
 
 
 def run_on_event_loop(command: Coroutine[Any, Any, T], *, cleanup_seconds: float) -> T:
     """Return the command's result. A signal cancels it, and ends the process if cleaning up takes too long."""
     repair_timeouts()
     handles_signals = bool(_TERMINATION_SIGNALS) and threading.current_thread() is threading.main_thread()
-    if sys.platform == "win32":
-        command = _dropping_late_events(command)
     try:
-        return asyncio.run(_interruptible(command, cleanup_seconds) if handles_signals else command)
+        with asyncio.Runner(loop_factory=_LoopForLateEvents if sys.platform == "win32" else None) as runner:
+            return runner.run(_interruptible(command, cleanup_seconds) if handles_signals else command)
     except ExceptionGroup as group:
         # Report the failure itself, not the TaskGroup around it.
         raise _first_exception(group) from group
 
 
-async def _dropping_late_events(command: Coroutine[Any, Any, T]) -> T:
+class _LoopForLateEvents(_DefaultLoop):
     """On Windows, gRPC's thread schedules its events on the loop, and dies with a traceback if the loop is closed.
 
     The last event of a cancelled call can come that late, and nothing waits for it.
     """
-    loop = asyncio.get_running_loop()
-    schedule = loop.call_soon_threadsafe
 
-    def schedule_unless_closed(callback: Callable[..., object], *args: Any, **options: Any) -> asyncio.Handle | None:
+    def call_soon_threadsafe(self, callback: Callable[..., object], *args: Any, **options: Any) -> Any:
         try:
-            return schedule(callback, *args, **options)
+            return super().call_soon_threadsafe(callback, *args, **options)
         except RuntimeError:
-            if not loop.is_closed():
+            if not self.is_closed():
                 raise
             return None
-
-    vars(loop)["call_soon_threadsafe"] = schedule_unless_closed
-    return await command
 
 
 async def _interruptible(command: Coroutine[Any, Any, T], cleanup_seconds: float) -> T:

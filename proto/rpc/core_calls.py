@@ -1,16 +1,21 @@
-"""Workarounds for gRPC bugs, inserted between a grpc.aio call and its core (Cython) object."""
+"""Workarounds for gRPC bugs, inserted between a grpc.aio call and its core (Cython) object.
+
+That object is private to grpcio. If a release changes it, calls go on without the workaround, and a warning says so.
+"""
 
 from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 import grpc.aio
 
 from pyswarm.common.legacy_imports import serve_old_names
+from pyswarm.common.log import get_logger
 
 
 def preserve_status(call: Any) -> None:
     """Keep a failed write from replacing the real status of a call with streamed requests."""
-    call._cython_call = _StatusPreserving(call._cython_call)
+    _wrap_core(call, _StatusPreserving, 'a stream that its peer ends may report "Internal error from Core"')
 
 
 def release_call(call: Any) -> None:
@@ -21,7 +26,23 @@ def release_call(call: Any) -> None:
     once, and keep a slow manager from ever completing a handshake.
     """
     call.cancel()
-    call._cython_call = _EndedCall(call._cython_call)
+    _wrap_core(call, _EndedCall, "a closed channel may keep reconnecting")
+
+
+def _wrap_core(call: Any, wrapper: Callable[[Any], object], consequence: str) -> None:
+    try:
+        call._cython_call = wrapper(call._cython_call)
+    except (AttributeError, TypeError) as error:
+        _warn_once(consequence, str(error))
+
+
+@cache
+def _warn_once(consequence: str, reason: str) -> None:
+    get_logger(__name__).warning(
+        "failed to apply a workaround to this version of grpcio; install the one in pyswarm's requirements.lock",
+        consequence=consequence,
+        reason=reason,
+    )
 
 
 class _StatusPreserving:
@@ -33,6 +54,7 @@ class _StatusPreserving:
 
     def __init__(self, core: Any) -> None:
         self._core = core
+        self._set_internal_error = core.set_internal_error
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._core, name)
@@ -40,7 +62,7 @@ class _StatusPreserving:
     def set_internal_error(self, reason: str) -> None:
         # A write that the core did not even start is different: no status may ever arrive for such a call.
         if not reason.startswith('Failed "execute_batch"'):
-            self._core.set_internal_error(reason)
+            self._set_internal_error(reason)
 
 
 class _EndedCall:

@@ -56,3 +56,29 @@ assert connector._SSL_CONTEXT_VERIFIED.cert_store_stats()["x509"] == 0
 assert os.environ.get("SSL_CERT_FILE") != os.devnull
 """
     subprocess.run([sys.executable, "-c", script, "--root", "/node"], check=True)
+
+
+def test_the_engine_hashes_without_openssl_and_can_load_it_later():
+    script = """
+import contextlib, runpy, sys
+with contextlib.suppress(SystemExit):
+    runpy.run_module("pyswarm.engine.main", run_name="__main__")
+import hashlib
+assert "asyncio" in sys.modules and not sys.modules.get("_ssl") and not sys.modules.get("_hashlib")
+print(hashlib.sha256(b"abc").hexdigest()[:8], hashlib.sha1(b"abc").hexdigest()[:8])
+import ssl
+ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+"""
+    done = subprocess.run([sys.executable, "-c", script, "--help"], capture_output=True, text=True, check=False)
+    assert (done.stdout, done.stderr) == ("ba7816bf a9993e36\n", "")
+
+
+def test_protobuf_works_without_its_c_extension():
+    """pyswarm.proto.v1 defers the import of the pure-Python implementation."""
+    script = """
+import os
+os.environ["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
+from pyswarm.proto.v1.types_pb2 import LogDriver
+assert LogDriver.FromString(LogDriver(name="local").SerializeToString()).name == "local"
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)

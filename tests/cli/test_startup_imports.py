@@ -19,7 +19,7 @@ from pyswarm.proto.v1 import local_pb2, local_pb2_grpc, runtime_pb2, runtime_pb2
 HEAVY = {"cryptography", "uvloop", "pysyncobj", "yaml", "pyswarm.proto.rpc.server"}
 """What only managers, certificates and stack files need."""
 
-UNUSED_BY_READS = HEAVY | {"asyncio", "grpc", "ssl", "logging", "subprocess", "socket", "google.protobuf.text_format"}
+UNUSED_BY_READS = HEAVY | {"asyncio", "grpc", "ssl", "logging", "subprocess", "google.protobuf.text_format"}
 UNUSED_BY_HELP = UNUSED_BY_READS | {"google.protobuf"}
 
 RUN_AND_LIST_IMPORTS = """

@@ -33,7 +33,7 @@ _TYPESHED = Path(str(find_spec("mypy").origin)).parent / "typeshed/stdlib"
 _STUBS = {
     "os": "os/__init__.pyi",
     "asyncio": "asyncio/__init__.pyi",
-    **{name: f"{name}.pyi" for name in ("signal", "socket", "_socket", "select", "errno", "time", "mmap")},
+    **{name: f"{name}.pyi" for name in ("signal", "socket", "select", "errno", "time", "mmap")},
 }
 _POSIX_MODULES = {"fcntl", "grp", "pty", "pwd", "resource", "syslog", "termios", "tty"}
 _WINREG = SimpleNamespace(HKEY_LOCAL_MACHINE=0, OpenKey=lambda *_: nullcontext(), QueryInfoKey=lambda _: (0, 0, 1))
@@ -113,6 +113,9 @@ def _imitate(platform: str) -> None:
     def view(name: str) -> _ModuleView:
         if name == "sys":
             return _ModuleView(sys, set(), platform=platform)
+        if name == "asyncio" and platform == "win32":
+            asyncio = real_import(name)
+            return _ModuleView(asyncio, missing_names(name, platform), ProactorEventLoop=asyncio.SelectorEventLoop)
         return _ModuleView(real_import(name), missing_names(name, platform))
 
     def restricted_import(name: str, globals: Any = None, *rest: Any, **options: Any) -> Any:

@@ -53,7 +53,8 @@ __all__ = [
 ]
 
 PINNED = "0.3.17"
-assert VERSION == PINNED, f"the consensus core requires PySyncObj {PINNED}, found {VERSION}"
+if VERSION != PINNED:
+    raise ImportError(f"managers require PySyncObj {PINNED}, found {VERSION}: install pysyncobj=={PINNED}")
 
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 NEVER = 10**9

@@ -4,6 +4,7 @@ import inspect
 import io
 import pickle
 import re
+import runpy
 from pathlib import Path
 
 import pysyncobj.syncobj as syncobj
@@ -32,6 +33,12 @@ PARTS = {
 def test_the_version_is_the_one_that_was_proven() -> None:
     assert VERSION == core.PINNED == "0.3.17"
     assert f'"pysyncobj=={VERSION};' in (ROOT / "pyproject.toml").read_text()
+
+
+def test_another_version_is_refused_at_import(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pysyncobj.version.VERSION", "0.4.0")
+    with pytest.raises(ImportError, match="install pysyncobj=="):
+        runpy.run_path(core.__file__)
 
 
 @pytest.mark.parametrize("name", sorted(PARTS))
