@@ -26,6 +26,7 @@ ADDRESS = "10.0.2.100"
 _RESOLVER = "10.0.2.3"
 CLONE = "/root/pyswarm"
 _LOCAL_CAS = Path("/usr/local/share/ca-certificates")
+_INIT_CGROUP = "init.scope"
 _MASKED_UNITS = (
     *("systemd-sysctl", "systemd-binfmt", "systemd-modules-load", "systemd-pstore", "systemd-random-seed"),
     *("systemd-tmpfiles-setup-dev", "systemd-tmpfiles-setup-dev-early", "console-getty", "getty@"),
@@ -86,7 +87,7 @@ class FreshMachine(BareMachine):
         """Return the command line that runs `command` on the machine, as root's login shell would."""
         path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
         enter = ("nsenter", f"--target={self.init}", "--mount", "--net", "--pid", "--uts", "--ipc", "--cgroup")
-        return _in_cgroup(f"{self.cgroup}/login.scope", *enter, "env", "-i", "HOME=/root", path, *command)
+        return _in_cgroup(self.cgroup, *enter, "env", "-i", "HOME=/root", path, *command)
 
     def clone_repository(self) -> None:
         """Clone this repository's HEAD to CLONE."""
@@ -163,7 +164,7 @@ def _wait_for_systemd(machine: FreshMachine) -> None:
         return machine.run("systemctl", "is-system-running").output.strip() in ("running", "degraded")
 
     until("systemd", is_up)
-    machine.shell("umount /proc/sys; mount --make-rshared /")  # systemd does the latter except in a container
+    machine.shell("umount --lazy /proc/sys; mount --make-rshared /")  # systemd shares it except in a container
 
 
 @contextmanager
@@ -177,25 +178,30 @@ def _outbound_network(init: int) -> Iterator[None]:
 
 
 def _create_cgroups(name: str) -> None:
-    for cgroup in (name, f"{name}/init.scope", f"{name}/login.scope"):
-        for hierarchy in hierarchies():
-            folder = hierarchy / cgroup
-            folder.mkdir(exist_ok=True)
-            if not (folder / "cgroup.controllers").exists() and (folder / "cpuset.cpus").exists():
-                for setting in ("cpuset.cpus", "cpuset.mems"):  # empty in a new cgroup of v1
-                    (folder / setting).write_text((folder.parent / setting).read_text())
+    for hierarchy in hierarchies():
+        (hierarchy / name).mkdir()
+        if not _is_v2(hierarchy) and (hierarchy / "cpuset.cpus").exists():
+            for setting in ("cpuset.cpus", "cpuset.mems"):  # empty in a new cgroup of v1
+                (hierarchy / name / setting).write_text((hierarchy / setting).read_text())
 
 
 def _delegate_controllers(name: str, *pids: int) -> None:
     """Empty the machine's root cgroup: on cgroup v2, only one without processes can pass controllers on."""
-    for hierarchy in hierarchies():
-        if (controllers := hierarchy / name / "cgroup.controllers").exists():
-            for pid in pids:
-                (hierarchy / name / "init.scope/cgroup.procs").write_text(str(pid))
-            for controller in controllers.read_text().split():
-                (hierarchy / name / "cgroup.subtree_control").write_text(f"+{controller}")
+    for top in (hierarchy / name for hierarchy in hierarchies() if _is_v2(hierarchy)):
+        (top / _INIT_CGROUP).mkdir()
+        for pid in pids:
+            (top / _INIT_CGROUP / "cgroup.procs").write_text(str(pid))
+        for controller in (top / "cgroup.controllers").read_text().split():
+            (top / "cgroup.subtree_control").write_text(f"+{controller}")
 
 
 def _in_cgroup(name: str, *command: str) -> list[str]:
-    enter = [f"echo $$ > {hierarchy / name}/cgroup.procs" for hierarchy in hierarchies()]
+    """Return a command line that enters the machine's cgroups first."""
+    tops = [hierarchy / name for hierarchy in hierarchies()]
+    folders = [top / _INIT_CGROUP if _is_v2(top) and (top / _INIT_CGROUP).exists() else top for top in tops]
+    enter = [f"echo $$ > {folder}/cgroup.procs" for folder in folders]
     return ["sh", "-ec", "; ".join((*enter, 'exec "$@"')), "sh", *command]
+
+
+def _is_v2(cgroup: Path) -> bool:
+    return (cgroup / "cgroup.controllers").exists()
