@@ -3,6 +3,7 @@
 Times are seconds since the epoch.
 """
 
+import re
 from typing import Final
 
 from pyswarm.proto.model.strict import Struct
@@ -26,6 +27,11 @@ LOCAL_ISSUER: Final = "local"
 def is_local_host(host: str) -> bool:
     """Return whether the local CA signs for this host, because no public CA would."""
     return host.rpartition(".")[2] in LOCAL_DOMAINS
+
+
+def is_lets_encrypt(directory: str) -> bool:
+    """Return whether an ACME directory's URL is that of Let's Encrypt or of its staging environment."""
+    return re.match(r"https://[\w-]+\.api\.letsencrypt\.org\.?(:443)?/", directory, re.IGNORECASE) is not None
 
 
 class Route(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -6,8 +6,8 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -22,7 +22,8 @@ from pyswarm.manager.ca.root import certificate_time, certificate_to_pem, key_to
 _REQUEST = """
 import ssl, sys, time, urllib.request as http
 url, ca, body = sys.argv[1:]
-opener = http.build_opener(http.ProxyHandler({}), http.HTTPSHandler(context=ssl.create_default_context(cadata=ca)))
+context = ssl.create_default_context(cadata=ca) if ca else None
+opener = http.build_opener(http.ProxyHandler({}), http.HTTPSHandler(context=context))
 for _ in range(1200):
     try:
         sys.stdout.buffer.write(opener.open(url, body.encode() or None, 30).read())
@@ -37,6 +38,20 @@ else:
 
 
 @dataclass(frozen=True)
+class DnsServer:
+    """`hosts` maps the names that were added to their addresses."""
+
+    address: str
+    management_url: str
+    prefix: Sequence[str]
+    hosts: dict[str, str] = field(default_factory=dict)
+
+    def add_host(self, name: str, address: str) -> None:
+        _request(self.prefix, f"{self.management_url}/add-a", body=json.dumps({"host": name, "addresses": [address]}))
+        self.hosts[name] = address
+
+
+@dataclass(frozen=True)
 class Pebble:
     """`ca_pem` verifies the server itself, and `root_pem()` what it issues."""
 
@@ -44,41 +59,41 @@ class Pebble:
     ca_pem: str
     log: Path
     management_url: str
-    dns_management_url: str
     prefix: Sequence[str]
 
     def root_pem(self) -> str:
-        return self.request(f"{self.management_url}/roots/0")
-
-    def add_host(self, name: str, address: str) -> None:
-        self.request(f"{self.dns_management_url}/add-a", json.dumps({"host": name, "addresses": [address]}))
-
-    def remove_host(self, name: str) -> None:
-        self.request(f"{self.dns_management_url}/clear-a", json.dumps({"host": name}))
+        return _request(self.prefix, f"{self.management_url}/roots/0", ca_pem=self.ca_pem)
 
     def order_count(self) -> int:
         return self.log.read_text().count("Added order ")
 
-    def request(self, url: str, body: str = "") -> str:
-        command = [*self.prefix, sys.executable, "-S", "-c", _REQUEST, url, self.ca_pem, body]
-        return subprocess.check_output(command, text=True, timeout=TIMEOUT_SECONDS)
+    def order_polls(self) -> int:
+        return self.log.read_text().count("POST /my-order/")
+
+
+@contextmanager
+def running_dns(
+    directory: Path, *, address: str = "127.0.0.1", port: int = 0, prefix: Sequence[str] = ()
+) -> Iterator[DnsServer]:
+    """`prefix` enters a network namespace."""
+    listen, management = f"{address}:{port or free_port()}", f"{address}:{free_port()}"
+    # The flags differ between releases: Debian 13's also serves DNS over HTTPS, and later ones renamed -dns01.
+    usage = subprocess.run(("pebble-challtestsrv", "-h"), capture_output=True, text=True, check=False).stderr
+    flags = dict.fromkeys(("-defaultIPv4", "-defaultIPv6", "-http01", "-https01", "-tlsalpn01", "-doh"), "")
+    flags |= {"-dns01": listen, "-dnsserver": listen, "-management": management}
+    command = ("pebble-challtestsrv", *(f"{flag}={value}" for flag, value in flags.items() if flag in usage.split()))
+    with _running(prefix, command, directory / "dns.log"):
+        _request(prefix, f"http://{management}/clear-a", body=json.dumps({"host": "ready.example"}))
+        yield DnsServer(listen, f"http://{management}", prefix)
 
 
 @contextmanager
 def running_pebble(
-    directory: Path,
-    *,
-    address: str = "127.0.0.1",
-    port: int = 0,
-    http_port: int = 80,
-    dns_port: int = 0,
-    prefix: Sequence[str] = (),
-    lifetime_seconds: int = 90 * 86400,
+    directory: Path, dns: DnsServer, *, http_port: int = 80, lifetime_seconds: int = 90 * 86400
 ) -> Iterator[Pebble]:
-    """Challenges go to `http_port`. `prefix` enters a network namespace, in which `port` is 14000 by default."""
-    directory.mkdir(parents=True, exist_ok=True)
-    ports = (port or (14000 if prefix else 0), 0, dns_port, 0)
-    listen, management, dns, dns_management = (f"{address}:{each or free_port()}" for each in ports)
+    """Listen on the address of `dns`, in its network namespace. Challenges go to `http_port`."""
+    address = dns.address.partition(":")[0]
+    listen, management = (f"{address}:{free_port()}" for _ in range(2))
     pem, config, log = (directory / f"pebble.{suffix}" for suffix in ("pem", "json", "log"))
     ca_pem = write_server_certificate(pem, address)
     settings = {
@@ -88,27 +103,14 @@ def running_pebble(
         "privateKey": str(pem),
         "httpPort": http_port,
         "certificateValidityPeriod": lifetime_seconds,
+        # Newer releases take the lifetime from here.
+        "profiles": {"default": {"description": "the only profile", "validityPeriod": lifetime_seconds}},
         "domainBlocklist": ["blocked.example"],
     }
     config.write_text(json.dumps({"pebble": settings}))
-    unused = (f"-{option}=" for option in ("defaultIPv4", "defaultIPv6", "http01", "https01", "tlsalpn01"))
-    commands = (
-        ("pebble-challtestsrv", "-dns01", dns, "-management", dns_management, *unused),
-        ("pebble", "-strict", "-config", str(config), "-dnsserver", dns),
-    )
-    environment = {"PATH": os.environ["PATH"], "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"}
-    with ExitStack() as stack:
-        output = stack.enter_context(log.open("w"))
-        for command in commands:
-            arguments = [*prefix, "setpriv", "--pdeathsig", "KILL", "--", *command]
-            process = stack.enter_context(subprocess.Popen(arguments, stdout=output, stderr=output, env=environment))
-            stack.callback(process.kill)
-        pebble = Pebble(
-            f"https://{listen}/dir", ca_pem, log, f"https://{management}", f"http://{dns_management}", prefix
-        )
-        pebble.request(pebble.directory_url)
-        pebble.remove_host("ready.example")
-        yield pebble
+    with _running(dns.prefix, ("pebble", "-strict", "-config", str(config), "-dnsserver", dns.address), log):
+        _request(dns.prefix, f"https://{listen}/dir", ca_pem=ca_pem)
+        yield Pebble(f"https://{listen}/dir", ca_pem, log, f"https://{management}", dns.prefix)
 
 
 def write_server_certificate(path: Path, address: str) -> str:
@@ -123,3 +125,22 @@ def write_server_certificate(path: Path, address: str) -> str:
     )
     path.write_text(key_to_pem(key) + certificate_to_pem(certificate))
     return certificate_to_pem(certificate)
+
+
+@contextmanager
+def _running(prefix: Sequence[str], command: Sequence[str], log: Path) -> Iterator[None]:
+    arguments = [*prefix, "setpriv", "--pdeathsig", "KILL", "--", *command]
+    environment = {"PATH": os.environ["PATH"], "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"}
+    with log.open("w") as output, subprocess.Popen(arguments, stdout=output, stderr=output, env=environment) as process:
+        try:
+            yield
+        except subprocess.SubprocessError as error:
+            error.add_note(f"{command[0]} logged:\n{log.read_text()[-2000:]}")
+            raise
+        finally:
+            process.kill()
+
+
+def _request(prefix: Sequence[str], url: str, *, ca_pem: str = "", body: str = "") -> str:
+    command = [*prefix, sys.executable, "-S", "-c", _REQUEST, url, ca_pem, body]
+    return subprocess.check_output(command, text=True, timeout=TIMEOUT_SECONDS)

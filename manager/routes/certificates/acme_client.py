@@ -1,22 +1,27 @@
 """Talk to an ACME server (RFC 8555) with Certbot's `acme` library. Blocks, so the manager never imports this.
 
 The proxy answers HTTP-01 challenges from the account's thumbprint alone, so nothing is installed for a challenge.
+problems.py words the failures.
 """
 
 import os
 import time
 from email.utils import mktime_tz, parsedate_tz
+from http import HTTPStatus
 from typing import Any, Final
 
 import requests
 from acme import challenges, client, crypto_util, errors, messages
+from cryptography import x509
+from josepy.b64 import b64encode
 from josepy.errors import Error as JoseError
 from josepy.interfaces import JSONDeSerializable
+from josepy.json_util import field
 from josepy.jwa import ES256
 from josepy.jwk import JWKEC
 
-from pyswarm.common.printable import escape_line
 from pyswarm.manager.ca.root import key_from_pem, key_to_pem, new_key
+from pyswarm.manager.routes.certificates import problems
 from pyswarm.manager.routes.certificates.jobs import (
     AcmeAccount,
     AcmeFailed,
@@ -35,28 +40,19 @@ from pyswarm.proto.model.routes import AcmeOrder
 POLL_SECONDS: Final = 45.0
 """An order that takes longer is continued by a later job."""
 
+_POLL_INTERVAL_SECONDS_MIN: Final = 0.25
+_POLL_INTERVAL_SECONDS_MAX: Final = 2.0
 _REQUEST_SECONDS: Final = 20
 _NONCE_RETRIES: Final = 4
-_TEXT_LENGTH_MAX: Final = 300
 _URL_LENGTH_MAX: Final = 2048
+_NOT_FOUND_DELAYS_SECONDS: Final = (1.0, 2.0, 4.0)
+"""Let's Encrypt reads from database replicas, which may not have a new order yet."""
+
+_STATUS_EXPIRED: Final = messages.Status("expired")
+"""RFC 8555 has this status, but the library parses only those for which a constant was created."""
 
 _MALFORMED_RESPONSE: Final = (errors.Error, JoseError, ValueError, KeyError, TypeError, AttributeError)
 """The library does not validate the shape of the JSON that it receives."""
-
-_RETRY_REMEDY: Final = "The request is repeated automatically."
-_DIRECTORY_REMEDY: Final = "Check the CA's status and URL: `pyswarm proxy update --acme-directory URL`."
-_DNS_REMEDY: Final = "Point all of the name's public A records at nodes, and remove its AAAA records."
-_EMAIL_REMEDY: Final = "Set another address: `pyswarm proxy update --acme-email ADDRESS`."
-_OWN_REMEDY: Final = "Correct that, or give the route your own certificate with `certificate: SECRET`."
-_REFUSALS: Final = {
-    "dns": ("the name does not resolve for the CA", _DNS_REMEDY),
-    "connection": ("the CA cannot connect to port 80", f"Open port 80 to the internet. {_DNS_REMEDY}"),
-    "caa": ("a CAA record forbids this CA", "Add the CA to the domain's CAA records."),
-    "rejectedIdentifier": ("the CA does not issue for this name", _OWN_REMEDY),
-    "invalidContact": ("the CA refused the email address", _EMAIL_REMEDY),
-    "unsupportedContact": ("the CA refused the email address", _EMAIL_REMEDY),
-    "externalAccountRequired": ("the CA requires external account binding, which is not supported", _DIRECTORY_REMEDY),
-}
 
 
 def call_ca(job: AcmeJob) -> AcmeOutcome:
@@ -78,19 +74,24 @@ def call_ca(job: AcmeJob) -> AcmeOutcome:
             return AcmeFailed(
                 "unavailable",
                 "the leader cannot reach the ACME server",
-                f"Allow DNS and outgoing HTTPS on the managers. {_DIRECTORY_REMEDY}",
+                f"Allow DNS and outgoing HTTPS on the managers. {problems.DIRECTORY_REMEDY}",
             )
-        except (requests.RequestException, *_MALFORMED_RESPONSE) as error:
-            return _request_failure(error, network.status, network.retry_after_seconds)
+        except (requests.RequestException, *_MALFORMED_RESPONSE):
+            return network.failure()
+
+
+class _NewOrder(messages.NewOrder):
+    replaces: str | None = field("replaces", omitempty=True)
 
 
 class _Network(client.ClientNetwork):
-    """Remembers the last response's status and Retry-After, which the library's errors lack."""
+    """Remembers the last response's status, problem and Retry-After, which the library's errors lack in part."""
 
     def __init__(self, account: AcmeAccount) -> None:
         key = JWKEC(key=key_from_pem(account.key_pem))
         super().__init__(key, alg=ES256, user_agent="pyswarm", timeout=_REQUEST_SECONDS)
         self.status = 0
+        self.problem: problems.AcmeProblem | None = None
         self.retry_after_seconds = 0.0
         self.session.mount("https://", TlsAdapter())
         self.session.hooks["response"].append(self._remember)
@@ -105,9 +106,16 @@ class _Network(client.ClientNetwork):
                     raise
         return super().post(*args, **kwargs)
 
+    def failure(self) -> AcmeFailed:
+        return problems.request_failure(self.status, self.problem, self.retry_after_seconds)
+
     def _remember(self, response: requests.Response, **_options: object) -> None:
         self.status = response.status_code
         self.retry_after_seconds = _retry_after_seconds(response.headers.get("Retry-After", ""))
+        try:
+            self.problem = None if response.ok else problems.parse_problem(response.json())
+        except requests.JSONDecodeError:
+            self.problem = None
 
 
 class _Session:
@@ -117,109 +125,178 @@ class _Session:
         self._client = client.ClientV2(client.ClientV2.get_directory(account.directory, network), network)
 
     def run(self, job: AcmeJob) -> AcmeOutcome:
-        self._register()
+        # A refused contact must not end an order that is under way.
+        self._register(updates_contact=not isinstance(job, CompleteOrder))
         match job:
             case PlaceOrder():
-                return self._place_order(job.host)
+                return self._place_order(job)
             case CompleteOrder():
-                return self._complete_order(job.host, job.order)
+                try:
+                    return self._complete_order(job)
+                except errors.Error:
+                    if self._network.status == HTTPStatus.NOT_FOUND:
+                        return problems.ORDER_GONE
+                    raise
             case CheckRenewal():
                 return self._check_renewal(job.certificate_pem)
 
-    def _register(self) -> None:
-        """Create the key's account or find it, and update its contact."""
-        contact = (f"mailto:{self._account.email}",) if self._account.email else ()
+    def _register(self, *, updates_contact: bool) -> None:
+        """Create the key's account or find it."""
+        contact = self._account.contact
         request = messages.NewRegistration(contact=contact, terms_of_service_agreed=True)
         response = self._post(self._client.directory["newAccount"], request)
         url, registration = response.headers["Location"], messages.Registration.from_json(response.json())
         self._network.account = messages.RegistrationResource(uri=url, body=registration)
-        if response.status_code == 200 and tuple(registration.contact or ()) != contact:
+        if updates_contact and response.status_code == HTTPStatus.OK and tuple(registration.contact or ()) != contact:
             self._post(url, messages.UpdateRegistration(contact=contact))
 
-    def _place_order(self, host: str) -> OrderPlaced:
-        # The library's `new_order` makes further requests, and loses the order's URL if one of them fails.
-        request = messages.NewOrder(identifiers=[messages.Identifier(typ=messages.IDENTIFIER_FQDN, value=host)])
-        url = self._post(self._client.directory["newOrder"], request).headers["Location"]
+    def _place_order(self, job: PlaceOrder) -> OrderPlaced | AcmeFailed:
+        url, order = self._new_order(job)
+        if url == job.abandoned_order_url and order.status == messages.STATUS_PENDING:
+            # Let's Encrypt returns the same order for as long as it is pending, even if its validation never ends.
+            for authorization_url in order.authorizations:
+                self._post(authorization_url, messages.UpdateAuthorization(status=messages.STATUS_DEACTIVATED))
+            url, order = self._new_order(job)
         if len(url) > _URL_LENGTH_MAX:
             raise ValueError("the order's URL is too long")
+        if order.status == messages.STATUS_PENDING and (failure := self._post_challenges(order)) is not None:
+            return failure
         return OrderPlaced(AcmeOrder(directory=self._account.directory, url=url, key_pem=key_to_pem(new_key())))
 
-    def _complete_order(self, host: str, stored: AcmeOrder) -> CertificateIssued | AcmeFailed:
-        """Continue from whichever state the order is in."""
-        deadline, interval = time.monotonic() + POLL_SECONDS, 0.1
-        while True:
-            order = messages.Order.from_json(self._post(stored.url).json())
-            if order.status == messages.STATUS_VALID and order.certificate:
-                return CertificateIssued(stored.key_pem + self._post(order.certificate).text)
-            if order.status == messages.STATUS_READY:
-                csr_pem = crypto_util.make_csr(stored.key_pem.encode(), [host])
-                self._client.begin_finalization(messages.OrderResource(body=order, uri=stored.url, csr_pem=csr_pem))
-            elif order.status != messages.STATUS_PROCESSING:
-                for url in order.authorizations:
-                    if (failure := self._authorize(url)) is not None:
-                        return failure
-                if order.status != messages.STATUS_PENDING:
-                    expired = AcmeFailed("refused", "the order is no longer valid", _RETRY_REMEDY)
-                    return expired if order.error is None else _refusal(order.error)
-            delay = max(interval, self._network.retry_after_seconds)
-            if time.monotonic() + delay > deadline:
-                return AcmeFailed("unavailable", "the CA has not completed the order yet", _RETRY_REMEDY, delay)
-            time.sleep(delay)
-            interval = min(2 * interval, 3.0)
+    def _new_order(self, job: PlaceOrder) -> tuple[str, messages.Order]:
+        """The library's `new_order` cannot name the certificate to replace (RFC 9773, section 5)."""
+        url = self._client.directory["newOrder"]
+        has_ari = "renewalInfo" in self._client.directory.to_partial_json()
+        replaces = _ari_certificate_id(job.replaced_pem) if has_ari and job.replaced_pem else None
+        identifiers = [messages.Identifier(typ=messages.IDENTIFIER_FQDN, value=job.host)]
+        try:
+            response = self._post(url, _NewOrder(identifiers=identifiers, replaces=replaces))
+        except errors.Error:
+            failure = self._network.failure()
+            if replaces is None or failure.kind == "rate-limited" or failure.retry_after_seconds:
+                raise
+            # For example, an order whose URL was lost replaces it already. CAs differ in the error that they send.
+            response = self._post(url, _NewOrder(identifiers=identifiers))
+        return response.headers["Location"], messages.Order.from_json(response.json())
 
-    def _authorize(self, url: str) -> AcmeFailed | None:
-        """Ask for validation unless it has begun, and return its failure if it has failed."""
-        authorization = messages.Authorization.from_json(self._post(url).json())
-        if authorization.status == messages.STATUS_VALID:
-            return None
-        challenge = next((each for each in authorization.challenges if isinstance(each.chall, challenges.HTTP01)), None)
-        if challenge is None:
-            return AcmeFailed("refused", "the CA offers no HTTP-01 challenge for this name", _OWN_REMEDY)
-        if authorization.status == messages.STATUS_INVALID and challenge.error is not None:
-            # The detail is left out: CAs quote the response that they got.
-            default = ("the CA did not get the proxy's answer to its challenge", _DNS_REMEDY)
-            return AcmeFailed("refused", *_REFUSALS.get(challenge.error.code or "", default))
-        if authorization.status == challenge.status == messages.STATUS_PENDING:
-            self._post(challenge.uri, challenge.response(self._network.key))
+    def _post_challenges(self, order: messages.Order) -> AcmeFailed | None:
+        """Ask for validation. At Let's Encrypt a challenge stays pending meanwhile, so it may have begun already."""
+        for url in order.authorizations:
+            if (challenge := _pending_challenge(self._get_authorization(url))) is None:
+                continue
+            try:
+                self._post(challenge.uri, challenge.response(self._network.key))
+            except errors.ConflictError:
+                continue  # the validation is under way
+            except messages.Error as error:
+                # A validation that has ended since the last read has a result, which matters more than this error.
+                failure = self._network.failure()
+                if error.code != "malformed" or _pending_challenge(self._get_authorization(url)) is not None:
+                    return failure
         return None
+
+    def _complete_order(self, job: CompleteOrder) -> CertificateIssued | AcmeFailed:
+        """Continue from whichever state the order is in."""
+        deadline, interval = time.monotonic() + POLL_SECONDS, _POLL_INTERVAL_SECONDS_MIN
+        may_post_challenge, is_finalized = job.may_post_challenge, False
+        while True:
+            order, problem = messages.Order.from_json(self._get(job.order.url).json()), None
+            # A replica may still show a finalized order as ready, and Let's Encrypt fails one that is finalized twice.
+            if order.status == messages.STATUS_READY and not is_finalized:
+                order, is_finalized = self._finalize(job, order), True
+            if order.status == messages.STATUS_VALID and order.certificate:
+                return CertificateIssued(job.order.key_pem + self._get(order.certificate).text)
+            delay = max(interval, self._network.retry_after_seconds)
+            if order.status == messages.STATUS_PENDING and may_post_challenge:
+                if (failure := self._post_challenges(order)) is not None:
+                    return failure
+                may_post_challenge = False
+            if order.status not in (messages.STATUS_READY, messages.STATUS_PROCESSING):
+                authorizations = [self._get_authorization(url) for url in order.authorizations]
+                if (failure := _order_failure(order, authorizations)) is not None:
+                    return failure
+                problem = next(filter(None, map(_challenge_problem, authorizations)), None)
+                delay = max(delay, self._network.retry_after_seconds)
+            if time.monotonic() + delay > deadline:
+                return problems.unfinished_order(problem, delay)
+            time.sleep(delay)
+            interval = min(2 * interval, _POLL_INTERVAL_SECONDS_MAX)
+
+    def _finalize(self, job: CompleteOrder, order: messages.Order) -> messages.Order:
+        csr_pem = crypto_util.make_csr(job.order.key_pem.encode(), [job.host])
+        resource = messages.OrderResource(body=order, uri=job.order.url, csr_pem=csr_pem)
+        return self._client.begin_finalization(resource).body
 
     def _check_renewal(self, certificate_pem: str) -> RenewalAdvice:
         try:
             renew_at, check_at = self._client.renewal_time(certificate_pem.encode())
         except errors.ARIError as error:
             renew_at, check_at = None, error.retry_after
-        return RenewalAdvice(renew_at.timestamp() if renew_at else None, check_at.timestamp() - time.time())
+        seconds = max(check_at.timestamp() - time.time(), self._network.retry_after_seconds)
+        return RenewalAdvice(renew_at.timestamp() if renew_at else None, seconds)
 
-    def _post(self, url: str, body: JSONDeSerializable | None = None) -> requests.Response:
-        """Without a body, this is a POST-as-GET."""
+    def _get_authorization(self, url: str) -> messages.Authorization:
+        authorization: messages.Authorization = messages.Authorization.from_json(self._get(url).json())
+        return authorization
+
+    def _get(self, url: str) -> requests.Response:
+        """Send a POST-as-GET."""
+        for seconds in _NOT_FOUND_DELAYS_SECONDS:
+            try:
+                return self._post(url, None)
+            except errors.Error:
+                if self._network.status != HTTPStatus.NOT_FOUND:
+                    raise
+            time.sleep(seconds)
+        return self._post(url, None)
+
+    def _post(self, url: str, body: JSONDeSerializable | None) -> requests.Response:
         return self._network.post(url, body, new_nonce_url=self._client.directory["newNonce"])
 
 
-def _request_failure(error: Exception, status: int, retry_after_seconds: float) -> AcmeFailed:
-    problem = error if isinstance(error, messages.Error) and str(error.typ).startswith(messages.ERROR_PREFIX) else None
-    code = problem.code if problem is not None else None
-    if status == 429 or code == "rateLimited":
-        message = f"the CA's rate limit is reached{_detail(problem)}"
-        remedy = "Wait for the next attempt, or give the route your own certificate with `certificate: SECRET`."
-        return AcmeFailed("rate-limited", message, remedy, retry_after_seconds)
-    if status >= 500 or code in ("badNonce", "orderNotReady"):
-        message = f"the ACME server failed with HTTP status {status}{_detail(problem)}"
-        return AcmeFailed("unavailable", message, _RETRY_REMEDY, retry_after_seconds)
-    if problem is not None:
-        return _refusal(problem, retry_after_seconds)
-    message = f"the ACME server sent an unexpected response (HTTP status {status})"
-    return AcmeFailed("refused" if status >= 400 else "unavailable", message, _DIRECTORY_REMEDY, retry_after_seconds)
+def _order_failure(order: messages.Order, authorizations: list[messages.Authorization]) -> AcmeFailed | None:
+    """Return None while the order can still succeed. Let's Encrypt puts a validation's error in the challenge only."""
+    for authorization in authorizations:
+        if authorization.status == messages.STATUS_PENDING:
+            if _http_challenge(authorization) is None:
+                return AcmeFailed("refused", "the CA offers no HTTP-01 challenge for this name", problems.OWN_REMEDY)
+        elif authorization.status != messages.STATUS_VALID and (problem := _challenge_problem(authorization)):
+            return problems.validation_failure(problem)
+    if order.status == messages.STATUS_PENDING:
+        return None
+    problem = _problem_of(order.error)
+    return problems.ORDER_GONE if problem is None else problems.refusal(problem)
 
 
-def _refusal(problem: messages.Error, retry_after_seconds: float = 0.0) -> AcmeFailed:
-    cause, remedy = _REFUSALS.get(problem.code or "", ("the CA refused the request", _OWN_REMEDY))
-    return AcmeFailed("refused", cause + _detail(problem), remedy, retry_after_seconds)
+def _http_challenge(authorization: messages.Authorization) -> messages.ChallengeBody | None:
+    return next((each for each in authorization.challenges or () if isinstance(each.chall, challenges.HTTP01)), None)
 
 
-def _detail(problem: messages.Error | None) -> str:
-    if problem is None or not problem.detail:
-        return ""
-    return ": " + escape_line(str(problem.detail)[:_TEXT_LENGTH_MAX].encode(errors="replace").decode())
+def _pending_challenge(authorization: messages.Authorization) -> messages.ChallengeBody | None:
+    challenge = _http_challenge(authorization)
+    is_pending = challenge is not None and authorization.status == challenge.status == messages.STATUS_PENDING
+    return challenge if is_pending else None
+
+
+def _challenge_problem(authorization: messages.Authorization) -> problems.AcmeProblem | None:
+    challenge = _http_challenge(authorization)
+    return None if challenge is None else _problem_of(challenge.error)
+
+
+def _problem_of(error: messages.Error | None) -> problems.AcmeProblem | None:
+    return None if error is None else problems.parse_problem(error.to_json())
+
+
+def _ari_certificate_id(certificate_pem: str) -> str | None:
+    """RFC 9773, section 4.1. The library's function for this is private."""
+    certificate = x509.load_pem_x509_certificate(certificate_pem.encode())
+    try:
+        key_id = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
+    except x509.ExtensionNotFound:
+        return None
+    # As in DER, a number whose highest bit is set gets a leading zero byte.
+    serial = certificate.serial_number.to_bytes(certificate.serial_number.bit_length() // 8 + 1, signed=True)
+    return f"{b64encode(key_id).decode()}.{b64encode(serial).decode()}" if key_id else None
 
 
 def _retry_after_seconds(header: str) -> float:

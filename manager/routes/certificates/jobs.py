@@ -1,14 +1,15 @@
 """The jobs that the leader gives to a child process, and their outcomes.
 
 Placing an order and completing it are separate jobs, and the order is stored in between. A new leader therefore
-completes its predecessor's order in the same way as its own.
+completes its predecessor's order in the same way as its own. The challenge is posted with the order, because the CA
+may not show that a validation is under way: a later job could not tell whether to post it.
 """
 
 from typing import Literal
 
 from msgspec import Struct
 
-from pyswarm.proto.model.routes import AcmeOrder
+from pyswarm.proto.model.routes import AcmeOrder, is_lets_encrypt
 
 
 class AcmeAccount(Struct, frozen=True):
@@ -18,23 +19,37 @@ class AcmeAccount(Struct, frozen=True):
     key_pem: str
     thumbprint: str
 
+    @property
+    def contact(self) -> tuple[str, ...]:
+        """Let's Encrypt keeps no address with an account, but refuses the account if it dislikes the address."""
+        return (f"mailto:{self.email}",) if self.email and not is_lets_encrypt(self.directory) else ()
+
     def __repr__(self) -> str:
         return f"<AcmeAccount {self.directory}>"
 
 
 class PlaceOrder(Struct, frozen=True, tag=True):
-    """Run the self-test, and place an order if it passes or if `may_order_untested`."""
+    """Run the self-test. If it passes or if `may_order_untested`, place an order and post its challenge.
+
+    `replaced_pem` is the certificate to renew, if this CA issued it. `abandoned_order_url` names an order that
+    did not end within a day.
+    """
 
     account: AcmeAccount
     host: str
     may_order_untested: bool = False
     http_port: int = 80
+    replaced_pem: str = ""
+    abandoned_order_url: str = ""
 
 
 class CompleteOrder(Struct, frozen=True, tag=True):
+    """Wait for the validation, finalize the order and download the certificate."""
+
     account: AcmeAccount
     host: str
     order: AcmeOrder
+    may_post_challenge: bool = False
 
 
 class CheckRenewal(Struct, frozen=True, tag=True):

@@ -74,7 +74,9 @@ def reconcile_records(snapshot: Snapshot, account: AcmeAccount, *, now: float) -
         if record.secret_id and snapshot.secret(record.secret_id) is None:
             record = replace(record, secret_id="", issuer="", expires_at=0.0, renew_at=0.0, next_attempt_at=0.0)
         if record.settings_digest != digest and not is_local_host(record.id):
-            record = replace(without_failures(record), settings_digest=digest, next_attempt_at=0.0)
+            # The CA still counts the failed validations, so the backoff continues after one immediate attempt.
+            record = replace(without_failures(record), failed_orders=record.failed_orders)
+            record = replace(record, settings_digest=digest, next_attempt_at=0.0)
             if record.order is None or record.order.directory != account.directory:
                 record = replace(record, order=None, ordered_at=0.0)
         if record != stored:

@@ -34,6 +34,12 @@ _SELF_TESTS_BEFORE_ORDER: Final = 3
 _HOURLY_ORDERS_MAX: Final = 24
 """After this many failures, untested orders slow down: CAs suspend names that keep failing."""
 
+_ORDERS_BEFORE_DAILY: Final = 100
+"""Let's Encrypt pauses a name after 1,152 failures in a row, but forgives one a day."""
+
+_VALIDATION_SECONDS_MAX: Final = 300.0
+"""A challenge that is still pending by then is posted again: earlier releases stored an order before posting it."""
+
 _RETRY_AFTER_SECONDS_MAX: Final = 7 * _DAY
 _ORDER_SECONDS_MAX: Final = _DAY
 
@@ -41,12 +47,21 @@ _ORDER_SECONDS_MAX: Final = _DAY
 def next_job(record: HostCertificate, account: AcmeAccount, *, pem: bytes, now: float) -> AcmeJob:
     """Return the job for a record that is due. `pem` is the content of its secret."""
     if record.order is not None and now < record.ordered_at + _ORDER_SECONDS_MAX:
-        return CompleteOrder(account, record.id, record.order)
+        is_overdue = now >= record.ordered_at + _VALIDATION_SECONDS_MAX
+        return CompleteOrder(account, record.id, record.order, may_post_challenge=is_overdue)
+    chain_pem = pem[pem.find(b"-----BEGIN CERTIFICATE") :].decode() if record.issuer == account.directory else ""
     if record.issuer == account.directory and now < record.renew_at:
-        return CheckRenewal(account, record.id, pem[pem.find(b"-----BEGIN CERTIFICATE") :].decode())
+        return CheckRenewal(account, record.id, chain_pem)
     interval = _HOUR if record.failed_orders < _HOURLY_ORDERS_MAX else 6 * _HOUR
+    interval = interval if record.failed_orders < _ORDERS_BEFORE_DAILY else _DAY
     may_order = record.failed_attempts >= _SELF_TESTS_BEFORE_ORDER and now >= record.ordered_at + interval
-    return PlaceOrder(account, record.id, may_order_untested=may_order)
+    return PlaceOrder(
+        account,
+        record.id,
+        may_order_untested=may_order,
+        replaced_pem=chain_pem,
+        abandoned_order_url=record.order.url if record.order is not None else "",
+    )
 
 
 def after_issuance(
@@ -110,14 +125,20 @@ def _after_failed_order(
         self_test = SelfTestFailed(record.error, record.remedy)
     # After an untested order the self-tests go on at their own pace, so that a repair is noticed soon.
     delay = _ATTEMPT_BACKOFF.delay_seconds(record.failed_attempts, draw)
+    order_error = failure.error if self_test else ""
     if failure.kind == "rate-limited":
+        # `order_error` keeps the CA's message, which may have a link, when the next self-test replaces `error`.
         self_test = None
         delay = delay if failure.retry_after_seconds > 0 else _HOUR
     elif failure.kind == "refused":
-        delay = delay if self_test else _ORDER_BACKOFF.delay_seconds(record.failed_orders, draw)
+        delay = delay if self_test else _order_delay_seconds(record.failed_orders, draw)
         record = replace(record, order=None, failed_orders=record.failed_orders + 1)
     delay = max(delay, min(failure.retry_after_seconds, _RETRY_AFTER_SECONDS_MAX))
-    return _failed(replace(record, order_error=failure.error if self_test else ""), self_test or failure, now + delay)
+    return _failed(replace(record, order_error=order_error), self_test or failure, now + delay)
+
+
+def _order_delay_seconds(failed_orders: int, draw: float) -> float:
+    return _ORDER_BACKOFF.delay_seconds(failed_orders, draw) if failed_orders < _ORDERS_BEFORE_DAILY else _DAY
 
 
 def _failed(record: HostCertificate, cause: SelfTestFailed | AcmeFailed, retry_at: float) -> HostCertificate:

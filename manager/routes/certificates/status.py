@@ -34,7 +34,8 @@ def certificate_status(snapshot: Snapshot, route: Route, *, now: float) -> Certi
         )
     if not record.error:
         return CertificateStatus(source, record.expires_at, record.renew_at)
-    last_order = f" The last order failed too: {record.order_error}" if record.order_error else ""
+    has_other_error = record.order_error not in ("", record.error)
+    last_order = f" The last order failed too: {record.order_error}" if has_other_error else ""
     remedy = record.remedy + last_order
     return CertificateStatus(source, record.expires_at, record.next_attempt_at, record.error, remedy)
 

@@ -1,4 +1,4 @@
-"""Certificates from Pebble, validated through the routing mesh. The lab's only DNS server is Pebble's."""
+"""Certificates from Pebble and the strict CA, validated through the routing mesh. The lab's DNS server is Pebble's."""
 
 import socket
 import threading
@@ -6,13 +6,13 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 import pytest
-from lib.fakes.acme import Reply, problem, scripted_ca, serving
+from lib.fakes.http_server import Reply, Request, serving
+from lib.fakes.strict_ca.server import UNPAUSE_URL, StrictCA, running_strict_ca
 from lib.network.mesh_machines import socket_in
-from lib.pebble import Pebble, running_pebble
+from lib.pebble import DnsServer, Pebble, running_dns, running_pebble
 from lib.route_lab import RouteClient, RouteLab, route_lab
 from lib.timeouts import TIMEOUT_SECONDS
 
@@ -20,15 +20,15 @@ from pyswarm.deploy.lab.topology import GATEWAY
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough, pytest.mark.timeout(300)]
 
+with_each_ca = pytest.mark.parametrize("kind", ["strict", "pebble"])
+
 
 @pytest.fixture(scope="module")
 def shared_lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
     directory = tmp_path_factory.mktemp("c")
-    resolv_conf = directory / "resolv.conf"
-    resolv_conf.write_text(f"nameserver {GATEWAY}\n")
     with route_lab(directory, managers=3, workers=1) as routes:
-        for host in routes.cluster.up():
-            host.run("mount", "--bind", str(resolv_conf), "/etc/resolv.conf")
+        for name in routes.lab.hosts:
+            use_gateway_dns(routes, name, directory)
         assert routes.backend_image
         yield routes
 
@@ -39,17 +39,34 @@ def routes(shared_lab: RouteLab) -> Iterator[RouteLab]:
     shared_lab.cluster.pyswarm("service", "rm", "web")
 
 
+@pytest.fixture
+def dns(routes: RouteLab, tmp_path: Path) -> Iterator[DnsServer]:
+    with running_dns(tmp_path, address=GATEWAY, port=53, prefix=routes.lab.switch.command()) as server:
+        yield server
+
+
 @contextmanager
-def pebble_for(routes: RouteLab, directory: Path, *hosts: str, lifetime_seconds: int = 86400) -> Iterator[Pebble]:
-    """Make a new Pebble the cluster's CA, and point `hosts` at the worker."""
-    prefix = routes.lab.switch.command()
-    with running_pebble(
-        directory, address=GATEWAY, dns_port=53, prefix=prefix, lifetime_seconds=lifetime_seconds
-    ) as ca:
+def new_ca(
+    kind: str, routes: RouteLab, dns: DnsServer, directory: Path, *hosts: str, lifetime_seconds: int = 86400
+) -> Iterator[Pebble | StrictCA]:
+    """Make a new server the cluster's CA, and point `hosts` at the worker."""
+    if kind == "pebble":
+        running = running_pebble(directory, dns, lifetime_seconds=lifetime_seconds)
+    else:
+        options = {"hosts": dns.hosts, "new_socket": lambda: gateway_socket(routes)}
+        running = running_strict_ca(
+            directory, gateway_listener(routes, 0), lifetime_seconds=lifetime_seconds, **options
+        )
+    with running as ca:
         for host in hosts:
-            ca.add_host(host, routes.lab.host("w1").address)
+            dns.add_host(host, routes.lab.host("w1").address)
         routes.update_proxy(acme_directory=ca.directory_url, acme_ca_pem=ca.ca_pem)
         yield ca
+
+
+def use_gateway_dns(routes: RouteLab, name: str, directory: Path) -> None:
+    (resolv_conf := directory / "resolv.conf").write_text(f"nameserver {GATEWAY}\n")
+    routes.lab.host(name).run("mount", "--bind", str(resolv_conf), "/etc/resolv.conf")
 
 
 def deploy(routes: RouteLab, first: str, *others: str) -> None:
@@ -57,8 +74,13 @@ def deploy(routes: RouteLab, first: str, *others: str) -> None:
     routes.create_backend("web", f"{first}:8000/https", "--constraint", "node.role==worker", *more)
 
 
+def gateway_socket(routes: RouteLab) -> socket.socket:
+    return socket_in(Path(f"/proc/{routes.lab.switch.process.pid}/ns/net"), GATEWAY)
+
+
 def gateway_listener(routes: RouteLab, port: int) -> socket.socket:
-    listener = socket_in(Path(f"/proc/{routes.lab.switch.process.pid}/ns/net"), GATEWAY)
+    listener = gateway_socket(routes)
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     listener.bind((GATEWAY, port))
     listener.listen()
     return listener
@@ -89,25 +111,34 @@ def wait_until_shown(routes: RouteLab, *causes: str) -> None:
             print(routes.cluster.pyswarm(*command))
 
 
-def test_a_deploy_orders_once_per_host_for_all_nodes(routes: RouteLab, tmp_path: Path) -> None:
-    hosts = ("shop.example", "api.shop.example")
-    with pebble_for(routes, tmp_path, *hosts) as pebble:
-        root_pem, began = pebble.root_pem(), time.monotonic()
+@with_each_ca
+def test_a_deploy_orders_once_per_host_for_all_nodes(
+    routes: RouteLab, dns: DnsServer, tmp_path: Path, kind: str
+) -> None:
+    hosts = (f"{kind}.example", f"api.{kind}.example")
+    with new_ca(kind, routes, dns, tmp_path, *hosts) as ca:
+        root_pem, began = ca.root_pem(), time.monotonic()
         deploy(routes, *hosts)
         for host in hosts:
             routes.wait_for(routes.client("w1", ca_pem=root_pem), f"https://{host}/")
-        print(f"from the first deploy to responses with valid certificates: {time.monotonic() - began:.1f} s")
+        print(f"{kind}: from the deploy to responses with valid certificates: {time.monotonic() - began:.1f} s")
         for node in routes.lab.hosts:
-            routes.wait_for(routes.client(node, ca_pem=root_pem), "https://shop.example/")
-        assert pebble.order_count() == len(hosts)
+            routes.wait_for(routes.client(node, ca_pem=root_pem), f"https://{hosts[0]}/")
+        assert ca.order_count() == len(hosts)
+        if isinstance(ca, StrictCA):
+            assert ca.statuses("challenge") == ca.statuses("finalize") == [200, 200]
         print(routes.cluster.pyswarm("route", "ls"))
 
 
-def test_a_renewal_loses_no_request_and_closes_no_websocket(routes: RouteLab, tmp_path: Path) -> None:
-    host, url, stop = "renewed.example", "https://renewed.example/", threading.Event()
-    with pebble_for(routes, tmp_path, host, lifetime_seconds=60) as pebble:
+@with_each_ca
+def test_a_renewal_loses_no_request_and_closes_no_websocket(
+    routes: RouteLab, dns: DnsServer, tmp_path: Path, kind: str
+) -> None:
+    host, stop = f"renewed.{kind}.example", threading.Event()
+    url = f"https://{host}/"
+    with new_ca(kind, routes, dns, tmp_path, host, lifetime_seconds=60) as ca:
         deploy(routes, host)
-        client = routes.client("w1", ca_pem=pebble.root_pem())
+        client = routes.client("w1", ca_pem=ca.root_pem())
         wait_for_all_replicas(routes, client, url)
         first_serial = client.certificate(host)["serialNumber"]
 
@@ -130,51 +161,63 @@ def test_a_renewal_loses_no_request_and_closes_no_websocket(routes: RouteLab, tm
                 stop.set()
             print(f"{sum(each.result() for each in loads)} requests across a renewal, none failed")
             assert websocket.echo("still open") == "still open"
-        assert pebble.order_count() == 2
+        assert ca.order_count() == 2
+        if isinstance(ca, StrictCA):
+            assert [order.replaces for order in ca.orders.values()] == ["", next(iter(ca.certificates))]
         listing = ("secret", "ls", "-q", "--filter", f"label=pyswarm.proxy.certificate={host}")
         routes.cluster.until(lambda: len(routes.cluster.pyswarm(*listing).split()) == 1, "the old secret's removal")
 
 
-def test_failures_show_their_cause_and_keep_the_old_certificate(routes: RouteLab, tmp_path: Path) -> None:
-    with pebble_for(routes, tmp_path, "good.example") as pebble:
-        pebble.add_host("closed.example", GATEWAY)
+def test_failures_show_their_cause_and_keep_the_old_certificate(
+    routes: RouteLab, dns: DnsServer, tmp_path: Path
+) -> None:
+    with new_ca("pebble", routes, dns, tmp_path, "good.example") as pebble:
+        dns.add_host("closed.example", GATEWAY)
         deploy(routes, "good.example", "missing.example", "closed.example")
         client = routes.client("w1", ca_pem=pebble.root_pem())
         wait_until_shown(routes, "the name does not resolve", f"port 80 of {GATEWAY} is closed")
-        pebble.add_host("missing.example", routes.lab.host("w1").address)
+        dns.add_host("missing.example", routes.lab.host("w1").address)
         routes.wait_for(client, "https://missing.example/")
         wait_for_all_replicas(routes, client, "https://good.example/")
 
-        limit = problem(429, "rateLimited", "too many certificates", "7200")
-        with scripted_ca(tmp_path, limit, gateway_listener(routes, 0)) as (directory, ca_pem):
-            routes.update_proxy(acme_directory=directory, acme_ca_pem=ca_pem)
-            wait_until_shown(routes, "rate limit is reached: too many certificates")
-        assert client.get("https://good.example/").status == 200
+    # For this CA, the port of one name is closed although the leader reaches it, and the other name is paused.
+    options = {"hosts": {"good.example": GATEWAY}, "new_socket": lambda: gateway_socket(routes)}
+    with running_strict_ca(tmp_path, gateway_listener(routes, 0), **options) as ca:
+        ca.paused_hosts.add("missing.example")
+        routes.update_proxy(acme_directory=ca.directory_url, acme_ca_pem=ca.ca_pem)
+        wait_until_shown(routes, f"the CA cannot connect to port 80: {GATEWAY}: ", f" {UNPAUSE_URL} ")
+    assert client.get("https://good.example/").status == 200
 
 
-def test_the_next_leader_completes_the_order_of_a_killed_one(routes: RouteLab, tmp_path: Path) -> None:
-    """Runs last, because the leader stays down."""
-    host, is_validating, is_killed = "failover.example", threading.Event(), threading.Event()
+@with_each_ca
+def test_the_next_leader_completes_the_order_of_a_killed_one(
+    routes: RouteLab, dns: DnsServer, tmp_path: Path, kind: str
+) -> None:
+    host, is_killed = f"failover.{kind}.example", threading.Event()
 
-    def relay(request: BaseHTTPRequestHandler) -> Reply:
-        """Forward to the proxy, and hold its answer to the CA until the leader is dead."""
+    def relay(request: Request) -> Reply:
+        """Forward to the proxy, and hold its answer to the CA until the leader is dead. The self-test has no agent."""
         response = routes.wait_for(client, f"http://{host}{request.path}")
-        if "Pebble" in request.headers.get("User-Agent", ""):
-            validators.wait(TIMEOUT_SECONDS)
+        if "User-Agent" in request.headers:
             is_killed.wait(TIMEOUT_SECONDS)
         return response.status, {}, response.body
 
-    # Pebble validates with three concurrent requests.
-    validators = threading.Barrier(3, is_validating.set)
-    with pebble_for(routes, tmp_path) as pebble:
-        pebble.add_host(host, GATEWAY)
-        client, leader = routes.client("w1", ca_pem=pebble.root_pem()), routes.cluster.leader()
+    with new_ca(kind, routes, dns, tmp_path) as ca:
+        dns.add_host(host, GATEWAY)
+        client, leader = routes.client("w1", ca_pem=ca.root_pem()), routes.cluster.leader()
+        if isinstance(ca, StrictCA):
+            ca.validation_seconds = 15  # so that the next leader finds the challenge pending
         with serving(relay, gateway_listener(routes, 80)):
             deploy(routes, host)
-            assert is_validating.wait(TIMEOUT_SECONDS)
+            routes.cluster.until(lambda: ca.order_polls() > 0, "the order to be stored")
             routes.lab.kill(leader)
             began = time.monotonic()
             is_killed.set()
             routes.wait_for(client, f"https://{host}/")
-        print(f"from the leader's death to a valid certificate: {time.monotonic() - began:.1f} s")
-        assert pebble.order_count() == 1
+        print(f"{kind}: from the leader's death to a valid certificate: {time.monotonic() - began:.1f} s")
+        assert ca.order_count() == 1
+        if isinstance(ca, StrictCA):
+            assert ca.statuses("challenge") == [200]
+    routes.lab.boot(leader)
+    use_gateway_dns(routes, leader, tmp_path)
+    routes.cluster.until(lambda: {node["Status"] for node in routes.cluster.nodes(on=leader)} == {"Ready"}, "all nodes")

@@ -5,13 +5,14 @@ from itertools import pairwise
 
 import pytest
 from lib.builders import a_cluster, a_revision, a_service, a_task
+from lib.fakes.strict_ca.limits import Limits
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.raft.fake import SingleNodeConsensus
-from pyswarm.manager.routes.certificates import jobs, loop
+from pyswarm.manager.routes.certificates import jobs, loop, schedule
 from pyswarm.manager.routes.certificates.keys import sign_locally
 from pyswarm.manager.routes.certificates.status import certificate_status
 from pyswarm.manager.store.changes import Create, Delete, Update
@@ -250,6 +251,84 @@ async def test_a_rate_limit_is_waited_out_by_the_next_leader_too(retry_after, ga
     await world.lead(10)
     await world.lead(gap)
     assert world.order_gaps() == [pytest.approx(gap, abs=2)]
+
+
+@on_a_virtual_clock
+async def test_a_new_leader_does_not_post_a_challenge_again_until_its_validation_is_overdue():
+    world = await World.routing(HOST)
+    world.outcomes = {jobs.CompleteOrder: UNAVAILABLE}
+    await world.lead(1.5)
+    await world.lead(240)
+    assert {job.may_post_challenge for job in world.jobs[1:]} == {False}
+    await world.lead(HOUR)
+    assert world.jobs[-1].may_post_challenge
+
+
+@on_a_virtual_clock
+async def test_an_order_that_never_ends_is_abandoned_after_a_day():
+    world = await World.routing(HOST)
+    world.outcomes = {jobs.CompleteOrder: UNAVAILABLE}
+    await world.lead(DAY + HOUR)
+    assert [job.abandoned_order_url for job in world.jobs if isinstance(job, jobs.PlaceOrder)] == ["", "/1"]
+
+
+@on_a_virtual_clock
+async def test_a_renewal_replaces_a_certificate_only_at_the_ca_that_issued_it():
+    world = await World.routing(HOST)
+    await world.lead(61 * DAY)
+    await world.configure(acme_directory="https://two.invalid")
+    await world.lead(10)
+    first, renewal, moved = (job.replaced_pem for job in world.jobs if isinstance(job, jobs.PlaceOrder))
+    assert first == moved == ""
+    assert renewal.startswith("-----BEGIN CERTIFICATE")
+    assert "PRIVATE" not in renewal
+
+
+@pytest.mark.parametrize("self_test", [None, UNRESOLVED], ids=["tested", "untested"])
+def test_a_host_that_always_fails_is_neither_rate_limited_nor_paused(self_test):
+    """With the shortest delays. The limit for a pause is lowered, so that two months are enough to reach it."""
+    account, record, now = jobs.AcmeAccount("https://one.invalid", "", "", "", ""), HostCertificate(HOST), 1e9
+    limits = Limits()
+    limits.failures_until_pause.burst = 120
+    while now < 1e9 + 60 * DAY:
+        job = schedule.next_job(record, account, pem=b"", now=now)
+        if isinstance(job, jobs.CompleteOrder):
+            outcome = REFUSED
+            for limit in (limits.failed_validations, limits.failures_until_pause):
+                limit.check(HOST, now)
+                limit.spend(HOST, now)
+        else:
+            placed = jobs.OrderPlaced(AcmeOrder(account.directory, "/1"), self_test)
+            outcome = self_test if self_test and not job.may_order_untested else placed
+        record = schedule.after_attempt(record, job, outcome, now=now, draw=0.0)
+        now = record.next_attempt_at
+    assert record.failed_orders > limits.failures_until_pause.burst
+
+
+@on_a_virtual_clock
+async def test_a_changed_setting_allows_one_attempt_and_does_not_restart_the_backoff():
+    world = await World.routing(HOST)
+    world.outcomes = {jobs.CompleteOrder: REFUSED}
+    await world.lead(2 * HOUR)
+    world.order_times = []
+    await world.configure(acme_email="a@shop.example")
+    await world.lead(HOUR)
+    assert len(world.order_times) == 1
+
+
+@on_a_virtual_clock
+async def test_the_link_for_a_paused_name_stays_visible_while_the_self_test_fails():
+    world = await World.routing(HOST)
+    world.self_test, world.outcomes = UNRESOLVED, {jobs.CompleteOrder: REFUSED}
+    await world.lead(2 * DAY)
+    world.outcomes = {jobs.PlaceOrder: jobs.AcmeFailed("rate-limited", "visit LINK", "Open it.", self_test=UNRESOLVED)}
+    await world.lead(7 * HOUR)
+    errors = set()
+    for _ in range(14):
+        await world.lead(HOUR / 2)
+        errors.add(world.status().error)
+        assert (world.status().error + world.status().remedy).count("LINK") == 1
+    assert errors == {"visit LINK", UNRESOLVED.error}
 
 
 @on_a_virtual_clock
