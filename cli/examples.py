@@ -129,7 +129,7 @@ EXAMPLES: Mapping[str, str] = {
     "volume target resume": "pyswarm volume target resume offsite",
     "volume target rm": "pyswarm volume target rm offsite",
     "route ls": "pyswarm route ls --filter certificate=failed",
-    "proxy update": "pyswarm proxy update --acme-email ops@example.com --constraint node.role==worker",
+    "proxy update": "pyswarm proxy update --replicas 2 --constraint node.role==worker",
     "proxy inspect": "pyswarm proxy inspect --pretty",
     "proxy ca": "pyswarm proxy ca > local-ca.pem",
     "raft rotate-key": "pyswarm raft rotate-key",

@@ -39,18 +39,21 @@ class RoutesClient:
 
     async def proxy(self) -> ProxyInfo:
         with requiring_upgraded_managers(_NOT_UPGRADED):
-            info = await self._stub.GetProxy(pb.GetProxyRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        return ProxyInfo(from_message(info.spec, ProxySpec), from_message(info.effective, ProxySpec), info.local_ca_pem)
+            return _proxy_info(await self._stub.GetProxy(pb.GetProxyRequest(), timeout=CALL_TIMEOUT_SECONDS))
 
-    async def update_proxy(self, changes: Mapping[str, Any]) -> None:
+    async def update_proxy(self, changes: Mapping[str, Any]) -> ProxyInfo:
         """Set these fields of the `ProxySpec`, and keep the others."""
         request = pb.UpdateProxyRequest(spec=to_message(ProxySpec(**changes), pb.ProxySpec), fields=list(changes))
         with requiring_upgraded_managers(_NOT_UPGRADED):
-            await self._stub.UpdateProxy(request, timeout=CALL_TIMEOUT_SECONDS)
+            return _proxy_info(await self._stub.UpdateProxy(request, timeout=CALL_TIMEOUT_SECONDS))
 
     async def _list(self) -> RouteOverview:
         response = await self._stub.ListRoutes(pb.ListRoutesRequest(), timeout=CALL_TIMEOUT_SECONDS)
         return RouteOverview(tuple(map(_report, response.routes)), response.proxy_problem)
+
+
+def _proxy_info(info: pb.ProxyInfo) -> ProxyInfo:
+    return ProxyInfo(from_message(info.spec, ProxySpec), from_message(info.effective, ProxySpec), info.local_ca_pem)
 
 
 def _report(status: pb.RouteStatus) -> RouteReport:

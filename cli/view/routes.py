@@ -12,7 +12,7 @@ from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.printable import escape_line
 from pyswarm.common.values.human import length
 from pyswarm.common.values.routes import ANY_HOST
-from pyswarm.proto.model.routes import CertificateStatus, ProxySpec, Route
+from pyswarm.proto.model.routes import CertificateStatus, ProxySpec, Route, is_lets_encrypt
 
 CertificateState = Literal["none", "pending", "valid", "expiring", "failed", "expired"]
 CERTIFICATE_STATES: Final[tuple[str, ...]] = get_args(CertificateState)
@@ -152,8 +152,18 @@ def proxy_json(spec: ProxySpec) -> dict[str, Any]:
     }
 
 
+def acme_email_warnings(effective: ProxySpec) -> list[str]:
+    if not (effective.acme_email and is_lets_encrypt(effective.acme_directory)):
+        return []
+    return [
+        "--acme-email has no effect with Let's Encrypt, which keeps no contact address and sends no expiry mail\n"
+        "`pyswarm route ls`, `pyswarm doctor`, the dashboard and the Prometheus alert rules report failed renewals."
+    ]
+
+
 def proxy_pretty(spec: ProxySpec) -> str:
-    acme = {"Directory": spec.acme_directory, "Email": spec.acme_email, "CA": "custom" if spec.acme_ca_pem else ""}
+    email = spec.acme_email + (" (not used by Let's Encrypt)" if acme_email_warnings(spec) else "")
+    acme = {"Directory": spec.acme_directory, "Email": email, "CA": "custom" if spec.acme_ca_pem else ""}
     return render_fields(
         [
             ("Replicas", str(spec.replicas)),

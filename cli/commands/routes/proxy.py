@@ -9,11 +9,11 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.routes import ProxyInfo, RoutesClient
 from pyswarm.cli.client.run import run, run_query
 from pyswarm.cli.command_classes import CommandGroup
-from pyswarm.cli.commands.shared import echo_objects, object_format_option, read_text
+from pyswarm.cli.commands.shared import echo_objects, echo_warnings, object_format_option, read_text
 from pyswarm.cli.flags.types import COUNT
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.routes import proxy_json, proxy_pretty
+from pyswarm.cli.view.routes import acme_email_warnings, proxy_json, proxy_pretty
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, TaskSpec, images_of
@@ -44,7 +44,11 @@ def proxy() -> None:
     help="Encrypt the traffic between the proxy and tasks on other nodes",
 )
 @click.option("--acme-directory", metavar="URL", help="Directory of the ACME server (default: Let's Encrypt)")
-@click.option("--acme-email", metavar="ADDRESS", help="Contact address of the ACME account")
+@click.option(
+    "--acme-email",
+    metavar="ADDRESS",
+    help="Contact address for the CA; Let's Encrypt keeps none and sends no expiry mail",
+)
 @click.option("--acme-ca", metavar="FILE", help="CA certificate (PEM) that verifies a private ACME server")
 @pass_settings
 def update(
@@ -57,7 +61,9 @@ def update(
         changes["acme_ca_pem"] = _read_ca(acme_ca) if acme_ca else ""
     if not changes:
         raise InvalidArgument("no setting was given", remedy="`pyswarm proxy update --help` lists the settings.")
-    run(_update(settings, changes, resolves_image=not no_resolve_image))
+    info = run(_update(settings, changes, resolves_image=not no_resolve_image))
+    if changes.keys() & {"acme_email", "acme_directory"}:
+        echo_warnings(acme_email_warnings(info.effective))
     click.echo(PROXY_NAME)
 
 
@@ -101,11 +107,11 @@ def _read_ca(file: str) -> str:
     return pem
 
 
-async def _update(settings: Settings, changes: Mapping[str, Any], *, resolves_image: bool) -> None:
+async def _update(settings: Settings, changes: Mapping[str, Any], *, resolves_image: bool) -> ProxyInfo:
     async with connect(settings) as client:
         if resolves_image and changes.get("image"):
             changes = {**changes, "image": await _pin_image(settings, client, changes["image"])}
-        await RoutesClient(client.channel).update_proxy(changes)
+        return await RoutesClient(client.channel).update_proxy(changes)
 
 
 async def _pin_image(settings: Settings, client: ControlClient, image: str) -> str:

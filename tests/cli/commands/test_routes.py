@@ -146,6 +146,32 @@ def test_an_update_sends_only_the_given_settings_also_empty_ones(pyswarm: Any, r
     assert "no setting was given" in pyswarm.fails("proxy", "update")
 
 
+@pytest.mark.parametrize(
+    ("directory", "email", "flag", "warns"),
+    [
+        (DEFAULT_ACME_DIRECTORY, "ops@shop.example", "--acme-email=ops@shop.example", True),
+        (DEFAULT_ACME_DIRECTORY, "ops@shop.example", "--acme-directory=", True),
+        (DEFAULT_ACME_DIRECTORY, "ops@shop.example", "--replicas=2", False),
+        (DEFAULT_ACME_DIRECTORY, "", "--acme-email=", False),
+        ("https://ca.example/dir", "ops@shop.example", "--acme-email=ops@shop.example", False),
+    ],
+)
+def test_an_address_for_lets_encrypt_is_accepted_with_a_warning(
+    pyswarm: Any, routes: ScriptedRoutes, directory: str, email: str, flag: str, warns: bool
+):
+    routes.info = pb.ProxyInfo(effective={"acme_directory": directory, "acme_email": email})
+    result = pyswarm.run("proxy", "update", flag)
+    assert result.out == "pyswarm-proxy\n"
+    assert ("sends no expiry mail" in result.err) == warns
+
+
+def test_a_long_explanation_of_the_ca_is_shown_whole(pyswarm: Any, routes: ScriptedRoutes):
+    link = "https://ca.example/unpause?jwt=" + "x" * 900
+    routes.script = [listing(error=f"paused: visit {link} (rateLimited)", next_attempt_at=YEAR_2100)]
+    for result in (pyswarm.run("route", "ls"), pyswarm.run(*CREATE, IMAGE)):
+        assert link in result.out.split()
+
+
 @pytest.mark.parametrize("text", ["", "-----BEGIN CERTIFICATE-----\n-----BEGIN EC PRIVATE KEY-----\n"])
 def test_a_ca_file_needs_a_certificate_and_no_key(pyswarm: Any, tmp_path: Path, text: str):
     (tmp_path / "ca.pem").write_text(text)
