@@ -297,4 +297,6 @@ def explain_failure(program: ProgramSteps, name: str, index: int, number: int) -
         return f"cannot {label}: {reason}", 128
     if number == errno.ENOENT:
         return f'cannot execute "{name}": no such file in the image, or its interpreter is missing', 127
+    if number == errno.ENOEXEC:
+        reason += f": it is not built for this node's architecture ({n.ARCHITECTURE}), or is a script without a #! line"
     return f'cannot execute "{name}": {reason}', 127 if number == errno.ENOTDIR else 126

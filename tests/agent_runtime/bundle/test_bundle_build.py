@@ -258,7 +258,12 @@ def test_the_slots_of_passed_descriptors_do_not_overlap() -> None:
 
 @pytest.mark.parametrize(
     ("from_end", "number", "text", "code"),
-    [(0, 0, "not found in $PATH", 127), (1, errno.ENOENT, "no such file", 127), (1, errno.EACCES, "Permission", 126)],
+    [
+        (0, 0, "not found in $PATH", 127),
+        (1, errno.ENOENT, "no such file", 127),
+        (1, errno.EACCES, "Permission", 126),
+        (1, errno.ENOEXEC, "Exec format error: it is not built for this node's architecture", 126),
+    ],
 )
 def test_start_failures_have_a_message_and_exit_code(from_end: int, number: int, text: str, code: int) -> None:
     spec = spec_of()
