@@ -19,6 +19,7 @@ so several times a second.
 """
 
 import gc
+import sys
 from collections.abc import Iterable
 from typing import Any
 
@@ -42,6 +43,9 @@ THRESHOLDS = (5_000, 0, 10_000)
 made rare; reference counting frees most objects anyway.
 """
 
+IS_INCREMENTAL = (3, 14) <= sys.version_info < (3, 14, 5)
+"""These versions have one young generation. Their `gc.collect(1)` is a step of a full collection, which may skip it."""
+
 COLLECT_SECONDS = 0.2
 """5,000 agents send 1,000 heartbeats a second, and each replaces about ten objects."""
 
@@ -59,7 +63,7 @@ def set_up_collector() -> None:
 
 def collect_young() -> None:
     """Collect the young generations."""
-    gc.collect(1)
+    gc.collect(0 if IS_INCREMENTAL else 1)
 
 
 async def collect_periodically() -> None:

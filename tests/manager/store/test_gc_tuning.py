@@ -152,7 +152,8 @@ def test_collections_stay_small_while_many_objects_are_created():
     gc.callbacks.append(remember)
     made = [[] for _ in range(200_000)]
     assert len(looked_at) > len(made) / 20_000
-    assert max(looked_at) < 20_000
+    if not gc_tuning.IS_INCREMENTAL:  # that collector sizes its automatic collections itself
+        assert max(looked_at) < 20_000
 
 
 @pytest.mark.usefixtures("_set_up")
