@@ -12,7 +12,6 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 import pytest
-import requests
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
@@ -25,7 +24,9 @@ from pyswarm.deploy.machines.artefacts import artefact_of, stored_copy
 from pyswarm.deploy.machines.interface import DeployError
 from pyswarm.manager.ca import cfssl_client
 from pyswarm.manager.ca.cfssl_protocol import ExternalCAFailure
-from pyswarm.manager.routes.certificates.tls_adapter import TlsAdapter
+from pyswarm.manager.ca.root import key_to_pem, new_key
+from pyswarm.manager.routes.certificates.acme_client import call_ca
+from pyswarm.manager.routes.certificates.jobs import AcmeAccount, AcmeFailed, CheckRenewal
 from pyswarm.proto.model.objects import ExternalCA
 
 
@@ -88,9 +89,11 @@ async def external_ca(server: Server, _: Path) -> None:
 
 
 async def acme(server: Server, _: Path) -> None:
-    with requests.Session() as session:
-        session.mount("https://", TlsAdapter())
-        await asyncio.to_thread(session.get, server.url, verify=str(server.ca_file))
+    account = AcmeAccount(server.url, "", server.ca_file.read_text(), key_to_pem(new_key()), "")
+    outcome = await asyncio.to_thread(call_ca, CheckRenewal(account, "web.test", ""))
+    assert isinstance(outcome, AcmeFailed), "the response is no ACME directory"
+    if "TLS" in outcome.error:
+        raise OSError(outcome.error)
 
 
 async def download_with_system_cas(server: Server, folder: Path) -> None:
