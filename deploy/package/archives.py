@@ -5,7 +5,8 @@ import shutil
 from pathlib import Path
 
 from pyswarm.deploy.package.programs import Interpreter, run
-from pyswarm.deploy.package.tree import HOME, script, write_program
+from pyswarm.deploy.package.python_guard import APT_CONFIG
+from pyswarm.deploy.package.shell_scripts import HOME, script, write_program
 
 _CONFFILE = "etc/pyswarm/config.toml"
 _CONTROL = """\
@@ -42,6 +43,8 @@ def deb(program: Path, *, version: str, python: Interpreter, out: Path) -> None:
     """Write a Debian package. `program` is moved into it."""
     root = program.with_name("deb")
     home = root / HOME.relative_to("/")
+    apt_config = root / APT_CONFIG.relative_to("/")
+    apt_config.parent.mkdir(parents=True)
     for folder in ("DEBIAN", "opt", "usr/bin", "usr/lib/systemd", "usr/share/doc/pyswarm", "etc/pyswarm"):
         (root / folder).mkdir(parents=True)
     program.rename(home)
@@ -49,6 +52,8 @@ def deb(program: Path, *, version: str, python: Interpreter, out: Path) -> None:
         (root / "usr/bin" / command.name).symlink_to(HOME / "bin" / command.name)
     (home / "share/systemd").rename(root / "usr/lib/systemd/system")
     (home / "share/CHANGELOG.md").rename(root / "usr/share/doc/pyswarm/CHANGELOG.md")
+    # Not a conffile: it must go when the package is removed, and follow the package's Python without a prompt.
+    (home / "share/apt.conf").rename(apt_config)
     shutil.copy(home / "share/config.toml", root / _CONFFILE)
     control = _CONTROL.format(
         version=debian_version(version, python.version),

@@ -1,8 +1,9 @@
 """Lay out `/opt/pyswarm`, which tarball and Debian package both hold: all that a node runs but Python itself.
 
     bin/                the commands, and python3: a link to the distribution's, which pyvenv.cfg makes an environment
+    libexec/            the commands' Python scripts, which those in bin/ run once they have found the interpreter
     lib/pythonX.Y/      pyswarm and its libraries in the versions of requirements.lock, compiled
-    share/              units, the first config.toml, the changelog
+    share/              units, the first config.toml, the changelog, the files of `python_guard.py`
 
 Python writes nothing there on a node, so that to remove it leaves nothing.
 """
@@ -13,9 +14,9 @@ from pathlib import Path
 
 from pyswarm.deploy.package.locked import node_requirements
 from pyswarm.deploy.package.programs import Interpreter, run
+from pyswarm.deploy.package.python_guard import write_guard, write_launcher
+from pyswarm.deploy.package.shell_scripts import HOME, SCRIPTS, write_program
 
-HOME = Path("/opt/pyswarm")
-SCRIPTS = Path(__file__).with_name("scripts")
 _COMMAND = """\
 #!{home}/bin/python3
 import sys
@@ -28,11 +29,17 @@ _ONLY_TO_BUILD = (".c", ".h", ".cc", ".pyx", ".pxd", ".pxi", ".pyi")
 def lay_out(program: Path, *, wheel: Path, python: Interpreter, sources: Path) -> None:
     """Make `program` what is `HOME` on a node. Raises BuildFailed."""
     _libraries(program, wheel, python, sources)
-    (program / "pyvenv.cfg").write_text("home = /usr/bin\ninclude-system-site-packages = false\n")
-    _commands(program / "bin", python, sources)
-    _shared(program / "share", sources)
+    lay_out_commands(program, python=python, sources=sources)
     # Whatever the umask was.
     run("chmod", "-R", "u=rwX,go=rX", program)
+
+
+def lay_out_commands(program: Path, *, python: Interpreter, sources: Path) -> None:
+    """Write everything but `lib/`."""
+    (program / "pyvenv.cfg").write_text("home = /usr/bin\ninclude-system-site-packages = false\n")
+    _commands(program, python, sources)
+    _shared(program / "share", sources)
+    write_guard(program / "share", installed_as=HOME / "share", home=HOME, python_version=python.version)
 
 
 def _libraries(program: Path, wheel: Path, python: Interpreter, sources: Path) -> None:
@@ -60,12 +67,14 @@ def _top(file: Path, site: Path) -> str:
     return file.relative_to(site).parts[0].partition(".")[0]
 
 
-def _commands(folder: Path, python: Interpreter, sources: Path) -> None:
-    folder.mkdir()
-    (folder / "python3").symlink_to(f"/usr/bin/python{python.version}")
+def _commands(program: Path, python: Interpreter, sources: Path) -> None:
+    (program / "bin").mkdir()
+    (program / "libexec").mkdir()
+    (program / "bin/python3").symlink_to(f"/usr/bin/python{python.version}")
     for name, entry in tomllib.loads((sources / "pyproject.toml").read_text())["project"]["scripts"].items():
         module, function = entry.split(":")
-        write_program(folder / name, _COMMAND.format(home=HOME, module=module, function=function))
+        write_program(program / "libexec" / name, _COMMAND.format(home=HOME, module=module, function=function))
+        write_launcher(program / "bin" / name, program=HOME / "libexec" / name, home=HOME, guard_folder=HOME / "share")
 
 
 def _shared(folder: Path, sources: Path) -> None:
@@ -74,13 +83,3 @@ def _shared(folder: Path, sources: Path) -> None:
         (folder / "systemd" / unit.name).write_text(unit.read_text().replace("/usr/local/bin/", f"{HOME}/bin/"))
     for file in (SCRIPTS / "config.toml", sources / "CHANGELOG.md", sources / "deploy/turn-off-services.sh"):
         shutil.copy(file, folder)
-
-
-def script(name: str) -> str:
-    """Return a script of `scripts/` that stands alone: dpkg runs some when no file of the package is there."""
-    return f"#!/bin/sh\nset -eu\n\n{(SCRIPTS / 'steps.sh').read_text()}\n{(SCRIPTS / f'{name}.sh').read_text()}"
-
-
-def write_program(file: Path, text: str) -> None:
-    file.write_text(text)
-    file.chmod(0o755)

@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import sys
 import sysconfig
-import tomllib
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -121,19 +120,11 @@ def thin_tarball(out: Path) -> Path:
     """Return a tarball with the real scripts, which runs this checkout and so takes no build."""
     program = out / "pyswarm"
     site = program / f"lib/python{PYTHON}/site-packages"
-    for folder in (site, program / "bin", program / "share"):
-        folder.mkdir(parents=True)
+    site.mkdir(parents=True)
     (site / "checkout.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
-    (program / "pyvenv.cfg").write_text("home = /usr/bin\ninclude-system-site-packages = false\n")
-    (program / "bin/python3").symlink_to(f"/usr/bin/python{PYTHON}")
-    for name, entry in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"].items():
-        module, function = entry.split(":")
-        text = f"#!{tree.HOME}/bin/python3\nfrom {module} import {function}\nraise SystemExit({function}())\n"
-        tree.write_program(program / "bin" / name, text)
-    shutil.copytree(ROOT / "deploy/systemd", program / "share/systemd")
-    for file in (tree.SCRIPTS / "config.toml", ROOT / "deploy/turn-off-services.sh"):
-        shutil.copy(file, program / "share")
-    archives.tarball(program, version="0", python=Interpreter.named(sys.executable), out=out)
+    python = Interpreter.named(sys.executable)
+    tree.lay_out_commands(program, python=python, sources=ROOT)
+    archives.tarball(program, version="0", python=python, out=out)
     return next(out.glob("*.tar.gz"))
 
 

@@ -9,6 +9,7 @@ if dpkg-query --search "$home/bin/pyswarmd" > /dev/null 2>&1; then
 fi
 python=$(readlink "$here/bin/python3")
 command -v umount > /dev/null || fail "mount is missing. On Debian and Ubuntu: apt-get install mount"
+[ -x /bin/bash ] || fail "/bin/bash is missing. Install bash."
 [ -x "$python" ] ||
   fail "this tarball is for $python, which is missing. Install it, or use the tarball for this machine's Python."
 for library in libnftables.so.1 libseccomp.so.2; do
@@ -29,6 +30,7 @@ mv "$home.new" "$home"
 if [ "$time" = first ]; then replace_source_installation; fi
 ln -sf "$home"/bin/pyswarm* /usr/local/bin/
 install -m 644 "$home"/share/systemd/*.service /usr/local/lib/systemd/system/
+install_apt_config "$home/share/apt.conf"
 [ -e "$config" ] || install -m 644 "$home/share/config.toml" "$config"
 if [ "$time" = first ]; then enable_at_boot; fi
 restart "$time"

@@ -1,6 +1,7 @@
-# The steps that the Debian package and the tarball share. The build puts them in front of each of their scripts.
+# The steps that all kinds of installation share. shell_scripts.py sets $home, and puts them in front of each script.
 
-home=/opt/pyswarm
+linked=/usr/local/lib/pyswarm
+apt_config=/etc/apt/apt.conf.d/50pyswarm
 state=/var/lib/pyswarm
 config=/etc/pyswarm/config.toml
 backups=/var/backups/pyswarm
@@ -23,6 +24,7 @@ replace_source_installation() {
       *) [ ! -e "$link" ] || log "$link was not installed by pyswarm, and may hide the installed command. Remove it." ;;
     esac
   done
+  rm -rf "$linked"
   for unit in $units; do
     # A link to /dev/null is the administrator's mask.
     [ -f "/etc/systemd/system/$unit" ] || continue
@@ -33,6 +35,8 @@ replace_source_installation() {
   done
   "$home/share/turn-off-services.sh" || true
 }
+
+install_apt_config() { if [ -d "${apt_config%/*}" ]; then install -m 644 "$1" "$apt_config"; fi; }
 
 enable_at_boot() {
   if has_systemd && [ "$(systemctl is-enabled pyswarmd.service 2> /dev/null)" != masked ]; then

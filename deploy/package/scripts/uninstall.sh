@@ -10,7 +10,7 @@ if [ -e "$home/uninstall" ]; then
   find /usr/local/bin -maxdepth 1 -lname "$home/bin/*" -delete
   for unit in $units; do rm -f "/usr/local/lib/systemd/system/$unit"; done
   rmdir /usr/local/lib/systemd/system /usr/local/lib/systemd 2> /dev/null || true
-  rm -rf "$home"
+  rm -rf "$home" "$apt_config"
   unload_units
 elif [ -e /usr/local/bin/pyswarmd ] || [ -S /run/pyswarm/pyswarmd.sock ]; then
   fail "this machine's pyswarm is not from a tarball. docs/guides/installing.md says how to remove it."

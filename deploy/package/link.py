@@ -1,0 +1,85 @@
+"""Make this virtual environment, of a clone or of pip, the machine's node.
+
+    VENV/bin/python -m pyswarm.deploy.package.link
+
+It installs what a package would: the commands, the units, and the guard of `python_guard.py`. Run it again after each
+upgrade of pyswarm. That restarts the daemons; containers keep running.
+"""
+
+import argparse
+import os
+import re
+import shutil
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+
+from pyswarm.common.node.interpreter import check_interpreter
+from pyswarm.deploy.package.python_guard import write_guard, write_launcher
+from pyswarm.deploy.package.shell_scripts import HOME, script
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
+
+_LINKED = Path("/usr/local/lib/pyswarm")
+"""Outside the environment, so that rebuilding it leaves no dangling command. `scripts/steps.sh` names it too."""
+_UNITS = Path(__file__).parents[1] / "systemd"
+_PLAIN_PATH = re.compile(r"[\w./+@-]+")
+_SECONDS = 900
+
+
+def link(venv: Path) -> int:
+    """Return the exit status of the installation script."""
+    _check(venv)
+    _pin_interpreter(venv)
+    if _LINKED.exists():
+        shutil.rmtree(_LINKED)
+    (_LINKED / "bin").mkdir(parents=True)
+    for program in (venv / "bin").glob("pyswarm*"):
+        write_launcher(_LINKED / "bin" / program.name, program=program, home=venv, guard_folder=_LINKED)
+    write_guard(_LINKED, installed_as=_LINKED, home=venv, python_version=sysconfig.get_python_version())
+    shutil.copytree(_UNITS, _LINKED / "systemd")
+    return subprocess.run(["sh", "-c", script("link", home=venv)], check=False, timeout=_SECONDS).returncode
+
+
+def _check(venv: Path) -> None:
+    check_interpreter()
+    if os.geteuid() != 0:
+        raise FailedPrecondition("installing a node needs root", remedy="Run the command again with sudo.")
+    if (HOME / "share").exists():
+        raise FailedPrecondition(
+            f"a package of pyswarm is installed in {HOME}", remedy="Upgrade the node with a package of the same kind."
+        )
+    if sys.prefix == sys.base_prefix or not (venv / "bin/pyswarmd").exists():
+        raise FailedPrecondition(
+            f"{venv} is not a virtual environment with pyswarm's commands",
+            remedy="Create one with `python3 -m venv`, install pyswarm with its pip, and run this with its python.",
+        )
+    if not _PLAIN_PATH.fullmatch(str(venv)):
+        raise FailedPrecondition(
+            f"the path {str(venv)!r} has characters that apt's configuration cannot hold",
+            remedy="Create the virtual environment in a path without spaces or quotes, such as /srv/pyswarm.",
+        )
+
+
+def _pin_interpreter(venv: Path) -> None:
+    """`python3 -m venv` links to /usr/bin/python3, which an upgrade of the distribution points at another version."""
+    interpreter = Path(sys.executable).resolve()
+    for file in list((venv / "bin").glob("python*")):
+        if file.is_symlink() and file.readlink().is_absolute() and file.resolve() == interpreter:
+            temporary = file.with_name(f".{file.name}.new")
+            temporary.unlink(missing_ok=True)
+            temporary.symlink_to(interpreter)
+            temporary.replace(file)
+
+
+def main() -> None:
+    argparse.ArgumentParser(description="Make this virtual environment the machine's node.").parse_args()
+    os.umask(0o022)
+    try:
+        sys.exit(link(Path(sys.prefix)))
+    except (SwarmError, OSError, subprocess.TimeoutExpired) as error:
+        sys.exit(f"pyswarm: {error}")
+
+
+if __name__ == "__main__":
+    main()

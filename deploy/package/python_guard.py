@@ -1,0 +1,38 @@
+"""Write the files that keep a node on the Python it was installed for, and that explain it if that Python is gone.
+
+They are the same for the Debian package, the tarball and a linked virtual environment. `scripts/check-python.sh` has
+the rules and the messages, in shell because it must run without Python.
+"""
+
+from pathlib import Path
+
+from pyswarm.deploy.package.shell_scripts import script, write_program
+
+APT_CONFIG = Path("/etc/apt/apt.conf.d/50pyswarm")
+
+# Not sh: dash drops variables with names such as `discovery.type`, which stack files take from the environment.
+# With -p, bash reads no startup file.
+_LAUNCHER = """\
+#!/bin/bash -p
+[ -x {home}/bin/python3 ] || exec {check} missing
+exec {program} "$@"
+"""
+# apt looks up a hook's options by its first word. The script may be absent after a downgrade.
+_APT_CONFIG = r"""// Installed by pyswarm: keep what the node runs on through an upgrade of the distribution.
+APT::NeverAutoRemove {{ "^python{pattern}$"; "^libnftables1$"; "^libseccomp2$"; }};
+DPkg::Pre-Install-Pkgs {{ "hook=pyswarm ; [ ! -x {check} ] || {check} before-dpkg"; }};
+DPkg::Tools::Options::hook=pyswarm::Version "2";
+DPkg::Post-Invoke {{ "[ ! -x {check} ] || {check} after-dpkg || true"; }};
+"""
+
+
+def write_guard(folder: Path, *, installed_as: Path, home: Path, python_version: str) -> None:
+    """Write `check-python` and `apt.conf` into `folder`, which is `installed_as` on the node."""
+    write_program(folder / "check-python", script("check-python", home=home))
+    pattern = python_version.replace(".", r"\.")
+    (folder / "apt.conf").write_text(_APT_CONFIG.format(pattern=pattern, check=installed_as / "check-python"))
+
+
+def write_launcher(file: Path, *, program: Path, home: Path, guard_folder: Path) -> None:
+    """Write a command that runs `program`. Without its interpreter, that alone would fail with "file not found"."""
+    write_program(file, _LAUNCHER.format(home=home, check=guard_folder / "check-python", program=program))

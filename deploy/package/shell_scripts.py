@@ -1,0 +1,17 @@
+"""Assemble the shell scripts of `scripts/`, which run on the machine that installs."""
+
+from pathlib import Path
+
+HOME = Path("/opt/pyswarm")
+SCRIPTS = Path(__file__).with_name("scripts")
+
+
+def script(name: str, *, home: Path = HOME) -> str:
+    """Return a script that stands alone: dpkg runs some when no file of the package is there."""
+    steps, body = ((SCRIPTS / f"{part}.sh").read_text() for part in ("steps", name))
+    return f"#!/bin/sh\nset -eu\nhome={home}\n\n{steps}\n{body}"
+
+
+def write_program(file: Path, text: str) -> None:
+    file.write_text(text)
+    file.chmod(0o755)
