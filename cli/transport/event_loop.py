@@ -5,13 +5,15 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Coroutine
+from contextvars import Context
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, TypeVarTuple
 
 from pyswarm.cli.standard_streams import discard_output
 from pyswarm.common.timeouts import repair_timeouts
 
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 if sys.platform == "win32":
     # Its event loop has no signal handlers. `asyncio.run` cancels the command on Ctrl-C.
@@ -40,9 +42,11 @@ class _LoopForLateEvents(_DefaultLoop):
     The last event of a cancelled call can come that late, and nothing waits for it.
     """
 
-    def call_soon_threadsafe(self, callback: Callable[..., object], *args: Any, **options: Any) -> Any:
+    def call_soon_threadsafe(
+        self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
+    ) -> Any:
         try:
-            return super().call_soon_threadsafe(callback, *args, **options)
+            return super().call_soon_threadsafe(callback, *args, context=context)
         except RuntimeError:
             if not self.is_closed():
                 raise
