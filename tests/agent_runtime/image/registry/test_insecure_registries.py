@@ -29,7 +29,7 @@ def certificates(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def tls(certificates: Path) -> ssl.SSLContext:
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificates / "node.crt", certificates / "node.key")
     return context
 

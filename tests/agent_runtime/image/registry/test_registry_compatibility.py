@@ -254,7 +254,7 @@ def on_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def test_a_registry_may_have_certificates_of_its_own(tmp_path: Path, on_loopback: None) -> None:
     made = CertificateMaker().issue(tmp_path / "made", NAME)
-    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(made / "node.crt", made / "node.key")
     tls.load_verify_locations(made / "root-ca.crt")
     tls.verify_mode = ssl.CERT_REQUIRED  # it wants to see ours

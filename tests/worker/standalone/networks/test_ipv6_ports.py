@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from collections.abc import Coroutine
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,7 +22,13 @@ pytestmark = pytest.mark.kernel
 @pytest.fixture(autouse=True)
 def _in_the_workers_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     """uvloop lacks some of asyncio's socket methods."""
-    monkeypatch.setattr(asyncio, "run", uvloop.run)
+
+    def run(main: Coroutine[object, object, None]) -> None:
+        # Not `uvloop.run`, which calls `asyncio.run` since Python 3.12.
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            runner.run(main)
+
+    monkeypatch.setattr(asyncio, "run", run)
 
 
 async def is_served(client: Path, address: str, inside: Path) -> bool:
