@@ -36,16 +36,19 @@ _KNOWN_SINCE: Final[Mapping[tuple[int, int], tuple[str, ...]]] = {
         "TaskTemplate.Resources.Limits.Pids",
     ),
     (1, 42): (f"{_CONTAINER}.Mounts.BindOptions.CreateMountpoint",),
-    # With those of 1.45 and 1.46: newer clients ask for our newest version, and send them all the same.
     (1, 44): (
-        *(f"{_CONTAINER}.{name}" for name in ("Healthcheck.StartInterval", "OomScoreAdj")),
+        f"{_CONTAINER}.Healthcheck.StartInterval",
         *(f"{_CONTAINER}.Privileges.{name}" for name in ("Seccomp", "AppArmor")),
-        *(f"{_CONTAINER}.Mounts.{name}" for name in ("BindOptions.ReadOnlyNonRecursive", "VolumeOptions.Subpath")),
-        f"{_CONTAINER}.Mounts.TmpfsOptions.Options",
+        f"{_CONTAINER}.Mounts.BindOptions.ReadOnlyNonRecursive",
     ),
+    (1, 45): (f"{_CONTAINER}.Mounts.VolumeOptions.Subpath",),
+    (1, 46): (f"{_CONTAINER}.OomScoreAdj", f"{_CONTAINER}.Mounts.TmpfsOptions.Options"),
     (1, 52): ("TaskTemplate.Resources.SwapBytes", "TaskTemplate.Resources.MemorySwappiness"),
 }
 """Clients of an older API version drop these fields unintentionally."""
+
+_NEWEST_VERSION_OF: Final = {"Docker-Client/25": (1, 44), "Docker-Client/26": (1, 45)}
+"""By the User-Agent up to its first dot. Debian 13 has Docker 26."""
 
 _ELEMENT_KEYS: Final[Mapping[str, Callable[[Any], str]]] = {
     "mounts": lambda mount: mount.target,
@@ -60,9 +63,12 @@ _UNORDERED: Final = frozenset({"ports", "ulimits", "extra_hosts", "constraints",
 _OPTIONAL: Final[Mapping[str, Struct]] = {"confinement": Confinement(), "tuning": Tuning()}
 
 
-def merge_service_update(stored: ServiceSpec, request: RecordingObject, *, version: tuple[int, int]) -> ServiceSpec:
+def merge_service_update(
+    stored: ServiceSpec, request: RecordingObject, *, version: tuple[int, int], user_agent: str = ""
+) -> ServiceSpec:
     """Return `stored` with the changes of a client of this API version. Raises InvalidArgument like `read_service`."""
-    unknown = tuple(path for since, paths in _KNOWN_SINCE.items() if version < since for path in paths)
+    known = _version_known_to_client(version, user_agent)
+    unknown = tuple(path for since, paths in _KNOWN_SINCE.items() if known < since for path in paths)
     shown = read_service(RecordingObject(without(docker_spec(stored), unknown)))
     sent = read_service(request)
     template = sent.task_template
@@ -94,6 +100,13 @@ def without_manual_scaling(stored: ServiceSpec, merged: ServiceSpec, *, current:
     if spec == stored and merged.mode != stored.mode:
         raise manual_scaling_error(stored)
     return spec, [f"the replica count {sent.replicas} is ignored: {stored.name} is autoscaled, and has {current} now"]
+
+
+def _version_known_to_client(requested: tuple[int, int], user_agent: str) -> tuple[int, int]:
+    """A newer client requests 1.44, the newest version that we offer, and still sends the fields of later ones."""
+    if requested < (1, 44):
+        return requested
+    return _NEWEST_VERSION_OF.get(user_agent.partition(".")[0], max(requested, (1, 46)))
 
 
 def _consistent(merged: ContainerSpec, stored: ContainerSpec) -> ContainerSpec:

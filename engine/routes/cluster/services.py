@@ -123,7 +123,8 @@ async def update(request: Request) -> Response:
         if rpc_request.rollback:
             await control.UpdateService(rpc_request)
             return json_response({"Warnings": None})
-        spec = merge_service_update(service.spec, body, version=request.version)
+        user_agent = request.headers.get("user-agent", "")
+        spec = merge_service_update(service.spec, body, version=request.version, user_agent=user_agent)
         spec, notes = await _pin_image(request, spec, service.spec)
         spec, scaling_notes = without_manual_scaling(service.spec, spec, current=listed.statuses[0].desired)
         notes += scaling_notes

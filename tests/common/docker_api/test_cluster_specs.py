@@ -249,8 +249,9 @@ OURS = replace(
 )
 
 
-def updated(stored: ServiceSpec, body: Json, version: tuple[int, int] = (1, 44)) -> ServiceSpec:
-    return merge_service_update(stored, RecordingObject(json.loads(json.dumps(body))), version=version)
+def updated(stored: ServiceSpec, body: Json, version: tuple[int, int] = (1, 44), user_agent: str = "") -> ServiceSpec:
+    request = RecordingObject(json.loads(json.dumps(body)))
+    return merge_service_update(stored, request, version=version, user_agent=user_agent)
 
 
 def with_container(spec: ServiceSpec, **changes: Any) -> ServiceSpec:
@@ -274,6 +275,22 @@ def test_an_old_client_preserves_newer_fields_and_a_new_client_can_remove_them()
     body = without(docker_spec(OURS), (f"{CONTAINER}.OomScoreAdj", "TaskTemplate.Resources.SwapBytes"))
     assert updated(OURS, body) == with_container(OURS, oom_score_adj=0)
     assert updated(OURS, without(body, (f"{CONTAINER}.Mounts.VolumeOptions",)), (1, 41)) == OURS
+
+
+@pytest.mark.parametrize(
+    ("release", "dropped", "is_kept"),
+    [
+        ("25.0.5", "Mounts.VolumeOptions.Subpath", True),
+        ("26.1.5+dfsg1", "Mounts.VolumeOptions.Subpath", False),
+        ("26.1.5+dfsg1", "OomScoreAdj", True),
+        ("27.0.1", "OomScoreAdj", False),
+    ],
+)
+def test_docker_25_and_26_preserve_the_fields_that_they_do_not_know(release: str, dropped: str, is_kept: bool) -> None:
+    mount = model.Mount(type=model.MountType.VOLUME, source="data", target="/data", subpath="one")
+    stored = with_container(a_service_spec(), oom_score_adj=3, mounts=(mount,))
+    body = without(docker_spec(stored), (f"{CONTAINER}.{dropped}",))
+    assert (updated(stored, body, user_agent=f"Docker-Client/{release} (linux)") == stored) == is_kept
 
 
 def test_changing_a_field_keeps_the_pyswarm_only_fields() -> None:
