@@ -111,9 +111,9 @@ class ResponseWriter:
             self.keeps_alive = False
         typed = {"Content-Type": content_type} if content_type else {}
         closing = {} if self.keeps_alive else {"Connection": "close"}
-        return before + _head(
-            f"{status} {HTTPStatus(status).phrase}", {**self._default_headers, **typed, **headers, **closing}
-        )
+        # Python 3.13 renamed 413; dockerd uses the earlier name.
+        phrase = "Request Entity Too Large" if status == 413 else HTTPStatus(status).phrase
+        return before + _head(f"{status} {phrase}", {**self._default_headers, **typed, **headers, **closing})
 
 
 def _head(status: str, headers: Mapping[str, str]) -> bytes:
