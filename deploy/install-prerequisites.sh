@@ -67,8 +67,9 @@ tests=(
   xz-utils            # compressed archives
   zstd                # labs that releases stored
 )
-# Debian 12 and Ubuntu 24.04 have Docker's client in docker.io; later releases have a package for it.
-dpkg-query --listfiles docker.io 2>/dev/null | grep -x /usr/bin/docker >/dev/null || tests+=(docker-cli)
+# In Debian 12, Docker's client and its builder are part of docker.io, and these packages do not exist.
+split_from_docker=(docker-buildx docker-cli)
+dpkg-query --listfiles docker.io 2>/dev/null | grep -x /usr/bin/docker >/dev/null || tests+=("${split_from_docker[@]}")
 
 if [ $# -eq 0 ]; then packages=("${node[@]}"); else packages=(); fi
 only_list=false
@@ -126,7 +127,7 @@ unavailable=()
 for package in "${missing[@]}"; do
   if is_available "$package"; then
     available+=("$package")
-  elif [ "$package" != docker-cli ]; then
+  elif [[ " ${split_from_docker[*]} " != *" $package "* ]]; then
     unavailable+=("$package")
   fi
 done

@@ -105,7 +105,7 @@ async def test_a_running_container_has_detailed_stats_and_processes(shared_host:
     assert "inactive_file" in stats.details.memory
     top = await shared_host.stub.TopContainer(pb.ContainerId(id="c"))
     (row,) = top.processes
-    assert (row.name, row.user, row.gid, row.threads, row.state[1:], row.session) == (
+    assert (row.name, row.user, row.gid, row.threads, row.state[1:].lstrip("<N"), row.session) == (
         "sleep",
         "root",
         9,

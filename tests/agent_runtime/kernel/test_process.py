@@ -22,6 +22,8 @@ from pyswarm.agent_runtime.kernel.process import (
 from pyswarm.agent_runtime.kernel.process_table import LONGEST_COMMAND_BYTES, read_processes
 from pyswarm.common.procfs import machine_identity
 
+INITIAL_PID_NAMESPACE = "pid:[4026531836]"
+
 
 def started(script: str) -> subprocess.Popen[bytes]:
     return subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE)
@@ -84,6 +86,8 @@ async def test_the_exit_of_a_foreign_child_is_detected_once_it_is_reaped(
     ending: str, code: int, version: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(process, "kernel_version", lambda: version)
+    if not process.supports_pidfd_exit_status() and os.readlink("/proc/self/ns/pid") != INITIAL_PID_NAMESPACE:
+        pytest.skip("the kernel lacks process events in a container")
     child = started(f"input(); {ending}")
     reported: asyncio.Future[int | None] = asyncio.get_running_loop().create_future()
     watch = ExitWatch()

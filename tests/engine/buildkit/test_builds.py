@@ -216,7 +216,9 @@ async def test_debians_docker_uses_buildkit_by_default(engine: EngineClient, tmp
     flags = ("-o", f"{tmp_path}/out", "--cache-from", "localhost/cache")
     done = await engine.docker("build", *flags, str(context), program="/usr/bin/docker")
     assert b"[1/1] COPY . /" in done.stderr, done.stderr
-    assert b"WARNING: --cache-from has no effect" in done.stderr, done.stderr
+    # Debian 13's Docker builds through buildx, whose --cache-from of an image causes no warning.
+    is_buildx = b"using docker driver" in done.stderr
+    assert (b"WARNING: --cache-from has no effect" in done.stderr) != is_buildx, done.stderr
     out = tmp_path / "out"
     assert sorted(str(path.relative_to(out)) for path in out.rglob("*")) == ["d", "d/f", "l", "same"]
     assert ((out / "same").read_text(), (out / "l").readlink()) == ("1", Path("d"))

@@ -35,10 +35,12 @@ class Server:
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.asked.append(await reader.readline())
-        if self.answer is not None:
+        if self.answer is None:
+            await reader.read()  # until the probe gives up
+        else:
             writer.write(self.answer)
             await writer.drain()
-            writer.close()
+        writer.close()
 
 
 @pytest.fixture
