@@ -11,6 +11,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.restic.failures import OFFICIAL_RESTIC_REMEDY
 from pyswarm.common.restic.output import COMPLETE_TAG, DRAFT_TAG, LIVE_TAG, OPERATION_TAG
 from pyswarm.common.restic.repository import Repository, check_credentials, check_target_url
 from pyswarm.proto.errors import FailedPrecondition
@@ -117,8 +118,7 @@ def check_supported(repository: Repository, version: tuple[int, int]) -> None:
         raise FailedPrecondition(
             f"restic {version[0]}.{version[1]} on this node ignores AZURE_ENDPOINT_SUFFIX, and would send the "
             f"credentials to {_AZURE_GLOBAL_SUFFIX} instead of {suffix}",
-            remedy="Install restic 0.16 or later on every node: Debian 13 and Ubuntu 24.04 have it, and "
-            "https://restic.net has binaries for other systems.",
+            remedy=f"That variable needs restic 0.16 or later. {OFFICIAL_RESTIC_REMEDY}",
         )
 
 

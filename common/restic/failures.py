@@ -38,12 +38,17 @@ class StoreUnreachable(FailedPrecondition):
     """Not `Unavailable`, which callers take for a daemon that is restarting, and retry without end."""
 
 
+OFFICIAL_RESTIC_REMEDY: Final = (
+    "Install restic's own binary from https://github.com/restic/restic/releases as /usr/local/bin/restic on every node."
+)
+
 _DETAIL_CHARACTERS_MAX: Final = 300
 _INCOMPLETE_STATUS: Final = 3
 _MISSING_STATUS: Final = 10
 _FULL: Final = re.compile(
     r"no space left on device|disk quota exceeded|quota ?exceeded|minimum free d|storagefull|insufficient storage", re.I
 )
+_NO_BACKEND: Final = re.compile(r"parsing repository location failed: invalid backend")
 _WRONG_PASSWORD: Final = re.compile(r"wrong password or no key found")
 _LOCKED: Final = re.compile(r"repository is already locked")
 _NO_CONFIG: Final = re.compile(r"unable to open config file|repository does not exist")
@@ -110,6 +115,11 @@ def explain_failure(repository: Repository, command: str, status: int | None, li
         return FailedPrecondition(
             f"the backup to {location} is incomplete, as restic could not read some files: {last_lines}",
             remedy="If files were removed during a live backup, back up without --live. Otherwise check the disk.",
+        )
+    if repository.url.startswith("azure:") and matching(_NO_BACKEND):
+        return FailedPrecondition(
+            "restic on this node was built without Azure Blob Storage, as Debian's packages are from 0.16 on",
+            remedy=OFFICIAL_RESTIC_REMEDY,
         )
     if matching(_WRONG_PASSWORD):
         return WrongPassword(

@@ -78,6 +78,12 @@ def test_another_azure_cloud_needs_a_restic_that_reads_its_suffix(version: tuple
         commands.check_supported(unaffected, version)
 
 
+def test_a_restic_that_was_built_without_azure_is_named() -> None:
+    error = explain_failure(AZURE, "snapshots", 1, ["Fatal: parsing repository location failed: invalid backend"])
+    assert "built without Azure" in error.message
+    assert "/usr/local/bin/restic" in error.remedy
+
+
 def test_a_container_token_that_cannot_create_a_repository_is_explained() -> None:
     lines = ["Fatal: create repository at azure:box:/cluster failed: ErrorCode=AuthorizationFailure"]
     assert "restic 0.17.2" in explain_failure(AZURE, "init", 1, lines).remedy

@@ -26,6 +26,17 @@ pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 CONTENT = os.urandom(3 << 20)
 
 
+def debian_restic_has_azure() -> bool:
+    """Debian builds restic without it from 0.16 on."""
+    return "azure." in subprocess.run(["restic", "options"], stdout=PIPE, text=True, check=True).stdout
+
+
+STORES = [("debian", seaweedfs), ("recent", seaweedfs), ("recent", azurite)]
+if debian_restic_has_azure():
+    STORES.append(("debian", azurite))
+with_each_store = pytest.mark.parametrize(("restic", "store"), STORES, indirect=True)
+
+
 @pytest.fixture(params=["debian", "recent"])
 def restic(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The link that is found as `restic`."""
@@ -36,7 +47,7 @@ def restic(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
     return link
 
 
-@pytest.fixture(params=[seaweedfs, azurite])
+@pytest.fixture
 def store(request: pytest.FixtureRequest, restic: Path, tmp_path: Path) -> Iterator[ObjectStore]:
     program = restic.readlink()
     restic.unlink()
@@ -64,6 +75,7 @@ async def node(restic: Path, tmp_path: Path) -> AsyncIterator[BackupNode]:
         subprocess.run(["umount", disk], check=True)
 
 
+@with_each_store
 async def test_the_cluster_and_both_drivers_are_restored_from_a_store(store: ObjectStore, tmp_path: Path) -> None:
     url, source = f"{store.url}/prod", BackupSource("cluster-1", "offsite")
     cluster = ClusterRepository(url, key=KEY, credentials=store.credentials)
@@ -90,6 +102,7 @@ async def test_the_cluster_and_both_drivers_are_restored_from_a_store(store: Obj
     assert (tmp_path / "downloaded").read_text() == "state"
 
 
+@with_each_store
 async def test_wrong_credentials_and_a_stopped_store_are_named(
     store: ObjectStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
