@@ -19,6 +19,8 @@ from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
 
 _PACKAGES = "python3,libnftables1,libseccomp2,mount"
 _SECONDS = 300.0
+_NAMESPACES = ("--mount", "--pid", "--uts", "--ipc")
+_ENVIRONMENT = ("env", "-i", "HOME=/root", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
 _UNPACK = "tar -xf {archive} -C root --numeric-owner --exclude='./dev/*'"
 # Overlays cannot be nested, so containers' files get a disk of their own, as on many real nodes.
 _COPY = """
@@ -69,8 +71,13 @@ class BareMachine:
         """What its config.toml must name as `cgroup-parent`: cgroups are shared with this machine."""
 
     def run(self, *command: str, seconds: float = _SECONDS) -> CommandResult:
-        environment = ("env", "-i", "HOME=/root", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
-        return self._entered(("--mount", "--net", "--pid", "--uts", "--ipc"), (*environment, *command), seconds)
+        return self._entered(("--net", *_NAMESPACES), (*_ENVIRONMENT, *command), seconds)
+
+    def download(self, *command: str, seconds: float = _SECONDS) -> None:
+        """Run a package manager's download step, with the network of this machine in place of its own."""
+        ran = self._entered(_NAMESPACES, (*_ENVIRONMENT, *command), seconds)
+        if ran.status:
+            raise CommandFailed(f"{shlex.join(command)}: exit status {ran.status}\n{ran.output}{ran.errors}")
 
     def check(self, *command: str, seconds: float = _SECONDS) -> str:
         ran = self.run(*command, seconds=seconds)
