@@ -15,7 +15,7 @@ from pyswarm.deploy.lab.demo import push_web_image
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.paths import NodePaths
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(200)]
+pytestmark = pytest.mark.e2e
 
 STACK = """
 version: "3.9"

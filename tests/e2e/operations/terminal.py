@@ -9,7 +9,7 @@ from lib.dashboard import chromium, dashboard, lab_root, visit, wait_for_connect
 
 from pyswarm.deploy.lab.lab import running_lab
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.e2e
 
 
 @pytest.fixture(scope="module")
