@@ -16,10 +16,11 @@ build: $(VENV)/.ready
 	@$(PY) proto/generate.py
 	@$(PY) -m compileall -q proto common cli engine manager worker agent_runtime deploy
 
-# Created again when it no longer works, as after an upgrade of the distribution has replaced its Python.
+# Created again when it no longer works, as when its Python was removed. It names the interpreter by its real path, so that
+# an upgrade of the distribution does not change the Python of a running node.
 $(VENV)/pyvenv.cfg: FORCE
 	@$(PY) -c 'import pip' 2>/dev/null || \
-	  { deploy/install-prerequisites.sh && rm -f $(VENV)/bin/python* && $(PYTHON) -m venv $(VENV); }
+	  { deploy/install-prerequisites.sh && rm -f $(VENV)/bin/python* && $$(realpath $$(command -v $(PYTHON))) -m venv $(VENV); }
 
 .PHONY: FORCE
 
@@ -223,9 +224,10 @@ fuzz: test-prerequisites
 	  tests/agent_runtime/bundle/test_config_validation.py
 
 # A node in a virtual machine with Debian, systemd and cgroup v2 alone: docs/guides/virtual-machine.md. Not part of `make test`.
+VM_PACKAGES = mmdebstrap qemu-system-x86 qemu-system-arm gcc-aarch64-linux-gnu libc6-dev-arm64-cross
 .PHONY: vm-test
 vm-test: test-prerequisites
-	@deploy/install-prerequisites.sh mmdebstrap qemu-system-x86
+	@deploy/install-prerequisites.sh $(VM_PACKAGES)
 	@$(PYTEST) -q tests/vm $(OPTIONS)
 
 # `pyswarm deploy` on mocks of AWS and Azure, whose machines are virtual ones here: docs/guides/cloud-machines.md.
@@ -238,7 +240,7 @@ cloud-test: long-prerequisites
 # needs a Python 3.13 among PYTHONS. The short form, for CI: the .deb on a copy of this machine in memory.
 .PHONY: test-package test-package-short
 test-package: test-prerequisites package
-	@deploy/install-prerequisites.sh mmdebstrap
+	@deploy/install-prerequisites.sh mmdebstrap slirp4netns
 	@PYSWARM_PACKAGES=$(CURDIR)/dist PYTHONS="$(PYTHONS)" $(PYTEST) -q tests/package tests/vm/test_package.py $(OPTIONS)
 
 test-package-short: test-prerequisites xterm
@@ -247,9 +249,12 @@ test-package-short: test-prerequisites xterm
 # HEAD on newly installed Debian 12, 13 and testing, then under QEMU with AppArmor and on arm64. The short form, for CI:
 # `make lab` and some of the tests on Debian 13.
 .PHONY: test-platforms test-platforms-short
-test-platforms: test-prerequisites
-	@deploy/install-prerequisites.sh mmdebstrap slirp4netns qemu-system-x86 qemu-system-arm
-	@$(PYTEST) -v tests/platforms -k "not short_run" $(OPTIONS)
+PLATFORM_PACKAGES ?= $(CURDIR)/build/platforms/$(shell git rev-parse --short HEAD)
+test-platforms: test-prerequisites xterm
+	@deploy/install-prerequisites.sh slirp4netns $(VM_PACKAGES)
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/platforms/build_packages.py $(PLATFORM_PACKAGES)
+	@PYSWARM_PACKAGES=$(PLATFORM_PACKAGES) $(PYTEST) -v tests/platforms tests/package/test_distribution_upgrade.py \
+	  tests/vm/test_debian_13.py tests/vm/test_arm_worker.py -k "not short_run" $(OPTIONS)
 
 test-platforms-short: test-prerequisites
 	@deploy/install-prerequisites.sh mmdebstrap slirp4netns
