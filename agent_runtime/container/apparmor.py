@@ -4,10 +4,10 @@ The profile is loaded for the first container that needs it. It is never unloade
 containers, including those of other nodes on the same kernel. `bundle/drop_privileges.py` applies a profile.
 """
 
-import subprocess
 import threading
 
 from pyswarm.agent_runtime.bundle.apparmor_profile import PROFILE_TEXT
+from pyswarm.agent_runtime.kernel.short_programs import run_program
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.apparmor import PARSER, AppArmorObstacle, HostAppArmor, confining_profile, find_obstacle
@@ -108,15 +108,7 @@ class AppArmorProfiles:
 def _run_parser(parser: str) -> str | None:
     """Load or replace the default profile; return the error if that fails."""
     try:
-        result = subprocess.run(
-            [parser, "--replace", "--skip-cache"],
-            input=PROFILE_TEXT.encode(),
-            capture_output=True,
-            timeout=PARSER_TIMEOUT_SECONDS,
-            check=False,
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
+        flags = ["--replace", "--skip-cache"]
+        return run_program(parser, flags, stdin=PROFILE_TEXT.encode(), timeout_seconds=PARSER_TIMEOUT_SECONDS)
+    except OSError as error:
         return str(error)
-    if result.returncode == 0:
-        return None
-    return " ".join(result.stderr.decode(errors="replace").split()) or f"exit status {result.returncode}"

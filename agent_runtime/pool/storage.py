@@ -8,6 +8,7 @@ from typing import Protocol
 
 from pyswarm.agent_runtime.kernel import btrfs, loop_device, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.short_programs import run_program
 from pyswarm.agent_runtime.pool.sizing import (
     INITIAL_BYTES,
     PoolSpace,
@@ -223,13 +224,9 @@ def _make_file_system(image: Path) -> None:
             "cluster volumes need btrfs-progs, which is not installed on this node",
             remedy="Install it: `apt install btrfs-progs`.",
         )
-    arguments = ["mkfs.btrfs", "--quiet", "--nodiscard", "--metadata=single", "--label=pyswarm", str(image.absolute())]
-    with open(os.memfd_create("output", os.MFD_CLOEXEC), "rb") as output:
-        streams = [(os.POSIX_SPAWN_DUP2, output.fileno(), number) for number in (1, 2)]
-        _, status = os.waitpid(os.posix_spawn(program, arguments, {}, file_actions=streams), 0)
-        if status:
-            reason = " ".join(os.pread(output.fileno(), 600, 0).decode(errors="replace").split())
-            raise FailedPrecondition(
-                f"mkfs.btrfs failed to create the volume pool: {reason}",
-                remedy=f"Check the disk of {image.parent} on that node.",
-            )
+    arguments = ["--quiet", "--nodiscard", "--metadata=single", "--label=pyswarm", str(image.absolute())]
+    if (reason := run_program(program, arguments)) is not None:
+        raise FailedPrecondition(
+            f"mkfs.btrfs failed to create the volume pool: {reason}",
+            remedy=f"Check the disk of {image.parent} on that node.",
+        )

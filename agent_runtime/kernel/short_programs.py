@@ -1,0 +1,39 @@
+"""Run a short helper program to its end. It is started with posix_spawn, because the daemon must not fork."""
+
+import os
+import select
+import signal
+from collections.abc import Sequence
+
+_MESSAGE_BYTES_MAX = 600
+
+
+def run_program(
+    path: str, arguments: Sequence[str], *, stdin: bytes = b"", timeout_seconds: float | None = None
+) -> str | None:
+    """Return None if the program succeeds, else why it failed, on one line. Raises OSError if it cannot be started."""
+    with open(os.memfd_create("input"), "rb") as source, open(os.memfd_create("output"), "rb") as output:
+        os.pwrite(source.fileno(), stdin, 0)
+        streams = [(os.POSIX_SPAWN_DUP2, file.fileno(), number) for number, file in enumerate((source, output, output))]
+        pid = os.posix_spawn(path, [path, *arguments], {}, file_actions=streams)
+        try:
+            has_ended = _ends_within(pid, timeout_seconds)
+        finally:
+            os.kill(pid, signal.SIGKILL)  # has no effect once it has ended, and the pid is ours until it is reaped
+            status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+        if not has_ended:
+            return f"it did not end within {timeout_seconds:g} s"
+        if status == 0:
+            return None
+        message = os.pread(output.fileno(), _MESSAGE_BYTES_MAX, 0).decode(errors="replace")
+        return " ".join(message.split()) or f"exit status {status}"
+
+
+def _ends_within(pid: int, seconds: float | None) -> bool:
+    pidfd = os.pidfd_open(pid)
+    try:
+        poll = select.poll()
+        poll.register(pidfd, select.POLLIN)
+        return bool(poll.poll(None if seconds is None else seconds * 1000))
+    finally:
+        os.close(pidfd)
