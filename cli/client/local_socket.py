@@ -12,8 +12,9 @@ def is_served(socket: Path) -> bool:
     if not IS_LINUX:
         return False
     try:
-        if not socket.exists():
-            return False
+        socket.stat()  # since Python 3.14, `exists` hides a denied access
+    except (FileNotFoundError, NotADirectoryError):
+        return False
     except PermissionError as error:
         raise for_root_only(socket) from error
     if not os.access(socket, os.W_OK, effective_ids=True):
