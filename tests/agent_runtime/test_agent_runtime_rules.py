@@ -50,7 +50,8 @@ def test_system_calls_are_made_in_the_kernel_folder_only() -> None:
 
 def test_the_spawner_imports_only_a_few_standard_library_modules() -> None:
     script = (
-        "import sys, runpy, json; runpy.run_path(sys.argv[1], run_name='imported');"
+        "import ctypes, sys; sys.modules.pop('threading', None);"  # Python 3.14's ctypes imports it
+        "import runpy, json; runpy.run_path(sys.argv[1], run_name='imported');"
         "print(json.dumps(sorted(sys.modules)))"
     )
     main = ROOT / "agent_runtime/container/spawner/main.py"

@@ -107,8 +107,9 @@ async def test_only_the_default_devices_can_be_opened_whatever_nodes_are_made(ho
     """Also of kinds that this machine does not have: those of others are refused as well."""
     nodes = ("b 8 0", "b 254 0", "b 259 0", "b 7 0", "c 1 1", "c 1 11", "c 10 200", "c 10 229")
     tries = [f"mknod /tmp/node {node} && (: < /tmp/node); rm /tmp/node" for node in nodes]
-    seen = await host.shell("; ".join([*tries, "mknod /tmp/node c 1 5 && head -c 3 /tmp/node | wc -c"]))
-    assert seen == (0, [*["sh: can't open /tmp/node: Operation not permitted"] * len(nodes), "3"])
+    code, lines = await host.shell("; ".join([*tries, "mknod /tmp/node c 1 5 && head -c 3 /tmp/node | wc -c"]))
+    lines = [line.replace("line 0: ", "") for line in lines]  # since BusyBox 1.38
+    assert (code, lines) == (0, [*["sh: can't open /tmp/node: Operation not permitted"] * len(nodes), "3"])
 
 
 async def test_a_container_cannot_reboot(host: RuntimeHost) -> None:

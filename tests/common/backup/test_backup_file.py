@@ -85,7 +85,7 @@ def test_an_aborted_backup_leaves_no_file_and_keeps_the_old_one(tmp_path: Path):
 
 
 def fill(writer: BackupWriter) -> None:
-    for _ in range(20):
+    for _ in range(300):  # more than a file's buffer, which has 128 KiB since Python 3.14
         writer.add(bytes(1000))
 
 

@@ -3,11 +3,13 @@
 import asyncio
 import os
 import shutil
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 from lib.builders import a_service, a_task
+from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import TaskStatus
@@ -116,8 +118,17 @@ def test_a_tasks_progress_is_written_without_its_spec(tmp_path: Path, restart: R
 async def test_tasks_that_start_together_share_an_fsync(restart: Restart, monkeypatch: pytest.MonkeyPatch):
     syncs: list[int] = []
     journal = restart()
-    monkeypatch.setattr(os, "fdatasync" if hasattr(os, "fdatasync") else "fsync", syncs.append)
-    await asyncio.gather(*(journal.synced() for _ in range(50)))
+    have_all_started = threading.Event()
+
+    def sync(descriptor: int) -> None:
+        syncs.append(descriptor)
+        have_all_started.wait(TIMEOUT_SECONDS)
+
+    async def last() -> None:
+        have_all_started.set()
+
+    monkeypatch.setattr(os, "fdatasync" if hasattr(os, "fdatasync") else "fsync", sync)
+    await asyncio.gather(*(journal.synced() for _ in range(50)), last())
     assert 1 <= len(syncs) <= 2
 
 
