@@ -8,13 +8,16 @@ from lib.installation.packages import listening
 
 pytestmark = pytest.mark.kernel
 
+INSTALL = f"{CLONE}/deploy/install-prerequisites.sh"
 SYSTEMS = [
     *(System(suite, has_systemd) for suite in ("trixie", "bookworm") for has_systemd in (False, True)),
     System("testing"),
 ]
 VERSION_DEPENDENT_TESTS = (
-    "tests/agent_runtime/image/layers",
-    "tests/agent_runtime/image/registry",
+    "tests/common/pki/test_client_tls.py",
+    "tests/common/test_stored_paths.py",
+    "tests/common/test_tar_stream.py",
+    "tests/engine/http",
     "tests/proto/rpc",
 )
 """The tests of code whose behaviour has differed between versions of Python."""
@@ -33,7 +36,9 @@ def test_short_run_on_debian_13(tmp_path: Path):
     with fresh_machine(System("trixie"), at=tmp_path) as machine:
         machine.clone_repository()
         check_lab(machine)
-        machine.make("test", f"TESTS={' '.join(VERSION_DEPENDENT_TESTS)}")
+        # Installing all that `make test` needs would take minutes, so apt only checks that it can.
+        machine.shell(f"apt-get install --simulate $({INSTALL} --list --tests); {INSTALL} nftables openssl")
+        machine.make("test", "PREREQUISITES=installed", "PARALLEL=", f"TESTS={' '.join(VERSION_DEPENDENT_TESTS)}")
 
 
 def check_lab(machine: FreshMachine) -> None:
