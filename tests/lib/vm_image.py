@@ -5,7 +5,6 @@ serves user-mode Linux, which brings its own kernel, and QEMU, for which Debian'
 """
 
 import hashlib
-import inspect
 import os
 import shutil
 import subprocess
@@ -132,7 +131,7 @@ def _cache() -> Path:
 
 
 def _digest(recipe: Recipe) -> str:
-    inputs = (recipe, FILES, DISK_BYTES, _SMALL_INITRD, inspect.getsource(_make))
+    inputs = (recipe, FILES, DISK_BYTES, _SMALL_INITRD)
     return hashlib.sha256(repr(inputs).encode()).hexdigest()[:12]
 
 

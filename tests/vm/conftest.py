@@ -27,7 +27,7 @@ _OF_THIS_MACHINE = sorted({TREE, Path(sys.base_prefix).resolve()} - {Path("/usr"
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        if item.path.parent == Path(__file__).parent:
+        if item.path.parent == Path(__file__).parent and item.get_closest_marker("timeout") is None:
             item.add_marker(pytest.mark.timeout(TEST_SECONDS))
 
 

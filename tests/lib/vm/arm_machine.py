@@ -1,0 +1,69 @@
+"""An arm64 virtual machine that is plugged into a lab's switch, beside the lab's amd64 hosts.
+
+QEMU runs in the switch's network namespace, so the machine reaches the lab and nothing else.
+"""
+
+import subprocess
+from pathlib import Path
+from typing import BinaryIO
+
+from lib import vm_image
+from lib.vm.machine import Machine
+from lib.vm.qemu import KERNEL_ARGUMENTS, MEMORY
+
+from pyswarm.deploy.lab.switch import BRIDGE, Switch
+from pyswarm.deploy.lab.topology import GATEWAY, PREFIX_LENGTH, REGISTRY
+
+_TAP = "port-arm"
+_INSTALL_SECONDS = 1800.0
+
+
+class ArmMachine(Machine):
+    """`package` is a .deb for `install`. It is attached as a disk, because the cloud kernel has no 9p."""
+
+    name = "arm"
+    address = "10.77.3.1"
+
+    def __init__(self, disk: Path, folder: Path, *, switch: Switch, package: Path) -> None:
+        super().__init__(disk, folder)
+        self._switch, self._package = switch, package
+        switch.ip("tuntap", "add", _TAP, "mode", "tap")
+        switch.ip("link", "set", _TAP, "master", BRIDGE, "up")
+
+    def switch_on(self) -> None:
+        """Start it with a fresh disk; returns once it has its name and address, and trusts the lab's registry."""
+        super().switch_on()
+        self.shell(f"""
+            hostname {self.name}; echo {self.name} > /etc/hostname
+            echo {GATEWAY} {REGISTRY.partition(":")[0]} >> /etc/hosts
+            systemctl is-system-running --wait || true
+            ip address add {self.address}/{PREFIX_LENGTH} dev eth0
+            ip link set eth0 up
+            mkdir /etc/pyswarm; echo 'insecure-registries = ["{REGISTRY}"]' > /etc/pyswarm/config.toml""")
+
+    def install(self) -> None:
+        self.shell(f"head -c {self._package.stat().st_size} /dev/vdb > /tmp/pyswarm.deb")
+        self.check("dpkg", "--install", "--force-confold", "/tmp/pyswarm.deb", seconds=_INSTALL_SECONDS)
+
+    def _start(self, line: int, console: BinaryIO) -> subprocess.Popen[bytes]:
+        kernel, initrd = vm_image.boot_files(self._disk)
+        # The board has one serial line. Debian's own unit starts the agent on this virtio port.
+        arguments = f"{KERNEL_ARGUMENTS} console=ttyAMA0 systemd.mask=commands.service"
+        command = [
+            "qemu-system-aarch64", "-nodefaults", "-no-user-config", "-display", "none", "-m", MEMORY,
+            # Newer processors have pointer authentication, which is slow to emulate. This one runs 32-bit programs too.
+            "-machine", "virt", "-accel", "tcg", "-cpu", "cortex-a72",
+            "-kernel", str(kernel), "-initrd", str(initrd), "-append", arguments,
+            "-device", "virtio-rng-pci",
+            "-chardev", "file,id=console,path=/dev/stdout,append=on", "-serial", "chardev:console",
+            "-chardev", f"socket,id=commands,fd={line}", "-device", "virtio-serial-pci",
+            "-device", "virtserialport,chardev=commands,name=org.qemu.guest_agent.0",
+            "-drive", f"file={self._disk},format=raw,if=virtio,snapshot=on",
+            "-drive", f"file={self._package},format=raw,if=virtio,readonly=on",
+            "-netdev", f"tap,id=lan,ifname={_TAP},script=no,downscript=no",
+            "-device", "virtio-net-pci,netdev=lan,romfile=",
+        ]  # fmt: skip
+        return subprocess.Popen(
+            self._switch.command("setpriv", "--pdeathsig", "KILL", *command),
+            stdin=subprocess.DEVNULL, stdout=console, stderr=console, pass_fds=[line], start_new_session=True,
+        )  # fmt: skip
