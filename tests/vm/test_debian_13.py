@@ -91,6 +91,9 @@ def node(packages: BuiltPackages) -> Iterator[CabledMachine]:
         until(
             "the runtime", lambda: machine.run("pyswarm", "image", "load", "--input", str(packages.image)).status == 0
         )
+        # On a busy machine, the emulated node's first start can take longer than the command waits.
+        first_start = ("pyswarm", "run", "--rm", "--network=none", IMAGE, "true")
+        until("a first container", lambda: machine.run(*first_start).status == 0)
         yield machine
 
 
