@@ -2,6 +2,7 @@
 
 import gc
 import os
+import tempfile
 import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -41,6 +42,13 @@ def own_node(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[StandaloneNo
 
     with own_node(tmp_path_factory.mktemp("o")) as node:
         yield node
+
+
+@pytest.fixture
+def disk_path() -> Iterator[Path]:
+    """Like `tmp_path`, on a disk. Under Debian 13's systemd, /tmp is in memory and allows no devices."""
+    with tempfile.TemporaryDirectory(prefix="pyswarm-", dir="/var/tmp") as folder:
+        yield Path(folder)
 
 
 def _is_worker(config: pytest.Config) -> bool:

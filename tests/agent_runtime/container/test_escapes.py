@@ -255,11 +255,11 @@ async def test_keyrings_are_out_of_reach(host: RuntimeHost) -> None:
     assert await host.lines("keys") == ["-1 1"] * 3
 
 
-async def test_device_nodes_in_a_volume_cannot_be_opened(host: RuntimeHost, tmp_path: Path) -> None:
-    os.mknod(tmp_path / "mem", stat.S_IFCHR | 0o666, os.makedev(1, 1))
-    os.mknod(tmp_path / "disk", stat.S_IFBLK | 0o666, os.makedev(254, 0))
+async def test_device_nodes_in_a_volume_cannot_be_opened(host: RuntimeHost, disk_path: Path) -> None:
+    os.mknod(disk_path / "mem", stat.S_IFCHR | 0o666, os.makedev(1, 1))
+    os.mknod(disk_path / "disk", stat.S_IFBLK | 0o666, os.makedev(254, 0))
     script = "for f in /v/*; do head -c 1 $f && echo opened; done; dd if=/dev/zero of=/v/mem count=0 2>&1"
-    _, lines = await host.shell(script, mounts=[bind(tmp_path, "/v")])
+    _, lines = await host.shell(script, mounts=[bind(disk_path, "/v")])
     assert "opened" not in lines
     assert lines
     assert all("Operation not permitted" in line for line in lines), lines

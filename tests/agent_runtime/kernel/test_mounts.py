@@ -64,6 +64,7 @@ def test_an_overlay_is_private_where_the_machines_mounts_are_shared(folders: Pat
 
     def attached() -> str:
         syscalls.unshare(_CLONE_FS | n.CLONE_NEWNS)
+        syscalls.mount("none", "/", "", n.MS_REC | n.MS_PRIVATE)  # or the machine's own would get what is mounted here
         syscalls.mount("none", "/", "", n.MS_REC | n.MS_SHARED)
         root = mounts._overlay_legacy([folders / "low"], folders / "upper", folders / "work", folders / "point")
         try:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from pathlib import Path
 
 import pytest
 from lib.runtime_host import RuntimeHost
@@ -65,8 +66,11 @@ async def test_network_traffic_is_counted(host: RuntimeHost) -> None:
         await holder.wait()
 
 
-async def test_disk_writes_are_counted(host: RuntimeHost) -> None:
-    await host.start("box", "sh", "-c", "dd if=/dev/zero of=/file bs=1M count=8 conv=fsync; echo up; sleep 1000")
+async def test_disk_writes_are_counted(host: RuntimeHost, disk_path: Path) -> None:
+    script = "dd if=/dev/zero of=/v/file bs=1M count=8 conv=fsync; echo up; sleep 1000"
+    await host.start(
+        "box", "sh", "-c", script, mounts=[types.Mount(type=types.BIND, source=str(disk_path), target="/v")]
+    )
     await host.follow_until("box", "up")
     (used,) = await stats(host, "box")
     assert used.block_written_bytes >= 8 * MIB

@@ -51,18 +51,18 @@ def test_a_cgroup_parent_is_relative_or_absolute_and_never_a_containers_cgroup()
 
 @pytest.mark.kernel
 @pytest.mark.skipif(layout.detect().version != "hybrid", reason="the kernel lacks the hybrid layout")
-def test_the_v2_device_filter_allows_granted_devices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_the_v2_device_filter_allows_granted_devices(disk_path: Path, monkeypatch: pytest.MonkeyPatch):
     # This hierarchy has no controllers, so it can have no limits.
     monkeypatch.setattr(Cgroups, "enable_controllers", lambda *_: None)
     monkeypatch.setattr(Cgroups, "_decide_files", lambda *_: ())
     cgroups = Cgroups(Layout({}, layout.detect().unified), f"pyswarm-test-v2-{os.getpid()}")
     for minor in (1, 2):
-        os.mknod(tmp_path / str(minor), stat.S_IFCHR | 0o666, os.makedev(240, minor))
+        os.mknod(disk_path / str(minor), stat.S_IFCHR | 0o666, os.makedev(240, minor))
     cgroups.prepare()
     try:
         custom.create_separate(cgroups, "box", cgroups.separate_parent, Limits(), ["c 240:1 r"])
         words = ("sh", "-c", 'echo 0 > "$0/cgroup.procs"; cat 1 2 /dev/null', str(cgroups.clone_target("box")))
-        stderr = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=10).stderr
+        stderr = subprocess.run(words, cwd=disk_path, capture_output=True, text=True, check=False, timeout=10).stderr
     finally:
         cgroups.remove("box")
         (cgroups.layout.unified / cgroups.parent).rmdir()
