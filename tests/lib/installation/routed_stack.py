@@ -1,7 +1,7 @@
 """Check that an installed node runs a real stack: a web server behind a route, and PostgreSQL on a cluster volume.
 
-write_stack(folder)                     # on this machine; the node must see the folder
-check_stack(machine, "/srv/stack")      # on a manager that has python3 and btrfs-progs
+`write_stack` fills a folder on this machine. `check_stack` deploys it on a manager that sees the folder, runs from a
+package and has btrfs-progs.
 """
 
 from pathlib import Path
@@ -16,6 +16,7 @@ from pyswarm.deploy.lab import images
 
 _REGISTRY = "registry.test"
 """No such registry exists: the images are loaded from archives."""
+_PYTHON = "/opt/pyswarm/bin/python3"
 _SECONDS = 900.0
 _STACK = f"""
 services:
@@ -66,7 +67,7 @@ def check_stack(machine: AnyMachine, folder: str, *, address: str) -> None:
     pyswarm("stack", "deploy", "--compose-file", f"{folder}/shop.yaml", "shop")
 
     local_ca = pyswarm("proxy", "ca")
-    until("the page", lambda: machine.run("python3", "-c", _FETCH, address, local_ca).output == "shop\n")
+    until("the page", lambda: machine.run(_PYTHON, "-c", _FETCH, address, local_ca).output == "shop\n")
 
     until("PostgreSQL", lambda: sql("select 1"))
     assert sql("insert into rows values (42)") == "INSERT 0 1"

@@ -36,7 +36,7 @@ class ArmMachine(Machine):
         self.shell(f"""
             hostname {self.name}; echo {self.name} > /etc/hostname
             echo {GATEWAY} {REGISTRY.partition(":")[0]} >> /etc/hosts
-            systemctl is-system-running --wait || true
+            until [[ $(systemctl is-system-running --wait) =~ running|degraded ]]; do sleep 1; done
             ip address add {self.address}/{PREFIX_LENGTH} dev eth0
             ip link set eth0 up
             mkdir /etc/pyswarm; echo 'insecure-registries = ["{REGISTRY}"]' > /etc/pyswarm/config.toml""")

@@ -32,7 +32,7 @@ class CabledMachine(Machine):
         super().switch_on()
         mounts = (f"mkdir -p {at}; mount -t 9p -o {SHARE_OPTIONS} shown{n} {at}" for n, at in enumerate(self._shown))
         self.shell(f"""
-            systemctl is-system-running --wait || true
+            until [[ $(systemctl is-system-running --wait) =~ running|degraded ]]; do sleep 1; done
             hostname {self.name}; echo {self.name} > /etc/hostname
             cd /etc/systemd/network
             printf '[Match]\\nName={CARD}\\n[Network]\\nAddress={self.address}/24\\n' > card.network
