@@ -50,7 +50,7 @@ def fetch(lab: Lab, address: str, *, path: str = "/", timeout_seconds: float = 5
     """Fetch a page through a published port from outside every host and container. Raises RuntimeError."""
     url = f"http://{address}:{PORT}{path}"
     done = subprocess.run(
-        lab.switch.command("python3", "-c", _FETCH, url, str(timeout_seconds)),
+        lab.switch.command(sys.executable, "-c", _FETCH, url, str(timeout_seconds)),
         capture_output=True,
         text=True,
         check=False,

@@ -28,4 +28,6 @@ def test_the_package_forms_a_cluster_and_runs_a_stack(system: System, tmp_path: 
 
         machine.clone_repository()
         machine.shell(f"{CLONE}/deploy/install-prerequisites.sh --lab", seconds=900)
-        assert "fetched from outside the cluster" in machine.check("pyswarm", "lab", "up", seconds=900)
+        output = machine.check("pyswarm", "lab", "up", seconds=900)
+        assert "fetched from outside the cluster" in output
+        assert "  pyswarm lab dashboard" in output
