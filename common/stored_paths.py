@@ -1,7 +1,7 @@
 """Check for stored files without taking a failed disk for an empty one.
 
 `Path.glob` (since Python 3.13) and `Path.exists`, `is_dir` and `is_file` (since 3.14) report any error as "not there".
-A caller that then starts anew, or deletes what looks unused, would lose data. These functions raise OSError instead.
+A caller that then starts empty, or deletes what looks unused, would lose data. These functions raise OSError instead.
 """
 
 import errno
