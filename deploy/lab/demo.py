@@ -1,6 +1,7 @@
 """The demo that `pyswarm lab up` runs on a new cluster: an image, a stack, its page, and suggested next commands."""
 
 import subprocess
+import sys
 from pathlib import Path
 
 import pyswarm.deploy.lab.images as images
