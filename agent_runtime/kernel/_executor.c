@@ -163,8 +163,11 @@ static void announce(struct job *job, uint32_t state)
 
 /* --- in the child */
 
+/* On arm64 the stack protector reads the memory of the dynamic loader, which a child may not have. */
+#define IN_CHILD __attribute__((no_stack_protector))
+
 /* Make the calls; return the index of the first that failed, with its errno in `error`. */
-static uint32_t run_operations(const struct job *job, uint32_t *error)
+IN_CHILD static uint32_t run_operations(const struct job *job, uint32_t *error)
 {
     uint32_t at = 0, tries = 0;
     while (at < job->operations) {
@@ -198,7 +201,7 @@ static uint32_t run_operations(const struct job *job, uint32_t *error)
 }
 
 /* Unmap everything but the kept ranges. If the kernel refuses some of it, that only costs memory. */
-static void give_back(const struct job *job)
+IN_CHILD static void give_back(const struct job *job)
 {
     uintptr_t at = 0;
     for (int number = 0; number < KEPT; number++) {
@@ -214,7 +217,7 @@ static void give_back(const struct job *job)
     }
 }
 
-static void child(struct job *job)
+IN_CHILD static void child(struct job *job)
 {
     struct { uint32_t index, error; } failure;
     char byte;
