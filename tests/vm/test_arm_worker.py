@@ -223,11 +223,10 @@ def test_a_32_bit_image_runs_on_the_arm_node_under_seccomp(cluster: MixedCluster
     ]
 
 
-def test_a_mixed_cluster_refuses_to_store_an_image_and_says_why(cluster: MixedCluster):
+def test_an_image_that_is_pushed_to_the_cluster_reaches_both_nodes(cluster: MixedCluster):
     cluster.pyswarm("image", "load", "--input", str(cluster.lab.directory / "amd64.tar"))
-    done = cluster.pyswarm("image", "push", "--cluster", "local.test/web:amd64", check=False)
-    assert done.returncode == 1
-    assert "it is made for amd64, and arm is aarch64" in done.stderr
+    done = cluster.pyswarm("image", "push", "--cluster", "local.test/web:amd64")
+    assert {"m1: Kept", "arm: Kept"} <= set(done.stdout.splitlines())
 
 
 def test_init_forwards_a_signal_to_the_program(cluster: MixedCluster, web: dict[str, str]):
