@@ -67,7 +67,7 @@ from pyswarm.common.values import (
 )
 from pyswarm.common.values import subnets as subnet_text
 from pyswarm.common.values.detach_keys import parse_keys
-from pyswarm.common.values.network_address import is_remote_host_address
+from pyswarm.common.values.network_address import is_remote_host_address, unmapped_address
 from pyswarm.common.values.resolv_conf import parse_nameservers
 from pyswarm.common.values.text_encoding import encoding_of
 from pyswarm.engine.http.target import read_target
@@ -174,6 +174,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     **dockerfile_shapes.PARSERS,
     **kubernetes_shapes.PARSERS,
     "common/restic/output.py:parse_backup_message": lambda text: restic_output.parse_backup_message(text.encode()),
+    "common/restic/output.py:parse_error_line": lambda text: restic_output.parse_error_line(text.encode()),
     "common/restic/output.py:parse_snapshots": lambda text: restic_output.parse_snapshots(text.encode()),
     "common/restic/output.py:parse_version": lambda text: restic_output.parse_version(text.encode()),
     "common/restic/repository.py:parse_credentials": lambda text: repository.parse_credentials(
@@ -306,6 +307,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
         f".Ordinal{text}".encode(errors="replace")
     ),
     "common/values/network_address.py:is_remote_host_address": is_remote_host_address,
+    "common/values/network_address.py:unmapped_address": unmapped_address,
     "common/template/placeholders.py:escape_placeholders": placeholders.escape_placeholders,
     "common/specs/variable_expansion.py:expand_command": lambda text: variable_expansion.expand_command(
         [f"A={text}"], [text, "$(" * len(text), "$(B)" * len(text)], {"B": "b"}
