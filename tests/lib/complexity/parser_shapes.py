@@ -156,6 +156,13 @@ def _network(text: str) -> object:
     return network.validate_network(NetworkSpec(text, driver=text, options={MTU_OPTION: text}, subnets=subnets))
 
 
+def _ip_address(text: str) -> object:
+    try:
+        return unmapped_address(text)
+    except ValueError:  # as documented; its callers word the error
+        return None
+
+
 def _words(text: str) -> object:
     with suppress(ValueError):
         return shell_words.split_words(text)
@@ -307,7 +314,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
         f".Ordinal{text}".encode(errors="replace")
     ),
     "common/values/network_address.py:is_remote_host_address": is_remote_host_address,
-    "common/values/network_address.py:unmapped_address": unmapped_address,
+    "common/values/network_address.py:unmapped_address": _ip_address,
     "common/template/placeholders.py:escape_placeholders": placeholders.escape_placeholders,
     "common/specs/variable_expansion.py:expand_command": lambda text: variable_expansion.expand_command(
         [f"A={text}"], [text, "$(" * len(text), "$(B)" * len(text)], {"B": "b"}
