@@ -24,7 +24,7 @@ from pyswarm.manager.store.kinds import KIND_NAMED, KINDS
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 
-FORMAT: Final = 3
+FORMAT: Final = 4
 """What this version reads and writes."""
 
 AUDIT_FORMAT: Final = 3
