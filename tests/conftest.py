@@ -72,6 +72,15 @@ def pytest_configure(config: pytest.Config) -> None:
 _APART = [Path(__file__).parent / name for name in ("vm", "package", "platforms", "cloud", "e2e/windows")]
 
 
+_TIMEOUT_SECONDS = {
+    "e2e": 240,
+    "vm": 1200,  # system calls are slow under emulation
+    "package": 1800,  # the first test builds the packages and a Debian system
+    "platforms": 3600,  # a test may install a system and run `make test` on it
+}
+"""The time limits of the folders whose tests need more than the default. A test's own marker takes precedence."""
+
+
 def _is_named(folder: Path, config: pytest.Config) -> bool:
     named = [Path(config.invocation_params.dir, word.partition("::")[0]) for word in config.args]
     return any(path.is_relative_to(folder) for path in named)
@@ -84,7 +93,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Skip tests that need root, with a reason, except in CI, where they must fail. Assign the xdist groups."""
+    """Set time limits and xdist groups. Skip tests that need root, except in CI, where they must fail."""
+    for item in items:
+        seconds = _TIMEOUT_SECONDS.get(item.nodeid.removeprefix("tests/").partition("/")[0])
+        if seconds and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(seconds))
     if os.geteuid() != 0 and not os.environ.get("CI"):
         for item in items:
             if item.get_closest_marker("kernel") or item.get_closest_marker("e2e"):

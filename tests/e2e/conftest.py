@@ -14,9 +14,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if "/e2e/" in str(item.path):
             item.add_marker(pytest.mark.e2e)
-            # A marker on the item would override its module's.
-            if not item.get_closest_marker("timeout"):
-                item.add_marker(pytest.mark.timeout(240))
             if not item.get_closest_marker("journey"):
                 item.add_marker(pytest.mark.long)
 

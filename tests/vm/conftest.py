@@ -17,18 +17,10 @@ from lib.vm.pair import CabledMachine, two_machines
 from lib.vm.storage_machine import StorageMachine
 from lib.vm_node import ARCHIVE, ROOTFS, TOOL, TREE
 
-TEST_SECONDS = 1200
-"""System calls are slow there, more so on a busy machine: use it to test correctness, never speed."""
 _COMMANDS = ("sh", "sleep", "cat", "echo", "id", "true", "mkdir", "chmod", "yes", "head", "httpd")
 _MODULES = ("overlay", "bridge", "veth", "vxlan", "nft_chain_nat", "nft_masq", "nft_ct", "nft_compat")
 _OF_THIS_MACHINE = sorted({TREE, Path(sys.base_prefix).resolve()} - {Path("/usr")})
 """The clone, and the Python it has."""
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for item in items:
-        if item.path.parent == Path(__file__).parent and item.get_closest_marker("timeout") is None:
-            item.add_marker(pytest.mark.timeout(TEST_SECONDS))
 
 
 @pytest.fixture(scope="session")
