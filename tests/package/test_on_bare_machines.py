@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from lib.installation import fresh_machine
 from lib.installation.bare_machine import BareMachine, bare_machine, debian
 from lib.installation.packages import VOLUMES, WAITS, BuiltPackages, files_of_ours, listening, processes
 from lib.own_node import IMAGE
@@ -15,7 +16,7 @@ from lib.vm_node import records, until
 
 pytestmark = pytest.mark.kernel
 
-PYTHON_OF = {"bookworm": "3.11", "trixie": "3.13", "copy": f"3.{sys.version_info.minor}"}
+PYTHON_OF = {**fresh_machine.PYTHON_OF, "copy": f"3.{sys.version_info.minor}"}
 CONFIG = "/etc/pyswarm/config.toml"
 
 
