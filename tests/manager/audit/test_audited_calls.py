@@ -1,5 +1,6 @@
 """What real managers record of the calls that they serve, forward and refuse."""
 
+import asyncio
 import json
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -201,9 +202,13 @@ def test_a_flood_of_refusals_is_counted(cluster: UserCluster, monkeypatch: pytes
 
     async def flood(channel: Any) -> None:
         request = audit_pb2.RecordEngineRequestRequest(action="docker.POST /build", object="x" * 9000)
-        for _ in range(40):
+
+        async def call() -> None:
             with pytest.raises(PermissionDenied):
                 await AuditStub(channel).RecordEngineRequest(request)
+
+        # All at once: one after another, a slow machine would spread them over many windows.
+        await asyncio.gather(*(call() for _ in range(40)))
 
     async def follow(channel: Any) -> list[dict[str, Any]]:
         records: list[dict[str, Any]] = []
