@@ -116,11 +116,12 @@ class PendingJob(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class VolumeSnapshot(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A snapshot that a user took of a cluster volume. It follows the volume to other nodes."""
+    """A snapshot of a cluster volume. It follows the volume to other nodes. Only one that `is_scheduled` expires."""
 
     id: str = ""
     label: str = ""
     created_at: float = 0.0
+    is_scheduled: bool = False
 
 
 class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -160,6 +161,10 @@ class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     """The creation waits for the nodes' first pool reports after a restore of the managers."""
     set_id: str = ""
     """Equal for volumes that were last mounted together. They remain a set while no service mounts them."""
+    snapshot_attempted_at: float = 0.0
+    """When the last scheduled snapshot was started, or else when the schedule was set. 0 without a schedule."""
+    snapshot_error: str = ""
+    """Why the last scheduled snapshot failed."""
 
 
 class ManagedVolume(Struct, frozen=True, omit_defaults=True, gc=False, tag="volume"):
@@ -272,7 +277,7 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
     retry: JobRetry = JobRetry()
     """Of the job ACTIVATE."""
     reason: str = ""
-    """For a move that no `volume move` began: "drain", "rebalance" or "placement"."""
+    """For a move that no `volume move` began: "drain", "rebalance" or "placement". For a snapshot: "schedule"."""
     label: str = ""
     """Of the snapshot to take."""
     images: tuple[str, ...] = ()
