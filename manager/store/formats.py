@@ -106,12 +106,16 @@ SINCE: Final[Mapping[str, int]] = {
     "TaskSpec.main_container": 3,
     "TaskStatus.host_ports": 3,
     "TaskStatus.node_condition": 3,
+    "ClusterVolume.snapshot_attempted_at": 4,
+    "ClusterVolume.snapshot_error": 4,
+    "VolumeSnapshot.is_scheduled": 4,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
 value ("Role.WITNESS").
 """
 
 _DESCRIPTIONS: Final[Mapping[str, str]] = {
+    "ClusterVolume.snapshot_attempted_at": "the option snapshot-schedule",
     "EndpointSpec.routes": "a route",
     "FailureAction.RETRY": "the failure action retry, which Kubernetes workloads use,",
     "Mount.exclusive": "an exclusive mount",
