@@ -106,6 +106,7 @@ SINCE: Final[Mapping[str, int]] = {
     "TaskSpec.main_container": 3,
     "TaskStatus.host_ports": 3,
     "TaskStatus.node_condition": 3,
+    "Backup.is_protected": 4,
     "ClusterVolume.snapshot_attempted_at": 4,
     "ClusterVolume.snapshot_error": 4,
     "VolumeSnapshot.is_scheduled": 4,

@@ -59,6 +59,8 @@ class Backup(Struct, frozen=True, omit_defaults=True, gc=False):
     is_live: bool = False
     operation_id: str = ""
     """Equal for the backups of a set that were made together. Empty if it is not known."""
+    is_protected: bool = False
+    """From expiry. Only for display: the repository has the marker that counts."""
 
 
 class JobRetry(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -277,7 +279,9 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
     retry: JobRetry = JobRetry()
     """Of the job ACTIVATE."""
     reason: str = ""
-    """For a move that no `volume move` began: "drain", "rebalance" or "placement". For a snapshot: "schedule"."""
+    """For a move that no `volume move` began: "drain", "rebalance" or "placement". For a snapshot: "schedule".
+    For a backup that a user asked for, which lets nothing expire: "manual".
+    """
     label: str = ""
     """Of the snapshot to take."""
     images: tuple[str, ...] = ()
