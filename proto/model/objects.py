@@ -185,12 +185,32 @@ class ContainerStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     oom_killed: bool = False
 
 
+class Listeners(Struct, frozen=True, omit_defaults=True, gc=False):
+    """The TCP ports on which a task's containers listen, ascending. Only they can connect to the `loopback_ports`."""
+
+    ports: tuple[int, ...] = ()
+    loopback_ports: tuple[int, ...] = ()
+
+
+class PortWait(Struct, frozen=True, omit_defaults=True, gc=False):
+    """The target ports that an update expects a new task to serve, because the task that it replaces did.
+
+    `other_ports` are the further ports on which that task listened. While `is_held`, the agent keeps the new task
+    STARTING until it serves them all. `is_over`: the update went on without some of them.
+    """
+
+    ports: tuple[int, ...] = ()
+    other_ports: tuple[int, ...] = ()
+    is_held: bool = False
+    is_over: bool = False
+
+
 class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     """`timestamp` is of the state. `running_at` is when a manager first saw it run, kept after its end; 0 if never.
 
     `is_shut`: it runs, and gets no connections. `node_condition` is the type of the node condition that made the task
     fail, or "" if the node was not at fault. `host_ports` are the numbers that its node chose for the host-mode ports
-    without a published number, in their order.
+    without a published number, in their order. `listeners` is None if its node does not report them.
     """
 
     state: TaskState = TaskState.NEW
@@ -202,6 +222,7 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     is_shut: bool = False
     node_condition: str = ""
     host_ports: tuple[int, ...] = ()
+    listeners: Listeners | None = None
 
 
 class Move(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -251,6 +272,7 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     attempt: int = 0
     addresses: tuple[str, ...] = ()
     drain_connections_until: int = 0
+    port_wait: PortWait | None = None
 
     @property
     def state(self) -> TaskState:
