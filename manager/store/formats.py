@@ -106,6 +106,8 @@ SINCE: Final[Mapping[str, int]] = {
     "TaskSpec.main_container": 3,
     "TaskStatus.host_ports": 3,
     "TaskStatus.node_condition": 3,
+    "Task.port_wait": 4,
+    "TaskStatus.listeners": 4,
     "Backup.is_protected": 4,
     "ClusterVolume.snapshot_attempted_at": 4,
     "ClusterVolume.snapshot_error": 4,
