@@ -72,14 +72,19 @@ def volume() -> None:
 @click.option(
     "--nodes", "all_nodes", is_flag=True, help="List the volumes of every node of the cluster, with size and services"
 )
+@click.option("--pools", is_flag=True, help="List the nodes' pools for cluster volumes, with their free space")
 @filter_option
 @format_option
 @quiet_option
 @pass_settings
 def list_volumes(
-    settings: Settings, cluster: bool, all_nodes: bool, filters: Sequence[str], format_: str, quiet: bool
+    settings: Settings, cluster: bool, all_nodes: bool, pools: bool, filters: Sequence[str], format_: str, quiet: bool
 ) -> None:
-    if all_nodes:
+    if pools:
+        from pyswarm.cli.commands.volumes.cluster import list_pools
+
+        list_pools(settings, filters, format_=format_, quiet=quiet)
+    elif all_nodes:
         from pyswarm.cli.commands.node_storage import list_volumes_of_nodes
 
         list_volumes_of_nodes(settings, filters, format_=format_, quiet=quiet)
