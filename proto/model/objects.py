@@ -10,6 +10,7 @@ from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.logins import StoredLogin
 from pyswarm.proto.model.networks import DataPath, NetworkSpec, NetworkTrouble, Subnet, VirtualAddress
+from pyswarm.proto.model.owners import RemovedUser, VolumeOwner
 from pyswarm.proto.model.resources import GenericResource, Platform, Resources
 from pyswarm.proto.model.routes import HostCertificate, Proxy
 from pyswarm.proto.model.spec import (
@@ -615,5 +616,7 @@ Object = (
     | VolumeOperation
     | Proxy
     | HostCertificate
+    | VolumeOwner
+    | RemovedUser
 )
 """Anything the store keeps."""
