@@ -541,6 +541,11 @@ class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):
     node_id: str = ""
     hostname: str = ""
     volumes: tuple[str, ...] = ()
+    writer_id: str = ""
+    written_volumes: tuple[str, ...] = ()
+    """Those of `volumes` that the service `writer_id` has written and still needs. One that vanishes is lost."""
+    host_paths: tuple[str, ...] = ()
+    """The host paths that the slot has written on the node. Its next task prefers that node."""
 
 
 class Network(Struct, frozen=True, omit_defaults=True, gc=False, tag="network"):
