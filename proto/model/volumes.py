@@ -167,6 +167,9 @@ class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     """When the last scheduled snapshot was started, or else when the schedule was set. 0 without a schedule."""
     snapshot_error: str = ""
     """Why the last scheduled snapshot failed."""
+    replicated_at: float = 0.0
+    """A standby was reported to have the writes up to at least this time. It is raised only when that makes the standby
+    newer than a backup or a retained copy."""
 
 
 class ManagedVolume(Struct, frozen=True, omit_defaults=True, gc=False, tag="volume"):
