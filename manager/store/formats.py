@@ -109,8 +109,12 @@ SINCE: Final[Mapping[str, int]] = {
     "Task.port_wait": 4,
     "TaskStatus.listeners": 4,
     "Backup.is_protected": 4,
+    "ClusterVolume.replicated_at": 4,
     "ClusterVolume.snapshot_attempted_at": 4,
     "ClusterVolume.snapshot_error": 4,
+    "VolumeHome.host_paths": 4,
+    "VolumeHome.writer_id": 4,
+    "VolumeHome.written_volumes": 4,
     "VolumeSnapshot.is_scheduled": 4,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
