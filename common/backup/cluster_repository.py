@@ -50,11 +50,14 @@ class ClusterRepository:
             )
         return backups[-1] if backups else None
 
-    async def upload(self, directory: Path, source: BackupSource) -> None:
-        """Back up BACKUP_FILE in `directory` and apply the retention. The first backup of a day also frees space."""
+    async def upload(self, directory: Path, source: BackupSource, *, is_manual: bool = False) -> None:
+        """Back up BACKUP_FILE in `directory` and apply the retention, unless a user has asked for this backup.
+
+        The first backup of a day also frees space.
+        """
         previous = await self.check_owner(source.cluster_id)
         await asyncio.to_thread((directory / SOURCE_FILE).write_bytes, msgspec.json.encode(source))
-        backup = await self._restic.backup(directory, [BACKUP_FILE, SOURCE_FILE], parse_keep(KEEP))
+        backup = await self._restic.backup(directory, [BACKUP_FILE, SOURCE_FILE], {} if is_manual else parse_keep(KEEP))
         if previous is not None and previous.created_at // _DAY_SECONDS != backup.created_at // _DAY_SECONDS:
             await self._restic.prune()
 

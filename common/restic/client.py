@@ -2,6 +2,7 @@
 
 A backup is made in two steps: `save_draft` writes a snapshot tagged `incomplete`, and `complete` retags it once the
 caller knows that it is whole and consistent. A crash in between leaves a draft, which `forget` later removes.
+A backup is protected from expiry by a marker: a snapshot of its own, with the tag `protects=ID`.
 Without pyswarm, the latest backup of the repository PATH is restored by:
 
     export RESTIC_PASSWORD=$(printf %s PATH | openssl dgst -sha256 -hmac "$KEY" -r | cut -d' ' -f1)
@@ -10,11 +11,14 @@ Without pyswarm, the latest backup of the repository PATH is restored by:
 
 import asyncio
 import os
+import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Final
 
 from pyswarm.common.exception_groups import first_error
+from pyswarm.common.log import get_logger
 from pyswarm.common.restic import cache, commands
 from pyswarm.common.restic.commands import BackupPass, ResticCommand
 from pyswarm.common.restic.failures import (
@@ -33,12 +37,17 @@ from pyswarm.common.restic.output import (
     parse_backup_message,
     parse_snapshots,
     parse_version,
+    protected_ids,
     unexpected_output,
 )
 from pyswarm.common.restic.process import ResticResult, run_restic
 from pyswarm.common.restic.repository import CLUSTER_REPOSITORY, Repository
 from pyswarm.common.restic.retention import expired_snapshots
 from pyswarm.proto.errors import FailedPrecondition, NotFound
+
+log = get_logger(__name__)
+
+_MARKER_FILE: Final = "protected-backup"
 
 
 class Restic:
@@ -173,14 +182,29 @@ class Restic:
     ) -> list[ResticSnapshot]:
         """Remove drafts and expired backups, and return the remaining backups. Only `prune` frees their space.
 
-        `newest` stays even if a wrong clock has dated other backups after it.
+        Ages are counted back from `newest`, the backup that was just made. Without it, no backup expires.
         """
         backups = [snapshot for snapshot in snapshots if snapshot.is_complete]
-        removed = {backup.id for backup in expired_snapshots(backups, keep) if backup != newest}
-        removed.update(snapshot.id for snapshot in snapshots if snapshot.is_draft)
+        expired = []
+        if newest is not None:
+            expired = expired_snapshots(backups, keep, now=newest.created_at, protected_ids=protected_ids(snapshots))
+        removed = {snapshot.id for snapshot in snapshots if snapshot.is_draft} | {backup.id for backup in expired}
         if removed:
             await self._run(commands.forget(sorted(removed)))
+        for backup in expired:
+            log.info("deleted an expired backup", repository=self.repository.path, id=backup.short_id, made=backup.time)
         return [backup for backup in backups if backup.id not in removed]
+
+    async def protect(self, backup: ResticSnapshot) -> None:
+        """Save a marker. A `forget` that has listed the snapshots before this returns can still remove the backup."""
+        with tempfile.TemporaryDirectory(prefix="pyswarm-marker-") as directory:
+            await asyncio.to_thread(Path(directory, _MARKER_FILE).write_text, backup.id)
+            await self._run(commands.protect(backup.id, _MARKER_FILE), Path(directory))
+
+    async def unprotect(self, backup: ResticSnapshot, snapshots: Sequence[ResticSnapshot]) -> None:
+        """Remove the backup's markers that are among `snapshots`."""
+        if marker_ids := [snapshot.id for snapshot in snapshots if snapshot.protected_id == backup.id]:
+            await self._run(commands.forget(marker_ids))
 
     async def find_backup(self, backup_id: str = "") -> tuple[ResticSnapshot, list[ResticSnapshot]]:
         """Return the backup whose id starts with `backup_id`, by default the latest, and all backups."""

@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.restic.failures import OFFICIAL_RESTIC_REMEDY
-from pyswarm.common.restic.output import COMPLETE_TAG, DRAFT_TAG, LIVE_TAG, OPERATION_TAG
+from pyswarm.common.restic.output import COMPLETE_TAG, DRAFT_TAG, LIVE_TAG, OPERATION_TAG, PROTECTS_TAG
 from pyswarm.common.restic.repository import Repository, check_credentials, check_target_url
 from pyswarm.proto.errors import FailedPrecondition
 
@@ -25,7 +25,7 @@ BACKUP_VARIABLES: Final = {"RESTIC_PROGRESS_FPS": "1", "PWD": "/proc/self/cwd"}
 """restic records a snapshot's paths below $PWD and groups snapshots by them, so they must not vary with the source."""
 OPENING_RETRIES_MAX: Final = 4
 PROBE_DELAY_SECONDS: Final = 20.0
-_WARM_UP_TIME: Final = "2000-01-01 00:00:00"
+_BACKDATED_TIME: Final = "2000-01-01 00:00:00"
 _DAY_SECONDS: Final = 86400.0
 _INHERITED_VARIABLES: Final = frozenset(
     {"PATH", "SSL_CERT_FILE", "SSL_CERT_DIR", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"}
@@ -73,7 +73,7 @@ def backup(names: Sequence[str], backup_pass: BackupPass, parent_id: str = "") -
     common = ("backup", "--json", f"--host={HOST}", f"--tag={DRAFT_TAG}")
     if backup_pass is BackupPass.WARM_UP:
         # Backdated, so that it is not `latest` even for a user who does not filter by tag.
-        options = (f"--time={_WARM_UP_TIME}", f"--parent={parent_id}" if parent_id else "--force")
+        options = (f"--time={_BACKDATED_TIME}", f"--parent={parent_id}" if parent_id else "--force")
         return ResticCommand((*common, *options, "--", *names), 900.0, retries_max=None, success_statuses=(0, 3))
     if backup_pass is BackupPass.INCREMENTAL:
         return ResticCommand((*common, "--", *names), 900.0, retries_max=None)
@@ -91,6 +91,12 @@ def complete(
     operation = (f"{OPERATION_TAG}{operation_id}",) if operation_id else ()
     tags = (COMPLETE_TAG, *sizes, *operation, LIVE_TAG if is_live else f"pause={pause_seconds:.3f}")
     return ResticCommand(("tag", f"--set={','.join(tags)}", "--", snapshot_id))
+
+
+def protect(backup_id: str, name: str) -> ResticCommand:
+    """Save the file `name` as a marker. A tag on the backup itself would change its id."""
+    options = (f"--host={HOST}", f"--tag={PROTECTS_TAG}{backup_id}", f"--time={_BACKDATED_TIME}", "--force")
+    return ResticCommand(("backup", "--json", *options, "--", name))
 
 
 def forget(snapshot_ids: Sequence[str]) -> ResticCommand:

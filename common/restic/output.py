@@ -1,7 +1,7 @@
 """Parse what restic prints, from version 0.14 on (pure). Failures are explained in failures.py."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import datetime
 from typing import Final
 
@@ -14,6 +14,7 @@ COMPLETE_TAG: Final = "complete"
 DRAFT_TAG: Final = "incomplete"
 LIVE_TAG: Final = "live"
 OPERATION_TAG: Final = "operation="
+PROTECTS_TAG: Final = "protects="
 
 _VERSION: Final = re.compile(rb"restic ([0-9]{1,4})\.([0-9]{1,4})")
 _NUMBER: Final = re.compile(r"[0-9]{1,20}(?:\.[0-9]{1,9})?")
@@ -65,11 +66,21 @@ class ResticSnapshot(Struct, frozen=True):
         """The same in the backups that were made together."""
         return next(self._values(OPERATION_TAG), "")
 
+    @property
+    def protected_id(self) -> str:
+        """The backup that this snapshot protects from expiry, if it is a marker."""
+        return next(self._values(PROTECTS_TAG), "")
+
     def _number(self, prefix: str) -> float:
         return next((float(value) for value in self._values(prefix) if _NUMBER.fullmatch(value)), 0.0)
 
     def _values(self, prefix: str) -> Iterator[str]:
         return (tag.removeprefix(prefix) for tag in self.tags or () if tag.startswith(prefix))
+
+
+def protected_ids(snapshots: Iterable[ResticSnapshot]) -> set[str]:
+    """Return the full ids of the backups for which `snapshots` has a marker."""
+    return {snapshot.protected_id for snapshot in snapshots} - {""}
 
 
 class BackupMessage(Struct, frozen=True):

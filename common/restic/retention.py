@@ -1,7 +1,7 @@
 """Parse a retention policy, and decide which backups it lets expire (pure)."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
@@ -9,6 +9,8 @@ from pyswarm.common.restic.output import ResticSnapshot
 from pyswarm.proto.errors import InvalidArgument
 
 DEFAULT_KEEP: Final = "daily=7,weekly=4,monthly=6"
+MINIMUM_AGE_SECONDS: Final = 48 * 3600
+"""No younger backup expires. Otherwise the first backup after a mistake would replace the last one before it."""
 
 _PERIOD_FORMATS: Final = {"hourly": "%F %H", "daily": "%F", "weekly": "%G %V", "monthly": "%Y %m", "yearly": "%Y"}
 _RULE: Final = re.compile(r"(last|hourly|daily|weekly|monthly|yearly)=([0-9]{1,6})")
@@ -30,14 +32,19 @@ def parse_keep(text: str) -> dict[str, int]:
     return keep
 
 
-def expired_snapshots(backups: Sequence[ResticSnapshot], keep: Mapping[str, int]) -> list[ResticSnapshot]:
-    """Return the backups, given oldest first, that no rule keeps. An empty policy keeps all.
+def expired_snapshots(
+    backups: Sequence[ResticSnapshot], keep: Mapping[str, int], *, now: float, protected_ids: Collection[str] = ()
+) -> list[ResticSnapshot]:
+    """Return the backups, given oldest first, that are neither recent, protected nor kept by a rule.
 
     As in `restic forget`, `daily=7` keeps the newest backup of each of the last seven days (UTC) that have one.
+    Protected backups do not count towards a rule. An empty policy keeps all.
     """
     if not keep:
         return []
+    backups = [backup for backup in backups if backup.id not in protected_ids]
     kept = {backup.id for backup in backups[-1:]}
+    kept.update(backup.id for backup in backups if backup.created_at >= now - MINIMUM_AGE_SECONDS)
     for rule, count in keep.items():
         newest_by_period = {_period_of(backup, rule): backup.id for backup in backups}
         kept.update(list(reversed(newest_by_period.values()))[:count])

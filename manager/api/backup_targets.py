@@ -89,7 +89,8 @@ class BackupTargetsServicer:
     async def _back_up(self, name: str) -> BackupTarget:
         from pyswarm.manager.leader.cluster_backup_writer import back_up_to
 
-        await back_up_to(decide.target_named(self._store.view, name), self._store, self._writer, self._clock)
+        target = decide.target_named(self._store.view, name)
+        await back_up_to(target, self._store, self._writer, self._clock, is_manual=True)
         return decide.target_named(self._store.view, name)
 
     async def _remove(self, name: str) -> None:

@@ -29,18 +29,28 @@ _locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 """By URL. The API and the leader's loop both make backups, and retention needs the repository to itself."""
 
 
+def cluster_repository_lock(target: BackupTarget) -> asyncio.Lock:
+    return _locks.setdefault(target.url, asyncio.Lock())
+
+
 def repository_of(snapshot: Snapshot, target: BackupTarget) -> ClusterRepository:
+    return ClusterRepository(target.url, key=target.key, credentials=store_credentials(snapshot, target))
+
+
+def store_credentials(snapshot: Snapshot, target: BackupTarget) -> dict[str, str]:
     """Raises NotFound or InvalidArgument if the target's secret is missing or malformed."""
     data = credentials_of(snapshot, target.credentials_secret).spec.data if target.credentials_secret else b""
-    return ClusterRepository(target.url, key=target.key, credentials=parse_credentials(data))
+    return parse_credentials(data)
 
 
-async def back_up_to(target: BackupTarget, store: Store, writer: Writer, clock: Clock) -> None:
+async def back_up_to(
+    target: BackupTarget, store: Store, writer: Writer, clock: Clock, *, is_manual: bool = False
+) -> None:
     """Make a backup and store its outcome. Only a failure to store the outcome is raised."""
-    async with _locks.setdefault(target.url, asyncio.Lock()):
+    async with cluster_repository_lock(target):
         started_at, error = clock.now(), ""
         try:
-            await _upload(target, store, started_at)
+            await _upload(target, store, started_at, is_manual=is_manual)
         except SwarmError as failure:
             error = str(failure)
             log.warning("failed to back up the cluster state", target=target.id, reason=failure.message)
@@ -49,7 +59,7 @@ async def back_up_to(target: BackupTarget, store: Store, writer: Writer, clock: 
         )
 
 
-async def _upload(target: BackupTarget, store: Store, now: float) -> None:
+async def _upload(target: BackupTarget, store: Store, now: float, *, is_manual: bool) -> None:
     cluster = store.view.cluster
     assert cluster is not None, "a cluster with a target is initialized"
     repository = repository_of(store.view, target)
@@ -60,7 +70,7 @@ async def _upload(target: BackupTarget, store: Store, now: float) -> None:
                 version, chunks = store.backup()
                 metadata = BackupMetadata(cluster.id, version, now, VERSION)
                 await asyncio.to_thread(_write_file, file, parse_key(target.key), metadata, chunks)
-                await repository.upload(file.parent, BackupSource(cluster.id, target.id))
+                await repository.upload(file.parent, BackupSource(cluster.id, target.id), is_manual=is_manual)
     except TimeoutError as error:
         raise Unavailable(
             f"the backup of the cluster state did not end within {TIMEOUT_SECONDS:g} s",

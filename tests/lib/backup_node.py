@@ -59,13 +59,16 @@ class BackupNode:
         self, *, name: str = "db", key: str = KEY, is_live: bool = False, is_in_pool: bool = False, **fields: str
     ) -> pb.VolumeJob:
         """`fields` are those of JobVolume."""
-        defaults = {"repository": REPOSITORY, "keep": "last=1", "password": repository_password(key, REPOSITORY)}
+        defaults = {"repository": REPOSITORY, "retention": "last=1", "password": repository_password(key, REPOSITORY)}
         volume = job_volume(name, **(defaults | fields))
         if not is_in_pool:
             volume.ClearField("pool")
         return pb.VolumeJob(
             target_name="nas", target_url=self.url, credentials=self.credentials, volumes=[volume], is_live=is_live
         )
+
+    def restic(self) -> Restic:
+        return Restic(Repository(self.url, REPOSITORY, repository_password(KEY, REPOSITORY), self.credentials))
 
     async def fetch_into_pool(self, copy_id: str, **fields: str) -> Path:
         job = self.job(is_in_pool=True, copy_id=copy_id, **fields)

@@ -5,7 +5,7 @@ restic reads a `local` volume while its containers are frozen, and a cluster vol
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import AsyncExitStack, nullcontext
 from functools import partial
 from pathlib import Path
@@ -25,7 +25,7 @@ from pyswarm.common.exception_groups import first_error
 from pyswarm.common.log import get_logger
 from pyswarm.common.restic.client import Restic
 from pyswarm.common.restic.commands import BackupPass
-from pyswarm.common.restic.output import BackupMessage, ResticSnapshot
+from pyswarm.common.restic.output import BackupMessage, ResticSnapshot, protected_ids
 from pyswarm.common.restic.repository import Repository
 from pyswarm.common.restic.retention import parse_keep
 from pyswarm.proto.errors import SwarmError
@@ -107,7 +107,7 @@ class VolumeBackups:
             await restic.check()
             backups = await restic.forget(snapshots, keep={})
             await restic.prune()
-            result.volumes.append(_volume_result(job, volume.name, backups))
+            result.volumes.append(_volume_result(job, volume.name, backups, protected_ids(snapshots)))
         return result
 
     async def fetch(self, job: pb.VolumeJob) -> pb.VolumeJobResult:
@@ -118,7 +118,8 @@ class VolumeBackups:
         return pb.VolumeJobResult(job_id=job.id, volumes=[await self._fetch(job, volume) for volume in job.volumes])
 
     async def _open_source(self, job: pb.VolumeJob, volume: pb.JobVolume, cleanup: AsyncExitStack) -> _Source:
-        restic, keep = self._restic(job, volume), parse_keep(volume.keep) if volume.keep else {}
+        retention = volume.retention or volume.keep
+        restic, keep = self._restic(job, volume), parse_keep(retention) if retention else {}
         if not volume.HasField("pool"):
             folder = await asyncio.to_thread(layout.local_folder, self._volumes, volume.name)
             return _Source(volume.name, folder, restic, keep, None)
@@ -146,7 +147,7 @@ class VolumeBackups:
         restic, is_in_pool = self._restic(job, volume), volume.HasField("pool")
         stored = await (self._pool.find_copy(volume) if is_in_pool else self._copies.find(volume.copy_id))
         if stored is not None:
-            return _volume_result(job, volume.name, await restic.snapshots(), stored.backup_id, stored.size_bytes)
+            return _volume_result(job, volume.name, await restic.snapshots(), None, stored.backup_id, stored.size_bytes)
         backup, backups = await restic.find_backup(volume.backup_id)
         stage = partial(self._pool.staging, volume) if is_in_pool else partial(self._copies.staging, volume.copy_id)
         async with stage(required_bytes=await restic.restored_bytes(backup), backup_id=backup.short_id) as staging:
@@ -157,7 +158,7 @@ class VolumeBackups:
             await run_to_completion(partial(layout.move_restored_data, staging.scratch, staging.data, backup.short_id))
             if not is_in_pool:
                 await run_to_completion(partial(layout.restore_labels, staging.scratch, staging.data.parent))
-        return _volume_result(job, volume.name, backups, backup.short_id, backup.size_bytes)
+        return _volume_result(job, volume.name, backups, None, backup.short_id, backup.size_bytes)
 
     def _restic(self, job: pb.VolumeJob, volume: pb.JobVolume) -> Restic:
         repository = Repository(job.target_url, volume.repository, volume.password, dict(job.credentials))
@@ -188,7 +189,7 @@ async def _complete(
         # This does not undo the backup. If the cause lasts, the next VERIFY reports it.
         log.warning("failed to remove expired backups", volume=source.name, error=error)
         backups = [snapshot for snapshot in snapshots if snapshot.is_complete]
-    return _volume_result(job, source.name, backups, backup.short_id, backup.size_bytes)
+    return _volume_result(job, source.name, backups, protected_ids(snapshots), backup.short_id, backup.size_bytes)
 
 
 async def _map_concurrently(function: Callable[[T], Awaitable[R]], items: Iterable[T]) -> list[R]:
@@ -208,8 +209,14 @@ async def _map_concurrently(function: Callable[[T], Awaitable[R]], items: Iterab
 
 
 def _volume_result(
-    job: pb.VolumeJob, name: str, backups: Sequence[ResticSnapshot], backup_id: str = "", size_bytes: int = 0
+    job: pb.VolumeJob,
+    name: str,
+    backups: Sequence[ResticSnapshot],
+    protected: Collection[str] | None,
+    backup_id: str = "",
+    size_bytes: int = 0,
 ) -> pb.JobVolumeResult:
+    """`protected` is None if the job has not read the markers."""
     listed = [
         volumes_pb2.Backup(
             id=backup.short_id,
@@ -219,7 +226,10 @@ def _volume_result(
             pause_seconds=backup.pause_seconds,
             is_live=backup.is_live,
             operation_id=backup.operation_id,
+            is_protected=backup.id in (protected or ()),
         )
         for backup in backups
     ]
-    return pb.JobVolumeResult(name=name, backup_id=backup_id, size_bytes=size_bytes, backups=listed)
+    return pb.JobVolumeResult(
+        name=name, backup_id=backup_id, size_bytes=size_bytes, backups=listed, reports_protection=protected is not None
+    )

@@ -135,4 +135,5 @@ def test_invalid_retention_policies_are_refused(text: str) -> None:
 def test_each_rule_keeps_the_newest_backup_of_its_periods(policy: str, expired: str) -> None:
     times = {"a": "01-31T10", "b": "02-01T10", "c": "02-02T10", "d": "02-05T10", "e": "02-05T11"}
     backups = [ResticSnapshot(name, f"2026-{time}:00:00.123456789Z") for name, time in times.items()]
-    assert "".join(backup.id for backup in expired_snapshots(backups, parse_keep(policy))) == expired
+    a_year_later = backups[-1].created_at + 365 * 86_400
+    assert "".join(each.id for each in expired_snapshots(backups, parse_keep(policy), now=a_year_later)) == expired

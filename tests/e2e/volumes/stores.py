@@ -90,7 +90,7 @@ async def test_the_cluster_and_both_drivers_are_restored_from_a_store(store: Obj
         await node.backups.backup(node.job(is_in_pool=True))
         assert (node.restore_with_restic_alone() / "_data/rows").read_bytes() == CONTENT
         await node.backups.backup(node.job())
-        assert len((await node.backups.verify(node.job())).volumes[0].backups) == 1
+        assert len((await node.backups.verify(node.job())).volumes[0].backups) == 2
         with pytest.raises(WrongPassword):
             await node.backups.backup(node.job(is_in_pool=True, key="wrong"))
         if url.startswith("s3:"):

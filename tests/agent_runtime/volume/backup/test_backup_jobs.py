@@ -17,7 +17,7 @@ from pyswarm.agent_runtime.volume.backup import change_times
 from pyswarm.agent_runtime.volume.freeze import FreezeBroken
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.agent_runtime.volume.volumes import Volume
-from pyswarm.common.restic import client
+from pyswarm.common.restic import client, retention
 from pyswarm.common.restic.failures import RepositoryDamaged, WrongPassword
 from pyswarm.common.restic.output import BackupMessage, parse_backup_message
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
@@ -63,8 +63,9 @@ async def test_another_node_restores_what_the_frozen_pass_read(backed_up: Backup
     backed_up.on_thaw = lambda: (data / "rows").write_text("late")
 
     made = (await backed_up.backups.backup(backed_up.job())).volumes[0]
-    assert [(each.id, each.target, each.pause_seconds) for each in made.backups] == [(made.backup_id, "nas", 1.5)]
-    assert len(list((backed_up.target / REPOSITORY / "snapshots").iterdir())) == 1
+    _recent, latest = made.backups
+    assert (latest.id, latest.target, latest.pause_seconds) == (made.backup_id, "nas", 1.5)
+    assert len(list((backed_up.target / REPOSITORY / "snapshots").iterdir())) == 2
 
     async with backup_node(tmp_path / "other", backed_up.target) as other:
         for _ in range(2):
@@ -78,6 +79,28 @@ async def test_another_node_restores_what_the_frozen_pass_read(backed_up: Backup
         assert (restored / "rows").samefile(restored / "hard")
         assert os.getxattr(restored / "rows", "user.note") == b"x"
         assert msgspec.json.decode((folder / "volume.json").read_bytes(), type=Volume).labels == {"team": "shop"}
+
+
+@pytest.mark.long
+async def test_a_protected_backup_outlasts_its_policy_and_a_verification(
+    backed_up: BackupNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retention, "MINIMUM_AGE_SECONDS", 0)
+    backed_up.weaken_key()
+    restic = backed_up.restic()
+    (first,) = await restic.snapshots()
+    await restic.protect(first)
+    (backed_up.data / "rows").write_text("new")
+    for run in (backed_up.backups.backup, backed_up.backups.backup, backed_up.backups.verify):
+        listed = (await run(backed_up.job(is_live=True))).volumes[0].backups
+        assert [(each.id == first.short_id, each.is_protected) for each in listed] == [(True, True), (False, False)]
+    await backed_up.backups.fetch(backed_up.job(backup_id=first.short_id))
+    assert (backed_up.copies.path("c1") / "_data/rows").read_text() == "old"
+
+    await restic.unprotect(first, await restic.all_snapshots())
+    from_older_manager = backed_up.job(is_live=True, retention="", keep="last=1")
+    made = (await backed_up.backups.backup(from_older_manager)).volumes[0]
+    assert [each.short_id for each in await restic.all_snapshots()] == [made.backup_id]
 
 
 @pytest.mark.long
@@ -128,7 +151,7 @@ async def test_a_cluster_volume_is_restored_as_of_its_snapshot_or_from_before_it
         backed_up.on_freeze = lambda: mapping.write(b"O")
         backed_up.on_thaw = lambda: mapping.write(b"L")
         mapping[2:] = b"D"
-        result = await backed_up.backups.backup(backed_up.job(is_in_pool=True, is_live=True, keep=""))
+        result = await backed_up.backups.backup(backed_up.job(is_in_pool=True, is_live=True))
     before_conversion, latest = result.volumes[0].backups
     assert (latest.is_live, latest.pause_seconds) == (False, 1.5)
 
@@ -192,7 +215,7 @@ async def test_volumes_of_both_drivers_share_one_freeze(backed_up: BackupNode) -
     logs = await backed_up.storage.create(job_volume("logs"))
     backed_up.on_freeze = (logs / "frozen").touch
     backed_up.on_thaw = (logs / "thawed").touch
-    job = backed_up.job(name="logs", is_in_pool=True, repository="logs", keep="")
+    job = backed_up.job(name="logs", is_in_pool=True, repository="logs")
     job.volumes.extend(backed_up.job().volumes)
     job.operation_id = "op1"
     made = (await backed_up.backups.backup(job)).volumes
