@@ -12,6 +12,7 @@ from pyswarm.common.specs.autoscale import format_autoscale
 from pyswarm.manager.explain.conditions import condition_changes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
+from pyswarm.manager.volumes.backup_events import backup_events
 from pyswarm.manager.volumes.cluster.events import cluster_events
 from pyswarm.proto.model.networks import OVERLAY
 from pyswarm.proto.model.objects import (
@@ -82,6 +83,7 @@ def _volume_events(event: Event, new: ManagedVolume) -> Iterator[UserEvent]:
     if new.status.attempted_at != old.status.attempted_at:
         error = new.status.error
         yield happened("backup-failed", error=error) if error else happened("backup")
+    yield from (happened(action, **attributes) for action, attributes in backup_events(old, new))
     if new.verified_at != old.verified_at:
         yield happened("verify-failed", error=new.verify_error) if new.verify_error else happened("verify")
     if new.relocated_at != old.relocated_at and old.node_id:

@@ -32,6 +32,9 @@ from pyswarm.proto.model.volumes import (
 )
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
+MANUAL_BACKUP: Final = "manual"
+"""The `reason` of a backup that a user has asked for. It lets no other backup expire."""
+
 _COPY_ACTIONS: Final = {CopyState.RETIRING: pb.VolumeJob.RETIRE, CopyState.DISCARDING: pb.VolumeJob.DISCARD}
 
 
@@ -224,5 +227,6 @@ def _add_repositories(snapshot: Snapshot, operation: VolumeOperation, message: p
         entry.password = repository_password(target.key, entry.repository)
         entry.backup_id = volume.backup_id
         record = snapshot.find(ManagedVolume, volume.volume_id)
-        if operation.kind is OperationKind.BACKUP and record is not None and record.policy.target == target.id:
-            entry.keep = record.policy.keep or DEFAULT_KEEP
+        is_scheduled = operation.kind is OperationKind.BACKUP and operation.reason != MANUAL_BACKUP
+        if is_scheduled and record is not None and record.policy.target == target.id:
+            entry.retention = record.policy.keep or DEFAULT_KEEP

@@ -18,7 +18,7 @@ from pyswarm.manager.volumes.sets import nodes_with_volume, refusal_of_destinati
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.objects import Revision
 from pyswarm.proto.model.spec import mounts_of
-from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume
+from pyswarm.proto.model.volumes import Backup, BackupTarget, ManagedVolume
 
 
 def one_volume(snapshot: Snapshot, name: str, node: str) -> ManagedVolume:
@@ -95,9 +95,21 @@ def writable_target(snapshot: Snapshot, name: str) -> BackupTarget:
     return target
 
 
-def target_name_of(volume: ManagedVolume) -> str:
+def available_backups(snapshot: Snapshot, volume: ManagedVolume) -> list[Backup]:
+    """Return the backups whose target exists, oldest first. The others stay listed, in case it is created again."""
+    return [each for each in volume.backups if snapshot.find(BackupTarget, each.target or volume.policy.target)]
+
+
+def removed_target_error(volume: ManagedVolume, backup: Backup) -> FailedPrecondition:
+    return FailedPrecondition(
+        f"backup {backup.id} of volume {volume.name} is in backup target {backup.target}, which was removed",
+        remedy="Create that target again with the same name, URL and key file: `pyswarm volume target create`.",
+    )
+
+
+def target_name_of(snapshot: Snapshot, volume: ManagedVolume) -> str:
     """Return the target that has the volume's backups, as far as its record tells."""
-    return volume.policy.target or (volume.backups[-1].target if volume.backups else "")
+    return volume.policy.target or next((each.target for each in reversed(available_backups(snapshot, volume))), "")
 
 
 def check_available(snapshot: Snapshot, volumes: Sequence[ManagedVolume]) -> None:

@@ -18,6 +18,7 @@ from pyswarm.manager.volumes import lookup
 from pyswarm.manager.volumes.cluster import requests as cluster_requests
 from pyswarm.manager.volumes.cluster.builders import NewId, start_move
 from pyswarm.manager.volumes.cluster.state import matching_snapshots
+from pyswarm.manager.volumes.jobs import MANUAL_BACKUP
 from pyswarm.manager.volumes.policies import labelled_volumes, with_policy
 from pyswarm.manager.volumes.records import new_operation, node_refusal, starting, with_comparison, write_of
 from pyswarm.manager.volumes.sets import choose_destination, services_using
@@ -61,27 +62,29 @@ def set_policy(snapshot: Snapshot, volume: ManagedVolume, fields: Mapping[str, A
 def back_up(
     snapshot: Snapshot, volume: ManagedVolume, *, target: str, is_live: bool, now: float, new_id: NewId
 ) -> Plan:
-    """Back up the volume's set under one freeze."""
+    """Back up the volume's whole set under one freeze, whatever targets the policies of its volumes name."""
     volumes = lookup.whole_set(snapshot, volume)
     lookup.check_available(snapshot, volumes)
-    target = lookup.writable_target(snapshot, target or lookup.target_name_of(volume)).id
+    target = lookup.writable_target(snapshot, target or lookup.target_name_of(snapshot, volume)).id
     is_live = is_live and volume.cluster is None
-    # A volume that is backed up elsewhere keeps its own history.
-    volumes = [volume, *(each for each in volumes[1:] if each.policy.target in ("", target))]
-    operation = replace(new_operation(OperationKind.BACKUP, new_id(), volumes, now=now), target=target, is_live=is_live)
+    operation = new_operation(OperationKind.BACKUP, new_id(), volumes, now=now)
+    operation = replace(operation, target=target, is_live=is_live, reason=MANUAL_BACKUP)
     return Plan(starting(snapshot, operation, volumes), why=f"a backup of volume {volume.name} was requested")
 
 
 def verify(snapshot: Snapshot, volume: ManagedVolume, *, now: float, new_id: NewId) -> Plan:
     lookup.check_available(snapshot, [volume])
     standby_id = "" if volume.cluster is None else volume.cluster.standby_node_id
-    if not volume.backups and not standby_id:
+    backups = lookup.available_backups(snapshot, volume)
+    if not backups and not standby_id:
+        if volume.backups:
+            raise lookup.removed_target_error(volume, volume.backups[-1])
         raise FailedPrecondition(
             f"volume {volume.name} has no backups", remedy=f"Make one with `pyswarm volume backup {volume.name}`."
         )
     operation = new_operation(OperationKind.VERIFY, new_id(), [volume], now=now)
-    if volume.backups:
-        target = lookup.writable_target(snapshot, volume.backups[-1].target or volume.policy.target)
+    if backups:
+        target = lookup.writable_target(snapshot, backups[-1].target or volume.policy.target)
         operation = replace(operation, target=target.id)
     if standby_id:
         if is_lost(snapshot.node(standby_id)):

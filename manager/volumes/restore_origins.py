@@ -16,11 +16,15 @@ _SNAPSHOT_ID: Final = re.compile(r"[0-9a-f]{8,64}")
 
 
 class Origin(NamedTuple):
-    """A backup in a `target`, the latest without an `id`; or a snapshot or copy on `node_id`."""
+    """A backup in a `target`, the latest without an `id`; or a snapshot or copy on `node_id`.
+
+    A `repository` is given for a backup of another volume, such as a removed one of the same name.
+    """
 
     id: str = ""
     target: str = ""
     node_id: str = ""
+    repository: str = ""
 
 
 def find_origin(snapshot: Snapshot, volume: ManagedVolume, id: str) -> Origin:
@@ -32,9 +36,9 @@ def restored_together(snapshot: Snapshot, volume: ManagedVolume, origin: Origin)
     others = [each for each in lookup.whole_set(snapshot, volume)[1:] if not is_new(each)]
     if volume.cluster is not None and origin.id and origin.id == volume.cluster.copy_id:
         others = [each for each in others if each.cluster is not None and each.cluster.conflict]
-    elif origin.target and is_lost(snapshot.node(volume.node_id)):
+    elif origin.target and is_lost(snapshot.node(volume.node_id)) and lookup.target_name_of(snapshot, volume):
         # A volume without backups stays on the lost node, and its tasks keep waiting for it.
-        others = [each for each in others if lookup.target_name_of(each) or not lookup.target_name_of(volume)]
+        others = [each for each in others if lookup.target_name_of(snapshot, each)]
     return [volume, *others]
 
 
@@ -43,7 +47,7 @@ def matching_ids(volumes: Sequence[ManagedVolume], origin: Origin) -> list[str]:
     first, ids = volumes[0], [origin.id]
     if not origin.id:
         # The repositories may have later backups than the records, so results.py checks again.
-        if mismatch := backup_mismatch(volumes, [each.backups[-1].id if each.backups else "" for each in volumes]):
+        if mismatch := backup_mismatch(volumes, [_latest_id_in(origin.target, each) for each in volumes]):
             raise FailedPrecondition(mismatch[0], remedy=mismatch[1])
         return ids * len(volumes)
     for other in volumes[1:]:
@@ -57,6 +61,10 @@ def matching_ids(volumes: Sequence[ManagedVolume], origin: Origin) -> list[str]:
             )
         ids += candidates
     return ids
+
+
+def _latest_id_in(target: str, volume: ManagedVolume) -> str:
+    return next((each.id for each in reversed(volume.backups) if each.target in ("", target)), "")
 
 
 def _counterparts(volume: ManagedVolume, origin: Origin, other: ManagedVolume) -> list[str]:
@@ -80,12 +88,15 @@ def _retention_key(copy: VolumeCopy) -> tuple[float, str, bool]:
 
 def _latest_backup(snapshot: Snapshot, volume: ManagedVolume) -> Origin:
     """The node takes the latest from the repository, which may have more than the record lists."""
+    if backups := lookup.available_backups(snapshot, volume):
+        return Origin(target=backups[-1].target or volume.policy.target)
     if volume.backups:
-        return Origin(target=lookup.one_target(snapshot, volume.backups[-1].target or volume.policy.target).id)
+        raise lookup.removed_target_error(volume, volume.backups[-1])
     if not _may_be_outdated(snapshot, volume):
         raise FailedPrecondition(
-            f"volume {volume.name} has no backups",
-            remedy=f"`pyswarm volume history {volume.name}` lists its retained copies; restore one by its ID.",
+            f"volume {volume.name} has no backups since it was created",
+            remedy=f"`pyswarm volume history {volume.name}` lists its retained copies; restore one by its ID. "
+            f"`pyswarm volume target browse TARGET {volume.name}` lists the backups of earlier volumes of this name.",
         )
     return Origin(target=lookup.one_target(snapshot, volume.policy.target).id)
 
@@ -99,8 +110,10 @@ def _named_origin(snapshot: Snapshot, volume: ManagedVolume, id: str) -> Origin:
         raise InvalidArgument(f"{id} is ambiguous: it matches {count} backups and copies", remedy="Use the full ID.")
     if in_pool:
         return in_pool[0]
+    if backups and backups[0] not in lookup.available_backups(snapshot, volume):
+        raise lookup.removed_target_error(volume, backups[0])
     if backups:
-        return Origin(backups[0].id, lookup.one_target(snapshot, backups[0].target or volume.policy.target).id)
+        return Origin(backups[0].id, backups[0].target or volume.policy.target)
     if copies and copies[0].state is not CopyState.RETAINED:
         state = "is being deleted" if copies[0].state is CopyState.DISCARDING else "is still in use there"
         raise FailedPrecondition(
@@ -110,7 +123,7 @@ def _named_origin(snapshot: Snapshot, volume: ManagedVolume, id: str) -> Origin:
     if copies:
         return Origin(copies[0].id, node_id=copies[0].node_id)
     if _SNAPSHOT_ID.fullmatch(id) and _may_be_outdated(snapshot, volume):
-        return Origin(id, lookup.one_target(snapshot, lookup.target_name_of(volume)).id)
+        return Origin(id, lookup.one_target(snapshot, lookup.target_name_of(snapshot, volume)).id)
     raise NotFound(
         f"volume {volume.name} has no backup{', snapshot' if volume.cluster else ''} or retained copy {id}",
         remedy=f"`pyswarm volume history {volume.name}` lists them.",

@@ -3,12 +3,15 @@
 A result counts only if its job is assigned to the reporting node now, so late and repeated reports change nothing.
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from pyswarm.manager.store.changes import Create, Plan, Update
+from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.volumes.backup_events import BACKUPS_MAX
 from pyswarm.manager.volumes.cluster.jobs import PoolJob
 from pyswarm.manager.volumes.cluster.phases import after_activation
 from pyswarm.manager.volumes.cluster.results import after_comparison, after_pool_job, after_precopy, after_snapshot
@@ -22,7 +25,7 @@ from pyswarm.manager.volumes.phases import (
     is_beside,
     records_of,
 )
-from pyswarm.manager.volumes.records import backup_mismatch
+from pyswarm.manager.volumes.records import backup_mismatch, part_of
 from pyswarm.manager.volumes.sets import relocated
 from pyswarm.manager.volumes.transitions import RETRY_SECONDS_MAX, destination_conflict
 from pyswarm.proto.codec.messages import from_message
@@ -38,8 +41,7 @@ from pyswarm.proto.model.volumes import (
 )
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
-BACKUPS_MAX: Final = 500
-"""The newest backups that a volume's record lists. The repository may have more."""
+_OLDEST_LISTED: Final = 100
 
 TEXT_LENGTH_MAX: Final = 2000
 _ID_LENGTH_MAX: Final = 64
@@ -128,9 +130,9 @@ def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobRe
             return fail(snapshot, operation, *conflict, now=now)
         return commit(snapshot, operation, now=now)
     records = [
-        _after_repository_job(operation, record, results[volume.name], now)
+        _after_repository_job(snapshot, operation, record, results[volume.name], now)
         for volume, record in records_of(snapshot, operation)
-        if operation.target and not volume.source_volume_id
+        if operation.target and volume.repository in ("", part_of(record).repository)
     ]
     if operation.phase is OperationPhase.RUNNING:
         return enter(operation, OperationPhase.SUCCEEDED, records, now=now)
@@ -141,7 +143,7 @@ def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobRe
 
 
 def _after_repository_job(
-    operation: VolumeOperation, volume: ManagedVolume, result: pb.JobVolumeResult, now: float
+    snapshot: Snapshot, operation: VolumeOperation, volume: ManagedVolume, result: pb.JobVolumeResult, now: float
 ) -> ManagedVolume:
     """Replace the list of this target's backups. What the node's listing lacks is carried over."""
     known = {backup.id: backup for backup in volume.backups if backup.target == operation.target}
@@ -149,11 +151,14 @@ def _after_repository_job(
         known[result.backup_id] = Backup(
             size_bytes=result.size_bytes, pause_seconds=operation.pause_seconds, operation_id=operation.id
         )
-        volume = replace(volume, status=BackupStatus(attempted_at=now, succeeded_at=now))
+        # A backup to another target must not hide that the scheduled ones are failing or overdue.
+        if volume.policy.target in ("", operation.target):
+            volume = replace(volume, status=BackupStatus(attempted_at=now, succeeded_at=now))
     elif operation.kind is OperationKind.VERIFY:
         volume = replace(volume, verified_at=now, verify_error="")
     backups = [backup for backup in volume.backups if backup.target != operation.target]
-    for message in result.backups[-BACKUPS_MAX:]:
+    may_store_protection = can_store(snapshot, "Backup.is_protected")
+    for message in result.backups:
         backup = from_message(message, Backup)
         stored = known.get(backup.id, backup)
         backups.append(
@@ -164,10 +169,19 @@ def _after_repository_job(
                 size_bytes=backup.size_bytes or stored.size_bytes,
                 pause_seconds=stored.pause_seconds or backup.pause_seconds,
                 operation_id=(backup.operation_id or stored.operation_id)[:_ID_LENGTH_MAX],
+                is_protected=may_store_protection and (backup if result.reports_protection else stored).is_protected,
             )
         )
     backups.sort(key=lambda backup: backup.created_at)
-    return replace(volume, backups=tuple(backups[-BACKUPS_MAX:]))
+    return replace(volume, backups=_within_limit(backups))
+
+
+def _within_limit(backups: Sequence[Backup]) -> tuple[Backup, ...]:
+    """Leave out backups from the middle. The last two days of a frequent schedule can fill the list by themselves."""
+    by_priority = sorted(
+        range(len(backups)), key=lambda index: (backups[index].is_protected, index < _OLDEST_LISTED, index)
+    )
+    return tuple(backups[index] for index in sorted(by_priority[-BACKUPS_MAX:]))
 
 
 def _after_activation(snapshot: Snapshot, operation: VolumeOperation, results: _VolumeResults, now: float) -> Plan:

@@ -85,13 +85,10 @@ class Cluster(VolumeWorld):
 
 def test_a_backup_job_has_the_credentials_and_each_volumes_own_password():
     cluster = Cluster(LOCAL, LOG)
-    cluster.commit(
-        requests.set_policy(cluster.snapshot, cluster.volume(), {"target": "offsite", "keep": "daily=2"}, now=0)
-    )
     cluster.back_up()
     (job,) = jobs_on(cluster.snapshot, "n1")
     assert dict(job.credentials) == {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}
-    assert [(each.name, each.keep) for each in job.volumes] == [("pg", "daily=2"), ("wal", "")]
+    assert [each.name for each in job.volumes] == ["pg", "wal"]
     assert len({each.repository for each in job.volumes}) == 2
     assert all(each.password == repository_password("k", each.repository) for each in job.volumes)
     assert not jobs_on(cluster.snapshot, "n2")
