@@ -43,15 +43,19 @@ def expired_snapshots(
     if not keep:
         return []
     backups = [backup for backup in backups if backup.id not in protected_ids]
-    kept = {backup.id for backup in backups[-1:]}
+    kept = ids_kept_by_rules({backup.id: backup.created_at for backup in backups}, keep)
     kept.update(backup.id for backup in backups if backup.created_at >= now - MINIMUM_AGE_SECONDS)
-    for rule, count in keep.items():
-        newest_by_period = {_period_of(backup, rule): backup.id for backup in backups}
-        kept.update(list(reversed(newest_by_period.values()))[:count])
     return [backup for backup in backups if backup.id not in kept]
 
 
-def _period_of(backup: ResticSnapshot, rule: str) -> str:
-    if rule == "last":
-        return backup.id
-    return datetime.fromtimestamp(backup.created_at, UTC).strftime(_PERIOD_FORMATS[rule])
+def ids_kept_by_rules(created_at: Mapping[str, float], keep: Mapping[str, int]) -> set[str]:
+    """`created_at` is by id, oldest first. The newest is always kept. Scheduled snapshots of volumes use this too."""
+    kept = set(list(created_at)[-1:])
+    for rule, count in keep.items():
+        newest_by_period = {id if rule == "last" else _period_of(at, rule): id for id, at in created_at.items()}
+        kept.update(list(reversed(newest_by_period.values()))[:count])
+    return kept
+
+
+def _period_of(created_at: float, rule: str) -> str:
+    return datetime.fromtimestamp(created_at, UTC).strftime(_PERIOD_FORMATS[rule])
