@@ -4,8 +4,6 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from pyswarm.common.specs.cluster_volumes import SET_OPTIONS
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
@@ -18,24 +16,25 @@ from pyswarm.manager.volumes.cluster.builders import (
     marked_for_removal,
     new_cluster_volume,
     replacing_operation,
+    start_snapshot,
     with_options,
 )
 from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.manager.volumes.cluster.standbys import cluster_set, failover_node
 from pyswarm.manager.volumes.cluster.state import (
     SNAPSHOTS_MAX,
+    check_options_storable,
     cluster_of,
     current_operation,
     find_cluster_volume,
     may_fail_over,
-    with_cluster,
-    with_job,
+    without_snapshot,
 )
 from pyswarm.manager.volumes.copies import name_of_node
-from pyswarm.manager.volumes.records import new_operation, starting
+from pyswarm.manager.volumes.records import starting
 from pyswarm.manager.volumes.sets import nodes_with_volume, services_using, tasks_using
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
-from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, PoolAction, VolumeSnapshot
+from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeSnapshot
 
 _LABEL: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:-]{0,63}")
 _POLICY_OPTIONS: Final = {"target": "backup", "schedule": "backup-schedule", "keep": "backup-keep"}
@@ -55,6 +54,7 @@ def create(
     check_volume_name(name)
     if not can_store(snapshot, ManagedVolume.__name__):
         raise NotUpgradedYet("cluster volumes are not available until all managers are upgraded")
+    check_options_storable(snapshot, options)
     volume = new_cluster_volume(name, options, labels, now, new_id)
     if (existing := find_cluster_volume(snapshot, name)) is not None:
         lookup.check_not_removing(existing)
@@ -81,6 +81,7 @@ def update(
     lookup.check_not_removing(volume)
     if version and version != volume.version:
         raise OutOfSequence(f"volume {volume.name} is at version {volume.version}, not at {version}")
+    check_options_storable(snapshot, options)
     changed = [with_options(volume, {**cluster_of(volume).options, **options}, now)]
     if changed[0].policy.target not in ("", volume.policy.target):
         lookup.one_target(snapshot, changed[0].policy.target)
@@ -133,9 +134,9 @@ def take_snapshot(snapshot: Snapshot, volume: ManagedVolume, *, label: str, now:
     lookup.check_available(snapshot, volumes)
     for each in volumes:
         snapshots, command = cluster_of(each).snapshots, f"`pyswarm volume discard {each.name} ID`"
-        if len(snapshots) >= SNAPSHOTS_MAX:
+        if sum(not taken.is_scheduled for taken in snapshots) >= SNAPSHOTS_MAX:
             raise FailedPrecondition(
-                f"volume {each.name} has {SNAPSHOTS_MAX} snapshots, which is the limit",
+                f"volume {each.name} has {SNAPSHOTS_MAX} snapshots that are not scheduled, which is the limit",
                 remedy=f"Delete one with {command}.",
             )
         if label and any(taken.label == label for taken in snapshots):
@@ -143,18 +144,13 @@ def take_snapshot(snapshot: Snapshot, volume: ManagedVolume, *, label: str, now:
                 f"volume {each.name} already has a snapshot {label}",
                 remedy=f"Choose another label, or delete that snapshot with {command}.",
             )
-    operation, id = new_operation(OperationKind.SNAPSHOT, new_id(), volumes, now=now), new_id()
-    parts = tuple(replace(part, new_copy_id=id, backup_id=id) for part in operation.volumes)
-    operation = replace(operation, volumes=parts, label=label)
-    return Plan(starting(snapshot, operation, volumes), why=f"a snapshot of volume {volume.name} was requested")
+    changes = start_snapshot(snapshot, volumes, now, new_id, label=label)
+    return Plan(changes, why=f"a snapshot of volume {volume.name} was requested")
 
 
 def discard_snapshot(snapshot: Snapshot, volume: ManagedVolume, discarded: VolumeSnapshot) -> Plan:
     lookup.check_idle(snapshot, volume.name, volume.node_id)
-    cluster = cluster_of(volume)
-    volume = with_cluster(volume, snapshots=tuple(each for each in cluster.snapshots if each != discarded))
-    for node_id in filter(None, (volume.node_id, cluster.standby_node_id, *cluster.replica_node_ids)):
-        volume = with_job(volume, PoolAction.DISCARD, node_id, discarded.id)
+    volume = without_snapshot(snapshot, volume, discarded)
     return Plan((Update(volume),), why=f"snapshot {discarded.id} of volume {volume.name} is discarded")
 
 
