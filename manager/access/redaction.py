@@ -165,7 +165,12 @@ def _without_other_stacks(subject: Object, scope: Scope) -> Object:
 
 def _cluster_without_causes(cluster: ClusterVolume) -> ClusterVolume:
     jobs = tuple(replace(job, retry=_without_cause(job.retry)) for job in cluster.pending_jobs)
-    return replace(cluster, pool_error=cluster.pool_error and VOLUME_ERROR, pending_jobs=jobs)
+    return replace(
+        cluster,
+        pool_error=cluster.pool_error and VOLUME_ERROR,
+        snapshot_error=cluster.snapshot_error and VOLUME_ERROR,
+        pending_jobs=jobs,
+    )
 
 
 def _without_cause(retry: JobRetry) -> JobRetry:
