@@ -177,7 +177,8 @@ def history_rows(volume: ManagedVolume, now: float, *, no_trunc: bool = False) -
 
 def _entry_fields(volume: ManagedVolume, entry: HistoryEntry, now: float) -> Row:
     if isinstance(entry, VolumeSnapshot):
-        return {"Size": "N/A", "SizeBytes": 0, "Type": "snapshot", "Location": volume.node_name, "Details": entry.label}
+        details = "scheduled" if entry.is_scheduled else entry.label
+        return {"Size": "N/A", "SizeBytes": 0, "Type": "snapshot", "Location": volume.node_name, "Details": details}
     fields = _backup_fields(entry) if isinstance(entry, Backup) else _copy_fields(entry, now)
     return {"Size": size(entry.size_bytes) if entry.size_bytes else "N/A", "SizeBytes": entry.size_bytes, **fields}
 
