@@ -30,6 +30,7 @@ from pyswarm.proto.model.objects import (
     Task,
     VolumeHome,
 )
+from pyswarm.proto.model.owners import RemovedUser, VolumeOwner
 from pyswarm.proto.model.routes import HostCertificate, Proxy
 from pyswarm.proto.model.spec import PortConfig, mounts_of, payload_ids_of
 from pyswarm.proto.model.states import PublishMode, TaskState
@@ -56,6 +57,8 @@ Kind = Literal[
     "operation",
     "proxy",
     "certificate",
+    "owner",
+    "removed_user",
 ]
 
 By = Literal[
@@ -198,6 +201,11 @@ def _volumes_at_location(location: VolumeHome) -> frozenset[str]:
     return frozenset(
         [expand_placeholders(volume, values) for volume in location.volumes for values in (of_slot, on_node)]
     )
+
+
+def _text_before_placeholder(owner: VolumeOwner) -> str:
+    prefix, braces, _ = owner.id.partition("{{")
+    return prefix if braces else ""
 
 
 def _volumes_taken_over(node: Node) -> frozenset[str]:
@@ -353,6 +361,10 @@ KINDS: Final[tuple[StoredKind, ...]] = (
     ),
     StoredKind("proxy", Proxy, is_single=True, since=3),
     StoredKind("certificate", HostCertificate, since=3),
+    StoredKind("owner", VolumeOwner, indexes=(Index("base", _text_before_placeholder),), since=4),
+    StoredKind(
+        "removed_user", RemovedUser, many_indexes=(ManyIndex("digest", lambda user: frozenset(user.key_ids)),), since=4
+    ),
 )
 """In serialization order: an object comes after those that it refers to."""
 

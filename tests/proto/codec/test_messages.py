@@ -27,6 +27,7 @@ from pyswarm.proto.model.objects import (
     Service,
     Task,
 )
+from pyswarm.proto.model.owners import RemovedUser, VolumeOwner
 from pyswarm.proto.model.routes import HostCertificate, Proxy
 from pyswarm.proto.model.spec import (
     ContainerSpec,
@@ -47,7 +48,7 @@ OF_VOLUMES = {
     ManagedVolume: volumes_pb2.ManagedVolume,
     VolumeOperation: volumes_pb2.VolumeOperation,
 }
-ONLY_STORED = (HostCertificate, Proxy, StoredLogin)
+ONLY_STORED = (HostCertificate, Proxy, RemovedUser, StoredLogin, VolumeOwner)
 RECORDS: dict[str, type[Struct]] = {
     name: cls
     for module in (resources, confinement, networks, spec, objects)
