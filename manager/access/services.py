@@ -19,11 +19,11 @@ from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.manager.access.elevation import NODE_PORTS, elevations, node_port_clause
 from pyswarm.manager.access.rights import Rights, storable_as_sent
 from pyswarm.manager.access.scope import Scope, existing_stacks
-from pyswarm.manager.access.volumes import VolumeUse, volumes_used
 from pyswarm.manager.allocator.network_usage import may_still_run
 from pyswarm.manager.operations.network_references import find_network
 from pyswarm.manager.operations.secrets import Payload, newest_config, newest_secret
 from pyswarm.manager.operations.services import IN_PROGRESS
+from pyswarm.manager.ownership.volume_names import VolumeUse, volumes_used
 from pyswarm.manager.routes.network import PROXY_NETWORK
 from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot

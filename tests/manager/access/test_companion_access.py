@@ -9,8 +9,8 @@ from msgspec import json
 
 from pyswarm.manager.access.elevation import elevations
 from pyswarm.manager.access.redaction import redact
-from pyswarm.manager.access.volumes import volumes_used
 from pyswarm.manager.api.public import public
+from pyswarm.manager.ownership.volume_names import volumes_used
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from pyswarm.proto.model.spec import (
     ConfigReference,
