@@ -96,7 +96,7 @@ def affects_assignments(event: Event) -> bool:
 
 def _assignment_fields(task: Task) -> tuple[object, ...]:
     stop = task.desired_state, task.drain_connections_until
-    return (task.node_id, stop, task.revision_id, _is_assigned(task), task.is_live)
+    return (task.node_id, stop, task.port_wait, task.revision_id, _is_assigned(task), task.is_live)
 
 
 def _is_assigned(task: Task) -> bool:
@@ -271,5 +271,6 @@ def _assignment_changed(sent: AssignedTask | None, now: AssignedTask) -> bool:
     return sent is None or _decided_fields(sent) != _decided_fields(now)
 
 
-def _decided_fields(assigned: AssignedTask) -> tuple[TaskState, int, str, tuple[str, ...]]:
-    return assigned.task.desired_state, assigned.task.drain_connections_until, assigned.revision.id, assigned.in_place
+def _decided_fields(assigned: AssignedTask) -> tuple[object, ...]:
+    task = assigned.task
+    return task.desired_state, task.drain_connections_until, task.port_wait, assigned.revision.id, assigned.in_place
