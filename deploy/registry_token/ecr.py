@@ -6,12 +6,12 @@ from typing import Annotated, Final
 import aiohttp
 import msgspec
 
+from pyswarm.common.aws_signing import signed
 from pyswarm.common.clock import Clock
 from pyswarm.common.node.machine_tokens import RegistryToken
 from pyswarm.common.values.cloud_registries import CloudRegistry
 from pyswarm.deploy.aws.node.calls import parse_response
 from pyswarm.deploy.aws.node.metadata import Metadata
-from pyswarm.deploy.aws.node.signing import signed
 from pyswarm.proto.errors import PermissionDenied, Unavailable
 from pyswarm.proto.model.logins import Login
 

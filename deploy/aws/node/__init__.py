@@ -1,7 +1,6 @@
 """AWS implementation of the `deploy/boot` cloud interface, using only aiohttp: nodes have no boto3.
 
 metadata.py    instance metadata, termination notices and credentials (IMDSv2)
-signing.py     pure: Signature Version 4
 calls.py       signed calls, and the meaning of their errors
 cloud.py       the board and the tokens in Parameter Store, the lifecycle hook, the stack's signal
 """

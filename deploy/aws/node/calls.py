@@ -9,9 +9,9 @@ from urllib.parse import urlencode
 import aiohttp
 import msgspec
 
+from pyswarm.common.aws_signing import signed
 from pyswarm.common.clock import Clock
 from pyswarm.deploy.aws.node.metadata import Metadata
-from pyswarm.deploy.aws.node.signing import signed
 from pyswarm.proto.errors import PermissionDenied, SwarmError, Unavailable
 
 _TIMEOUT = aiohttp.ClientTimeout(total=20)

@@ -8,8 +8,8 @@ from typing import Annotated, TypeVar
 import aiohttp
 import msgspec
 
+from pyswarm.common.aws_signing import Credentials
 from pyswarm.common.clock import Clock
-from pyswarm.deploy.aws.node.signing import Credentials
 from pyswarm.deploy.boot.interface import Identity
 from pyswarm.proto.errors import Unavailable
 

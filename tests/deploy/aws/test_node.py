@@ -19,10 +19,10 @@ from lib.aws.mock import AwsMock, served
 from lib.aws.template import REGION
 from lib.cloud.simulator import World
 
+from pyswarm.common.aws_signing import Credentials, signed
 from pyswarm.deploy.aws.node import connect
 from pyswarm.deploy.aws.node.calls import endpoint_of, parse_response
 from pyswarm.deploy.aws.node.metadata import Metadata
-from pyswarm.deploy.aws.node.signing import Credentials, signed
 from pyswarm.deploy.boot import joining
 from pyswarm.deploy.boot.interface import Cloud, Identity
 from pyswarm.deploy.boot.machine import Machine
