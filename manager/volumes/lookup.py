@@ -151,7 +151,7 @@ def check_idle(snapshot: Snapshot, name: str, node_id: str) -> None:
     if (operation := operation_on(snapshot, name, node_id)) is not None:
         raise FailedPrecondition(
             f"a {operation.kind.name.lower()} of volume {name} is in progress (operation {operation.id})",
-            remedy="Wait until it has ended, or stop it with `pyswarm volume cancel`.",
+            remedy=f"Wait until it has ended, or stop it with `pyswarm volume cancel {name}`.",
         )
 
 
@@ -175,10 +175,12 @@ def check_is_directory(snapshot: Snapshot, name: str, node_id: str) -> None:
                 )
 
 
-def check_destination(snapshot: Snapshot, volumes: Sequence[ManagedVolume], node_id: str) -> None:
-    """Raise unless another node can take these volumes, and run the services that use them."""
+def check_destination(
+    snapshot: Snapshot, volumes: Sequence[ManagedVolume], node_id: str, *, with_tasks: bool = True
+) -> None:
+    """Raise unless another node can take these volumes and, `with_tasks`, run the services that use them."""
     names, node = [volume.name for volume in volumes], snapshot.node(node_id)
-    if why_not := refusal_of_destination(snapshot, names, volumes[0].node_id, node_id):
+    if why_not := refusal_of_destination(snapshot, names, volumes[0].node_id, node_id, with_tasks=with_tasks):
         raise FailedPrecondition(
             f"volume {names[0]} cannot go there: {why_not}",
             remedy="Choose another node, or change what prevents it. `pyswarm node ls` lists the nodes.",
