@@ -44,13 +44,14 @@ def restore(
     new_name: str = "",
     to_node: str = "",
     only: bool = False,
+    origin: Origin | None = None,
     now: float,
     new_id: Callable[[], str],
 ) -> Plan:
     """Restore the volume's set in place, or `only` the volume; or restore the volume beside its data as `new_name`."""
     lookup.check_is_directory(snapshot, volume.name, volume.node_id)
     lookup.check_idle(snapshot, volume.name, volume.node_id)
-    origin = find_origin(snapshot, volume, id)
+    origin = origin or find_origin(snapshot, volume, id)
     volumes = [volume] if only or new_name else restored_together(snapshot, volume, origin)
     for other in volumes[1:]:
         lookup.check_idle(snapshot, other.name, other.node_id)
@@ -64,6 +65,8 @@ def restore(
     parts = [
         replace(part_of(each), backup_id=id) for each, id in zip(volumes, matching_ids(volumes, origin), strict=True)
     ]
+    if origin.repository:
+        parts[0] = replace(parts[0], repository=origin.repository)
     if volume.cluster is not None:
         return Plan(_restore_in_pool(snapshot, volumes, parts, origin, node_id, new_name, now, new_id), why=why)
     if new_name:
