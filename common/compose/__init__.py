@@ -4,6 +4,7 @@
     interpolation.py  $VARIABLES; dot_env.py parses files with their values
     merge.py          several files → one tree
     reader.py         typed access to the tree; every error has file:line:column
+    file_warnings.py  collects the warnings, one line for each kind
     known_keys.py     which keys are supported, ignored or rejected
     service.py, deploy.py, endpoints.py, secrets_configs.py, volumes.py   one section each → model
     containers/       the keys of one container, and a service's init containers and sidecars

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.compose import document
 from pyswarm.common.compose.document import Node, Scalar, Table
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import DEPENDENCY
 from pyswarm.common.compose.reader import Section, did_you_mean
 from pyswarm.proto.model.spec import Dependency, ServiceSpec
@@ -25,9 +26,14 @@ _CONDITIONS: Mapping[str, StartCondition] = {
     "service_completed_successfully": StartCondition.COMPLETED,
 }
 
+_RESTARTED = (
+    "is restarted whenever it completes, but another service waits for its completion: give it deploy.mode "
+    "replicated-job, or restart: on-failure"
+)
+
 
 def dependencies_of(
-    service: Section, *, stack: str, services: Collection[str], warnings: list[str]
+    service: Section, *, stack: str, services: Collection[str], warnings: Warnings
 ) -> tuple[Dependency, ...]:
     """Return the dependencies of a service of `stack`; `services` are those of the file. Raises InvalidStackFile.
 
@@ -39,7 +45,7 @@ def dependencies_of(
     return tuple(each for each in dependencies if each is not None)
 
 
-def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: list[str]) -> list[ServiceSpec]:
+def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: Warnings) -> list[ServiceSpec]:
     """Return the specs without cyclic dependencies, which would keep the cycle from starting, and warn of them.
 
     Also warns when a service is awaited until it completes but always restarts. `specs` are in the order of the
@@ -49,21 +55,16 @@ def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: li
     of_name = {spec.name: spec for spec in specs}
     while cycle := _find_cycle(of_name.values()):
         first = names[cycle[0]]
-        warnings.append(
-            f"{services.section(first).table.keys[KEY]}: services.{first}.{KEY} is ignored: "
-            f"{' waits for '.join(names[name] for name in cycle)}, so none of them would ever start"
-        )
+        chain = " waits for ".join(names[name] for name in cycle)
+        services.section(first).ignore(KEY, f"{chain}, so none of them would ever start", warnings)
         for name in cycle:
             others = tuple(each for each in of_name[name].depends_on if each.service not in cycle)
             of_name[name] = replace(of_name[name], depends_on=others)
     for spec in of_name.values():
         for each in spec.depends_on:
             if each.condition is StartCondition.COMPLETED and _restarts_after_completion(of_name.get(each.service)):
-                location, ends = services.section(names[spec.name]).table.keys[KEY], names[each.service]
-                warnings.append(
-                    f"{location}: services.{names[spec.name]}.{KEY}: {ends} is restarted whenever it completes: give "
-                    "it deploy.mode replicated-job, or restart: on-failure"
-                )
+                awaited = services.section(names[each.service])
+                warnings.add(awaited.location, awaited.path, _RESTARTED)
     return [of_name[spec.name] for spec in specs]
 
 
@@ -114,16 +115,14 @@ def _entries(service: Section) -> Iterator[tuple[str, Section]]:
 
 
 def _dependency(
-    entry: Section, name: str, *, stack: str, services: Collection[str], warnings: list[str]
+    entry: Section, name: str, *, stack: str, services: Collection[str], warnings: Warnings
 ) -> Dependency | None:
-    ignored: list[str] = []
-    entry.check_keys(DEPENDENCY, ignored)
-    if entry.flag("restart"):
-        warnings += ignored  # `restart: false` is what happens
+    # `restart: false` is what happens, and needs no warning.
+    entry.check_keys(DEPENDENCY, warnings if entry.flag("restart") else Warnings())
     is_optional = entry.get("required") is not None and not entry.flag("required")
     if name not in services and not is_optional:
         guess = did_you_mean(name, services)
-        warnings.append(f"{entry.location}: {entry.path} is ignored: no such service: {name}. {guess}".rstrip())
+        warnings.ignore(entry.location, entry.path, f"no such service: {name}. {guess}".rstrip())
         return None
     return Dependency(f"{stack}_{name}", entry.choice("condition", _CONDITIONS, StartCondition.STARTED), is_optional)
 

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TypeVar
 
 from pyswarm.common.compose.document import Scalar, Table, failure
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import (
     AUTOSCALE,
     DEPLOY,
@@ -97,7 +98,7 @@ class Deployment:
     stable_slots: StableSlots
 
 
-def deployment_of(service: Section, warnings: list[str]) -> Deployment:
+def deployment_of(service: Section, warnings: Warnings) -> Deployment:
     """Return the service's deployment, with Swarm's defaults for missing keys. Raises InvalidStackFile."""
     deploy = service.section("deploy")
     deploy.check_keys(DEPLOY, warnings)
@@ -150,7 +151,7 @@ def _mode(deploy: Section) -> ServiceMode:
     return ServiceMode(replicated=ReplicatedMode(replicas=count))
 
 
-def _autoscale(deploy: Section, warnings: list[str]) -> Autoscale | None:
+def _autoscale(deploy: Section, warnings: Warnings) -> Autoscale | None:
     if deploy.get("autoscale") is None:
         return None
     section = deploy.section("autoscale")
@@ -162,7 +163,7 @@ def _autoscale(deploy: Section, warnings: list[str]) -> Autoscale | None:
     return autoscale
 
 
-def resources_of(parent: Section, warnings: list[str]) -> ResourceRequirements:
+def resources_of(parent: Section, warnings: Warnings) -> ResourceRequirements:
     """Parse the `resources` of `deploy` or of a companion. Raises InvalidStackFile."""
     resources = parent.section("resources")
     resources.check_keys(RESOURCES, warnings)
@@ -184,7 +185,7 @@ def _pids_limit(limits: Section) -> int:
     return limits.integer("pids") or (PIDS_MAX if limits.get("pids") is not None else 0)
 
 
-def _generic_resources(reservations: Section, warnings: list[str]) -> tuple[GenericResource, ...]:
+def _generic_resources(reservations: Section, warnings: Warnings) -> tuple[GenericResource, ...]:
     resources = []
     for item in reservations.items("generic_resources"):
         if not isinstance(item, Table):
@@ -199,13 +200,11 @@ def _generic_resources(reservations: Section, warnings: list[str]) -> tuple[Gene
     return tuple(resources)
 
 
-def _restart_policy(service: Section, deploy: Section, warnings: list[str]) -> RestartPolicy:
+def _restart_policy(service: Section, deploy: Section, warnings: Warnings) -> RestartPolicy:
     if deploy.get("restart_policy") is None:
         return _restart(service)
     if (restart := service.get("restart")) is not None:
-        warnings.append(
-            f"{restart.location}: {service.name('restart')} is ignored: deploy.restart_policy takes precedence"
-        )
+        warnings.ignore(restart.location, service.name("restart"), "deploy.restart_policy takes precedence")
     policy = deploy.section("restart_policy")
     policy.check_keys(RESTART_POLICY, warnings)
     default = RestartPolicy()
@@ -231,7 +230,7 @@ def _restart(service: Section) -> RestartPolicy:
     return RestartPolicy(condition=_RESTARTS[name], max_attempts=attempts)
 
 
-def _placement(deploy: Section, warnings: list[str]) -> Placement:
+def _placement(deploy: Section, warnings: Warnings) -> Placement:
     placement = deploy.section("placement")
     placement.check_keys(PLACEMENT, warnings)
     preferences = []
@@ -241,7 +240,8 @@ def _placement(deploy: Section, warnings: list[str]) -> Placement:
         preference = Section(item, placement.name("preferences"))
         preference.check_keys(PREFERENCE, warnings)
         preferences.append(preference.text("spread"))
-        warnings += (f"{preference.location}: {warning}" for warning in preference_warnings(preferences[-1:]))
+        for warning in preference_warnings(preferences[-1:]):
+            warnings.add(preference.location, "", warning)
     return Placement(
         constraints=placement.texts("constraints"),
         preferences=label_preferences(preferences),
@@ -252,17 +252,15 @@ def _placement(deploy: Section, warnings: list[str]) -> Placement:
     )
 
 
-def _update_config(deploy: Section, key: str, warnings: list[str]) -> UpdateConfig:
+def _update_config(deploy: Section, key: str, warnings: Warnings) -> UpdateConfig:
     config = deploy.section(key)
     config.check_keys(UPDATE_CONFIG, warnings)
     default = UpdateConfig()
     action = _word(config, "failure_action", _ACTIONS, default.failure_action)
     if key == "rollback_config" and action is FailureAction.ROLLBACK:
         action = FailureAction.PAUSE
-        warnings.append(
-            f"{config.table.keys['failure_action']}: {config.name('failure_action')}: rollback is treated as pause, "
-            "as in Docker: a rollback is never rolled back"
-        )
+        predicate = "rollback is treated as pause, as in Docker: a rollback is never rolled back"
+        warnings.add(config.table.keys["failure_action"], f"{config.name('failure_action')}:", predicate)
     return UpdateConfig(
         parallelism=config.integer("parallelism", default.parallelism),
         delay_seconds=config.duration("delay", default.delay_seconds),
@@ -275,7 +273,7 @@ def _update_config(deploy: Section, key: str, warnings: list[str]) -> UpdateConf
     )
 
 
-def _move_config(deploy: Section, warnings: list[str]) -> MoveConfig:
+def _move_config(deploy: Section, warnings: Warnings) -> MoveConfig:
     config = deploy.section("move_config")
     config.check_keys(MOVE_CONFIG, warnings)
     default = MoveConfig()
@@ -286,7 +284,7 @@ def _move_config(deploy: Section, warnings: list[str]) -> MoveConfig:
     )
 
 
-def _schedule(deploy: Section, warnings: list[str]) -> CronSchedule | None:
+def _schedule(deploy: Section, warnings: Warnings) -> CronSchedule | None:
     if deploy.get("schedule") is None:
         return None
     schedule = deploy.section("schedule")

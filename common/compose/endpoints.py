@@ -1,6 +1,7 @@
 """Parse a service's `ports`, in short and long syntax. The routes among them are in routes.py."""
 
 from pyswarm.common.compose.document import Node, Table, failure
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import PORT
 from pyswarm.common.compose.merge import latest
 from pyswarm.common.compose.reader import Section
@@ -18,33 +19,30 @@ from pyswarm.proto.model.states import PublishMode
 _PUBLISH_MODES = {"ingress": PublishMode.INGRESS, "host": PublishMode.HOST}
 
 
-def ports_of(service: Section, warnings: list[str]) -> tuple[PortConfig, ...]:
+def ports_of(service: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
     """Return the service's published ports. Raises InvalidStackFile."""
     nodes = [node for node in service.items("ports") if not is_route(node)]
     entries = [(node, port) for node in nodes for port in _ports(service, node, warnings)]
     return latest(entries, lambda p: (p.published_port, p.protocol) if p.published_port else None)
 
 
-def _ports(service: Section, node: Node, warnings: list[str]) -> tuple[PortConfig, ...]:
+def _ports(service: Section, node: Node, warnings: Warnings) -> tuple[PortConfig, ...]:
     if isinstance(node, Table):
         return (_long_port(Section(node, service.name("ports")), warnings),)
     address, text = without_address(service.text_of("ports", node))
     if address:
-        warnings.append(_address_ignored(node, service.name("ports"), address))
+        warnings.add(node.location, service.name("ports"), _address_ignored(address))
     try:
         return parse_short_port(text)
     except InvalidArgument as error:
         raise failure(node.location, f"{service.name('ports')}: {error.message}", error.remedy) from error
 
 
-def _address_ignored(node: Node, path: str, address: str) -> str:
-    return (
-        f"{node.location}: {path}: the address {address} is ignored: the port is published on every address of the "
-        "node; use a firewall to restrict access"
-    )
+def _address_ignored(address: str) -> str:
+    return f"is published on every address of the node: the address {address} is ignored"
 
 
-def _long_port(port: Section, warnings: list[str]) -> PortConfig:
+def _long_port(port: Section, warnings: Warnings) -> PortConfig:
     port.check_keys(PORT, warnings)
     try:
         protocol = check_protocol(port.text("protocol", "tcp"))
@@ -52,7 +50,7 @@ def _long_port(port: Section, warnings: list[str]) -> PortConfig:
         raise failure(port.location, f"{port.name('protocol')}: {error.message}", error.remedy) from error
     host_ip = port.get("host_ip")
     if host_ip is not None and port.text("host_ip") not in ("0.0.0.0", "::"):
-        warnings.append(_address_ignored(host_ip, port.path, port.text("host_ip")))
+        warnings.add(host_ip.location, port.path, _address_ignored(port.text("host_ip")))
     return PortConfig(
         name=port.text("name"),
         protocol=protocol,

@@ -25,6 +25,7 @@ from pyswarm.common.compose.document import (
     failure,
     raise_together,
 )
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.proto.errors import InvalidStackFile
 
 _NAME = re.compile(r"[_a-zA-Z][_a-zA-Z0-9]*")
@@ -43,9 +44,10 @@ class Interpolation:
         self._missing: list[InvalidStackFile] = []
         self._added_characters = 0
 
-    @property
-    def warnings(self) -> list[str]:
-        return [f"{location}: variable {name} is not set: using an empty string" for name, location in self.unset]
+    def warn(self, warnings: Warnings) -> None:
+        """Add the warnings about the variables that were replaced so far."""
+        for name, location in self.unset:
+            warnings.add(location, name, "is not set: using an empty string", noun="variable")
 
     def check_required(self) -> None:
         """Raise InvalidStackFile naming all the required variables that have no value."""

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 from msgspec import Struct
 
 from pyswarm.common.compose.document import FilePosition, Sequence, Table, failure
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import EXTERNAL, IPAM, NETWORK, SUBNET
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.validation.network import validate_network
@@ -35,7 +36,7 @@ class DeclaredNetwork(Struct, frozen=True):
     location: FilePosition
 
 
-def declared_networks(top: Section, *, stack: str, warnings: list[str]) -> Mapping[str, DeclaredNetwork]:
+def declared_networks(top: Section, *, stack: str, warnings: Warnings) -> Mapping[str, DeclaredNetwork]:
     """Return the networks by their keys in the file, with `default` among them. Raises InvalidStackFile."""
     node = top.get("networks")
     is_nothing = isinstance(node, Sequence) and not node.items
@@ -50,7 +51,7 @@ def declared_networks(top: Section, *, stack: str, warnings: list[str]) -> Mappi
     return declared
 
 
-def _external(entry: Section, warnings: list[str]) -> tuple[bool, str]:
+def _external(entry: Section, warnings: Warnings) -> tuple[bool, str]:
     """Return whether it is made elsewhere, and its name there; `external: {name: …}` is the older spelling."""
     if not isinstance(entry.get("external"), Table):
         return entry.flag("external"), ""
@@ -63,13 +64,13 @@ def _external(entry: Section, warnings: list[str]) -> tuple[bool, str]:
 
 
 def specs_of(
-    declared: Mapping[str, DeclaredNetwork], used: Collection[str], *, stack: str, warnings: list[str]
+    declared: Mapping[str, DeclaredNetwork], used: Collection[str], *, stack: str, warnings: Warnings
 ) -> tuple[NetworkSpec, ...]:
     """Return the networks that the stack makes, of those with the keys in `used`. Raises InvalidStackFile."""
     specs: dict[str, NetworkSpec] = {}
     for network in (each for key, each in declared.items() if key in used):
         if network.is_external:
-            warnings += _external_warnings(network.entry)
+            _ignore_definition(network.entry, warnings)
             continue
         spec = _spec(network, stack, warnings)
         if specs.setdefault(spec.name.casefold(), spec) != spec:
@@ -78,13 +79,13 @@ def specs_of(
     return tuple(specs.values())
 
 
-def _external_warnings(entry: Section) -> Iterator[str]:
+def _ignore_definition(entry: Section, warnings: Warnings) -> None:
     for key in _DEFINITION_KEYS:
         if entry.get(key) is not None:
-            yield f"{entry.table.keys[key]}: {entry.name(key)} is ignored: the network is external"
+            entry.ignore(key, "the network is external", warnings)
 
 
-def _spec(network: DeclaredNetwork, stack: str, warnings: list[str]) -> NetworkSpec:
+def _spec(network: DeclaredNetwork, stack: str, warnings: Warnings) -> NetworkSpec:
     entry = network.entry
     if entry.get("enable_ipv4") is not None and not entry.flag("enable_ipv4"):
         message = f"{entry.name('enable_ipv4')}: a network without IPv4 is not supported"
@@ -123,35 +124,33 @@ def texts_by_name(section: Section, key: str) -> dict[str, str]:
     return {name: value or "" for name, value, _ in section.pairs(key)}
 
 
-def _driver(entry: Section, warnings: list[str]) -> str:
+def _driver(entry: Section, warnings: Warnings) -> str:
     driver = entry.text("driver")
     if driver == BRIDGE:
-        warnings.append(
-            f"{entry.table.keys['driver']}: {entry.name('driver')}: bridge is treated as overlay, so that services "
-            "can reach each other across nodes"
-        )
+        predicate = "bridge is treated as overlay, so that services can reach each other across nodes"
+        warnings.add(entry.table.keys["driver"], f"{entry.name('driver')}:", predicate)
     elif driver in (HOST, NONE):
         remedy = f"Every node has that network already: write `external: true` and `name: {driver}`."
         raise failure(entry.table.keys["driver"], f"{entry.name('driver')}: {driver} is not supported", remedy)
     return OVERLAY if driver in ("", BRIDGE) else driver
 
 
-def _options(entry: Section, warnings: list[str]) -> dict[str, str]:
+def _options(entry: Section, warnings: Warnings) -> dict[str, str]:
     options = {}
     for name, value, location in entry.pairs("driver_opts"):
         path = f"{entry.name('driver_opts')}.{name}"
         if name.startswith(BRIDGE_OPTIONS):
-            warnings.append(f"{location}: {path} is ignored: an overlay network has no bridge")
+            warnings.ignore(location, path, "an overlay network has no bridge")
             continue
         if name == ENCRYPTED_OPTION and (value or "").lower() in ("false", "no", "0"):
-            warnings.append(
-                f"{location}: {path}: any value enables encryption, as in Docker: remove the line to disable it"
+            warnings.add(
+                location, f"{path}:", "any value enables encryption, as in Docker: remove the line to disable it"
             )
         options[name] = value or ""
     return options
 
 
-def _subnets(ipam: Section, warnings: list[str]) -> Iterator[Subnet]:
+def _subnets(ipam: Section, warnings: Warnings) -> Iterator[Subnet]:
     for node in ipam.items("config"):
         if not isinstance(node, Table):
             raise ipam.type_error("config", node, "a list of mappings", "Write `- subnet: 10.20.0.0/20`.")

@@ -8,6 +8,7 @@ from collections.abc import Callable, Hashable, Iterable
 
 from pyswarm.common.compose.containers.companions import map_container_tables
 from pyswarm.common.compose.document import Node, Scalar, Sequence, Table
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.merge import latest_of
 from pyswarm.common.compose.routes import is_route, read_route
 from pyswarm.common.rules.windows import split_short_mount
@@ -53,7 +54,7 @@ def _port_keys(node: Node) -> Keys:
 
 def _route_keys(node: Node) -> Keys:
     try:
-        return [route_key(read_route(node, "ports", []))]
+        return [route_key(read_route(node, "ports", Warnings()))]
     except InvalidStackFile:
         return []  # a variable, or refused when the service is read
 

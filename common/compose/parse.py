@@ -19,6 +19,7 @@ from pyswarm.common.compose.document import (
     failure,
     raise_together,
 )
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.interpolation import Interpolation
 from pyswarm.common.compose.known_keys import SERVICE, TOP
 from pyswarm.common.compose.loader import parse_document
@@ -82,29 +83,31 @@ def parse_stack(
     check_stack_name(stack)
     if not files:
         raise InvalidArgument("no stack file given", remedy="Specify one with -c FILE.")
+    warnings = Warnings()
     interpolation = Interpolation(environment)
     documents = _documents(files, interpolation)
     for document in documents:
         _check_version(document)
     top = Section(reduce(merge_tables, documents), "")
+    interpolation.warn(warnings)
     try:
-        parsed = _stack_of(top, stack, environment, read_text, folder)
+        return _stack_of(top, stack, environment, read_text, folder, warnings)
     except InvalidStackFile as error:
         raise _with_unset(error, interpolation) from error
-    return replace(parsed, warnings=(*interpolation.warnings, *parsed.warnings))
 
 
 def parse_tree(tree: Table, *, stack: str) -> StackFile:
     """As `parse_stack`, for a tree that was built and not read. It has no variables and refers to no files."""
     check_stack_name(stack)
-    return _stack_of(Section(tree, ""), stack, {}, _no_file_access, "")
+    return _stack_of(Section(tree, ""), stack, {}, _no_file_access, "", Warnings())
 
 
-def _stack_of(top: Section, stack: str, environment: Mapping[str, str], read_text: ReadText, folder: str) -> StackFile:
+def _stack_of(
+    top: Section, stack: str, environment: Mapping[str, str], read_text: ReadText, folder: str, warnings: Warnings
+) -> StackFile:
     services = top.section("services")
     entries = [services.section(name) for name in services.table.entries]
     raise_together([*top.key_errors(TOP), *(refusal for entry in entries for refusal in entry.key_errors(SERVICE))])
-    warnings: list[str] = []
     top.check_keys(TOP, warnings)
     if not entries:
         raise failure(services.location, "no services", "Write `services:` with at least one service.")
@@ -115,15 +118,11 @@ def _stack_of(top: Section, stack: str, environment: Mapping[str, str], read_tex
     networks = service_networks_of(top, stack=stack, warnings=warnings)
     names = services.table.entries.keys()
     context = StackContext(stack, environment, secrets, configs, sources, read_text, names, networks.of_service)
-    specs = []
-    for name in services.table.entries:
-        spec, service_warnings = _service(services, name, context)
-        specs.append(spec)
-        warnings += service_warnings
+    specs = [_service(services, name, context, warnings) for name in names]
     in_order = tuple(without_cycles(services, specs, warnings))
     return StackFile(
         in_order,
-        tuple(warnings),
+        warnings.lines(),
         secrets.to_create,
         configs.to_create,
         networks.networks,
@@ -203,9 +202,9 @@ def _check_version(document: Table) -> None:
         )
 
 
-def _service(services: Section, name: str, context: StackContext) -> tuple[ServiceSpec, list[str]]:
+def _service(services: Section, name: str, context: StackContext, warnings: Warnings) -> ServiceSpec:
     section = services.section(name)
-    spec, warnings = service_of(section, name, context)
+    spec = service_of(section, name, context, warnings)
     spec = _with_stack_names(spec, context.stack, services.table.entries.keys(), section)
     try:
         raise_if_any(section.path, service_problems(spec))
@@ -213,7 +212,7 @@ def _service(services: Section, name: str, context: StackContext) -> tuple[Servi
         raise failure(
             _location_of_problems(section, spec) or services.table.keys[name], error.message, error.remedy
         ) from error
-    return spec, warnings
+    return spec
 
 
 def _location_of_problems(service: Section, spec: ServiceSpec) -> FilePosition | None:

@@ -9,6 +9,7 @@ from difflib import get_close_matches
 from typing import TypeVar
 
 from pyswarm.common.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure, raise_together
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import KnownKeys
 from pyswarm.common.values.shell_words import split_words
 from pyswarm.common.values.units import parse_bytes, parse_duration, parse_nano_cpus
@@ -30,15 +31,18 @@ class Section:
         self.path = path
         self.location = table.location
 
-    def check_keys(self, known_keys: KnownKeys, warnings: list[str]) -> None:
+    def check_keys(self, known_keys: KnownKeys, warnings: Warnings) -> None:
         """Reject unknown and unsupported keys, and warn of ignored ones."""
         if self.table.entries.keys() <= known_keys.supported:
             return
         raise_together(self.key_errors(known_keys))
         for key in self.table.entries:
             if key in known_keys.ignored:
-                location, name = self.table.keys[key], self.name(key)
-                warnings.append(f"{location}: {name} is ignored: {known_keys.ignored[key]}")
+                self.ignore(key, known_keys.ignored[key], warnings)
+
+    def ignore(self, key: str, reason: str, warnings: Warnings) -> None:
+        """Warn that a key of this section has no effect."""
+        warnings.ignore(self.table.keys[key], self.name(key), reason)
 
     def key_errors(self, known_keys: KnownKeys) -> Iterator[InvalidStackFile]:
         """Yield an error for each unknown or unsupported key."""

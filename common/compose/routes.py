@@ -5,6 +5,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from pyswarm.common.compose.document import Node, Scalar, Table, failure
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import PORT, ROUTE
 from pyswarm.common.compose.merge import latest
 from pyswarm.common.compose.reader import Section
@@ -26,7 +27,7 @@ from pyswarm.proto.model.routes import Route
 _ROUTE_ONLY_KEYS = ROUTE.supported - PORT.all_keys
 
 
-def routes_of(service: Section, secrets: DeclaredPayloads, warnings: list[str]) -> tuple[Route, ...]:
+def routes_of(service: Section, secrets: DeclaredPayloads, warnings: Warnings) -> tuple[Route, ...]:
     """Return the service's routes; a later file replaces those with its hosts and paths. Raises InvalidStackFile."""
     path = service.name("ports")
     entries = [(node, read_route(node, path, warnings)) for node in service.items("ports") if is_route(node)]
@@ -48,7 +49,7 @@ def is_route(node: Node) -> bool:
     return has_route_protocol or not _ROUTE_ONLY_KEYS.isdisjoint(node.entries)
 
 
-def read_route(node: Node, path: str, warnings: list[str]) -> Route:
+def read_route(node: Node, path: str, warnings: Warnings) -> Route:
     """Return an entry for which `is_route` holds, with its certificate as the file names it."""
     if isinstance(node, Table):
         return _long_route(Section(node, path), warnings)
@@ -59,7 +60,7 @@ def read_route(node: Node, path: str, warnings: list[str]) -> Route:
         raise failure(node.location, f"{path}: {error.message}", error.remedy) from error
 
 
-def _long_route(entry: Section, warnings: list[str]) -> Route:
+def _long_route(entry: Section, warnings: Warnings) -> Route:
     entry.check_keys(ROUTE, warnings)
     for key, remedy in (
         ("host", 'Write host: NAME, or host: "*" with protocol: http for any host.'),

@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.compose.document import FilePosition, Node, Scalar, Table, failure
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import PAYLOAD, PAYLOAD_USE
 from pyswarm.common.compose.merge import latest_of
 from pyswarm.common.compose.reader import Section, did_you_mean
@@ -42,7 +43,7 @@ class DeclaredPayloads(Struct, frozen=True):
 
 
 def declared_payloads(
-    top: Section, what: PayloadKind, *, stack: str, environment: Mapping[str, str], warnings: list[str]
+    top: Section, what: PayloadKind, *, stack: str, environment: Mapping[str, str], warnings: Warnings
 ) -> DeclaredPayloads:
     """Return the top-level definitions. Raises InvalidStackFile."""
     section = top.section(what)
@@ -101,20 +102,20 @@ def _decoded(encoded: str) -> bytes:
         raise InvalidArgument("it is not valid base64", remedy=remedy) from error
 
 
-def secrets_used(service: Section, declared: DeclaredPayloads, warnings: list[str]) -> tuple[SecretReference, ...]:
+def secrets_used(service: Section, declared: DeclaredPayloads, warnings: Warnings) -> tuple[SecretReference, ...]:
     """Return the secrets a service uses. Raises InvalidStackFile."""
     uses = _uses(service, "secrets", declared, warnings)
     return tuple(SecretReference(secret_name=name, file=file) for name, file in uses)
 
 
-def configs_used(service: Section, declared: DeclaredPayloads, warnings: list[str]) -> tuple[ConfigReference, ...]:
+def configs_used(service: Section, declared: DeclaredPayloads, warnings: Warnings) -> tuple[ConfigReference, ...]:
     """Return the configs a service uses. Raises InvalidStackFile."""
     uses = _uses(service, "configs", declared, warnings)
     return tuple(ConfigReference(config_name=name, file=file) for name, file in uses)
 
 
 def _uses(
-    service: Section, what: PayloadKind, declared: DeclaredPayloads, warnings: list[str]
+    service: Section, what: PayloadKind, declared: DeclaredPayloads, warnings: Warnings
 ) -> tuple[tuple[str, FileTarget], ...]:
     entries = [(node, _use(service, what, node, declared, warnings)) for node in service.items(what)]
     # A later file's use of the same one replaces an earlier one's, whatever its target; so does another at its target.
@@ -122,7 +123,7 @@ def _uses(
 
 
 def _use(
-    service: Section, what: PayloadKind, node: Node, declared: DeclaredPayloads, warnings: list[str]
+    service: Section, what: PayloadKind, node: Node, declared: DeclaredPayloads, warnings: Warnings
 ) -> tuple[str, FileTarget]:
     if not isinstance(node, Table):
         key = service.text_of(what, node)

@@ -12,6 +12,7 @@ from pyswarm.common.compose.dependencies import dependencies_of
 from pyswarm.common.compose.deploy import Deployment, deployment_of
 from pyswarm.common.compose.document import failure
 from pyswarm.common.compose.endpoints import ports_of
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import CREDENTIAL_SPEC, LOGGING, SERVICE
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.compose.routes import routes_of
@@ -30,9 +31,8 @@ class StackContext(ContainerContext, frozen=True):
     networks: Mapping[str, tuple[NetworkReference, ...]]
 
 
-def service_of(service: Section, name: str, context: StackContext) -> tuple[ServiceSpec, list[str]]:
-    """Return the spec of the service that the file calls `name`, and warnings. Raises InvalidStackFile."""
-    warnings: list[str] = []
+def service_of(service: Section, name: str, context: StackContext, warnings: Warnings) -> ServiceSpec:
+    """Return the spec of the service that the file calls `name`. Raises InvalidStackFile."""
     service.check_keys(SERVICE, warnings)
     if not service.text("image"):
         raise failure(
@@ -75,10 +75,10 @@ def service_of(service: Section, name: str, context: StackContext) -> tuple[Serv
     )
     deploy = service.section("deploy")
     update, rollback = (deploy.section(key).get("order") is None for key in ("update_config", "rollback_config"))
-    return with_default_order(spec, for_update=update, for_rollback=rollback), warnings
+    return with_default_order(spec, for_update=update, for_rollback=rollback)
 
 
-def _main_container(service: Section, context: StackContext, warnings: list[str]) -> ContainerSpec:
+def _main_container(service: Section, context: StackContext, warnings: Warnings) -> ContainerSpec:
     """Return the service's container, with the settings that apply to the whole task."""
     return replace(
         container_of(service, service.section("deploy").section("resources"), context, warnings),
@@ -95,7 +95,7 @@ def _main_container(service: Section, context: StackContext, warnings: list[str]
     )
 
 
-def _credential_spec(section: Section, warnings: list[str]) -> str:
+def _credential_spec(section: Section, warnings: Warnings) -> str:
     section.check_keys(CREDENTIAL_SPEC, warnings)
     file, registry = section.text("file"), section.text("registry")
     try:
@@ -113,7 +113,7 @@ def _has_one_task(deployment: Deployment) -> bool:
     return mode.replicated is not None and mode.replicated.replicas <= 1
 
 
-def _log_driver(service: Section, warnings: list[str]) -> LogDriver:
+def _log_driver(service: Section, warnings: Warnings) -> LogDriver:
     """Parse `logging:`. Spec validation checks the driver and its options. Raises InvalidStackFile."""
     section = service.section("logging")
     section.check_keys(LOGGING, warnings)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.compose.document import FilePosition, Scalar, Sequence, Table, failure
 from pyswarm.common.compose.endpoints import ports_of
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import NETWORK_USE
 from pyswarm.common.compose.networks import DEFAULT, DeclaredNetwork, declared_networks, specs_of, texts_by_name
 from pyswarm.common.compose.reader import Section, did_you_mean
@@ -37,7 +38,7 @@ class ServiceNetworks(Struct, frozen=True):
     """The services that are on the default network because they name none."""
 
 
-def service_networks_of(top: Section, *, stack: str, warnings: list[str]) -> ServiceNetworks:
+def service_networks_of(top: Section, *, stack: str, warnings: Warnings) -> ServiceNetworks:
     """Return the file's networks and who is attached to them. Raises InvalidStackFile."""
     declared = declared_networks(top, stack=stack, warnings=warnings)
     services = top.section("services")
@@ -70,7 +71,7 @@ def _has_networks(section: Section) -> bool:
     return bool(node.entries if isinstance(node, Table) else node.items if isinstance(node, Sequence) else node)
 
 
-def _mode(service: Section, warnings: list[str]) -> str:
+def _mode(service: Section, warnings: Warnings) -> str:
     """Return the built-in network that `network_mode` puts the service on, or ""."""
     node = service.get("network_mode")
     if node is None:
@@ -81,13 +82,13 @@ def _mode(service: Section, warnings: list[str]) -> str:
         why = "the service also has networks"
     elif not (why := _mode_conflict(node.text, service)):
         return node.text
-    warnings.append(f"{service.table.keys['network_mode']}: {service.name('network_mode')} is ignored: {why}")
+    service.ignore("network_mode", why, warnings)
     return ""
 
 
 def _mode_conflict(mode: str, service: Section) -> str:
     """Return what works as long as `network_mode` is ignored, as Docker does, and would not any more; or ""."""
-    ports = ports_of(service, [])
+    ports = ports_of(service, Warnings())
     if mode == NONE and ports:
         return "the published ports would be unreachable: remove them"
     if mode == HOST and any(port.published_port != port.target_port for port in ports):
@@ -116,18 +117,16 @@ def _named(service: Section, declared: Mapping[str, DeclaredNetwork]) -> Iterato
 
 
 def _without_bridge(
-    service: Section, named: Mapping[str, Section], declared: Mapping[str, DeclaredNetwork], warnings: list[str]
+    service: Section, named: Mapping[str, Section], declared: Mapping[str, DeclaredNetwork], warnings: Warnings
 ) -> Mapping[str, Section]:
     """Leave out the built-in `bridge` where another network leads out: a task is on its node's bridge then anyway."""
     built_in = {key for key in named if declared[key].is_external and declared[key].name in BUILT_IN}
     bridges = [key for key in named if key in built_in and declared[key].name == BRIDGE]
     if not bridges or all(declared[key].entry.flag("internal") for key in named if key not in built_in):
         return named
-    warnings += (
-        f"{service.table.keys['networks']}: {key} in {service.name('networks')} is ignored: "
-        "the other networks already provide outbound access and published ports"
-        for key in bridges
-    )
+    for key in bridges:
+        reason = "the other networks already provide outbound access and published ports"
+        warnings.ignore(service.table.keys["networks"], f"{key} in {service.name('networks')}", reason)
     return {key: use for key, use in named.items() if key not in built_in or declared[key].name != BRIDGE}
 
 
@@ -143,7 +142,7 @@ def _uses(
     name: str,
     named: Mapping[str, Section],
     declared: Mapping[str, DeclaredNetwork],
-    warnings: list[str],
+    warnings: Warnings,
 ) -> _Uses:
     uses: _Uses = {}
     for key, use in named.items():
@@ -153,16 +152,10 @@ def _uses(
             if len(named) > 1:
                 message = f"{service.name('networks')}: network {network} cannot be combined with other networks"
                 raise failure(service.table.keys["networks"], message, f"Remove {key}, or the others.")
-            warnings += (
-                f"{use.table.keys[aliases]}: {use.name(aliases)} is ignored: network {network} has no DNS"
-                for aliases in ("aliases", "ready_aliases", "task_aliases")
-                if use.items(aliases)
-            )
+            for aliases in filter(use.items, ("aliases", "ready_aliases", "task_aliases")):
+                use.ignore(aliases, f"network {network} has no DNS", warnings)
             if network == HOST and service.items("ports"):
-                warnings.append(
-                    f"{service.table.keys['ports']}: {service.name('ports')} is ignored: on the host network, the "
-                    "container's ports are the node's"
-                )
+                service.ignore("ports", "on the host network, the container's ports are the node's", warnings)
             return {network: NetworkReference(network_name=network, port_map=tuple(_port_map(use)))}
         before = uses.get(network, NetworkReference(network_name=network))
         options = {**before.options, **texts_by_name(use, "driver_opts")}
@@ -201,7 +194,7 @@ def _with_aliases(use: NetworkReference, *aliases: str) -> NetworkReference:
     return replace(use, aliases=tuple(dict.fromkeys((*use.aliases, *aliases))))
 
 
-def _add_links(services: Mapping[str, Section], uses: dict[str, _Uses], warnings: list[str]) -> None:
+def _add_links(services: Mapping[str, Section], uses: dict[str, _Uses], warnings: Warnings) -> None:
     """Make the name in `links: [SERVICE:NAME]` an alias of that service, on the networks that the two share.
 
     An alias is for all on a network, so one that would mean two services there is left out.
@@ -231,16 +224,16 @@ def _add_links(services: Mapping[str, Section], uses: dict[str, _Uses], warnings
             for network in shared:
                 added[target, network].append(alias)
             continue
-        warnings.append(f"{link.location}: {link.text} in {service.name('links')} is ignored: {why}")
+        warnings.ignore(link.location, f"{link.text} in {service.name('links')}", why)
     for (target, network), aliases in added.items():
         uses[target][network] = _with_aliases(uses[target][network], *aliases)
 
 
-def _links(service: Section, warnings: list[str]) -> list[Scalar]:
+def _links(service: Section, warnings: Warnings) -> list[Scalar]:
     node = service.get("links")
     items = node.items if isinstance(node, Sequence) else ()
     links = [item for item in items if isinstance(item, Scalar)]
     if node is not None and (not isinstance(node, Sequence) or len(links) < len(items)):
-        warnings.append(f"{node.location}: {service.name('links')} is ignored: expected a list of SERVICE[:NAME]")
+        warnings.ignore(node.location, service.name("links"), "expected a list of SERVICE[:NAME]")
         return []
     return links

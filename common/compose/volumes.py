@@ -7,6 +7,7 @@ separate copies.
 from collections.abc import Mapping
 
 from pyswarm.common.compose.document import Table, failure
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import VOLUME
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.specs.cluster_volumes import CLUSTER, EXISTING_VOLUME, cluster_option_problems
@@ -27,13 +28,13 @@ Volumes = Mapping[str, DeclaredVolume]
 """By the keys in the file."""
 
 
-def volumes_of(top: Section, *, stack: str, warnings: list[str]) -> Volumes:
+def volumes_of(top: Section, *, stack: str, warnings: Warnings) -> Volumes:
     """Return the top-level volume definitions. Raises InvalidStackFile."""
     section = top.section("volumes")
     return {key: _volume(section, key, stack, warnings) for key in section.table.entries}
 
 
-def _volume(section: Section, key: str, stack: str, warnings: list[str]) -> DeclaredVolume:
+def _volume(section: Section, key: str, stack: str, warnings: Warnings) -> DeclaredVolume:
     entry = section.section(key)
     entry.check_keys(VOLUME, warnings)
     is_external = isinstance(entry.get("external"), Table) or entry.flag("external")
@@ -52,14 +53,14 @@ def _volume(section: Section, key: str, stack: str, warnings: list[str]) -> Decl
     return name, None if spec == VolumeSpec() else spec, entry.flag(EXCLUSIVE_KEY)
 
 
-def _check_external(entry: Section, warnings: list[str]) -> None:
+def _check_external(entry: Section, warnings: Warnings) -> None:
     """An external volume was created by hand, so the file cannot define its options."""
     keys = entry.table.keys
     if entry.get("driver_opts") is not None:
         remedy = "Remove it, or remove external so that the nodes create the volume."
         raise failure(keys["driver_opts"], f"{entry.name('driver_opts')} contradicts external", remedy)
     if entry.get("labels") is not None:
-        warnings.append(f"{keys['labels']}: {entry.name('labels')} is ignored: an external volume keeps its own labels")
+        entry.ignore("labels", "an external volume keeps its own labels", warnings)
 
 
 def _spec(entry: Section) -> VolumeSpec:

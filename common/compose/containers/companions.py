@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from pyswarm.common.compose.containers.container import ContainerContext, container_of
 from pyswarm.common.compose.deploy import resources_of
 from pyswarm.common.compose.document import FilePosition, Node, Sequence, Table, failure
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import PRE_START, SIDECAR
 from pyswarm.common.compose.reader import Section
 from pyswarm.proto.model.spec import COMPANIONS_MAX, Companion, ContainerSpec, FileTarget, Mount
@@ -47,7 +48,7 @@ def companion_entries(service: Section) -> list[CompanionEntry]:
 
 
 def companions_of(
-    service: Section, main: ContainerSpec, context: ContainerContext, warnings: list[str], *, has_one_task: bool
+    service: Section, main: ContainerSpec, context: ContainerContext, warnings: Warnings, *, has_one_task: bool
 ) -> tuple[Companion, ...]:
     """Return the companions of the container `main`, in the order of `companion_entries`. Raises InvalidStackFile."""
     entries = companion_entries(service)
@@ -89,7 +90,7 @@ def _map_entries(table: Table, change: Callable[[Node, str], Node], path: str) -
     return replace(table, entries={name: change(node, f"{path}.{name}") for name, node in table.entries.items()})
 
 
-def _sidecar(entry: CompanionEntry, context: ContainerContext, warnings: list[str]) -> Companion:
+def _sidecar(entry: CompanionEntry, context: ContainerContext, warnings: Warnings) -> Companion:
     section = entry.section
     section.check_keys(SIDECAR, warnings)
     if not section.text("image"):
@@ -99,7 +100,7 @@ def _sidecar(entry: CompanionEntry, context: ContainerContext, warnings: list[st
 
 
 def _step(
-    entry: CompanionEntry, main: ContainerSpec, context: ContainerContext, warnings: list[str], *, has_one_task: bool
+    entry: CompanionEntry, main: ContainerSpec, context: ContainerContext, warnings: Warnings, *, has_one_task: bool
 ) -> Companion:
     step = entry.section
     step.check_keys(PRE_START, warnings)
@@ -114,10 +115,8 @@ def _step(
             "and name that in depends_on.",
         )
     if not is_per_replica:
-        warnings.append(
-            f"{entry.location}: {step.path} runs before each task, also after a restart, not once for the service: "
-            "write per_replica: true to confirm"
-        )
+        predicate = "runs before each task, also after a restart, not once for the service"
+        warnings.add(entry.location, step.path, f"{predicate}: write per_replica: true to confirm")
     container = container_of(step, step.section("resources"), context, warnings)
     if step.flag("inherit", default=True):
         container = _inheriting(container, main, step, warnings)
@@ -125,7 +124,7 @@ def _step(
     return Companion(entry.name, kind, container, resources_of(step, warnings), blocks_start=is_sidecar)
 
 
-def _inheriting(own: ContainerSpec, main: ContainerSpec, step: Section, warnings: list[str]) -> ContainerSpec:
+def _inheriting(own: ContainerSpec, main: ContainerSpec, step: Section, warnings: Warnings) -> ContainerSpec:
     """Return `own` with what it inherits from `main`. Its own variables, mounts and files take precedence."""
     own_values = {entry.partition("=")[0]: entry for entry in own.env}
     own_secrets = {secret.variable for secret in own.secrets}
@@ -133,11 +132,9 @@ def _inheriting(own: ContainerSpec, main: ContainerSpec, step: Section, warnings
     targets = {mount.target.rstrip("/") for mount in own.mounts} | {config.path for config in own.configs}
     targets |= {secret.path for secret in own.secrets if not secret.variable}
     mounts = tuple(mount for mount in main.mounts if mount.target.rstrip("/") not in targets)
-    warnings += (
-        f"{step.location}: {step.path} does not share the volume at {mount.target}, which has no name: to share it, "
-        "give it type: task and a source"
-        for mount in filter(_is_anonymous, mounts)
-    )
+    for mount in filter(_is_anonymous, mounts):
+        predicate = f"does not share the volume at {mount.target}, which has no name"
+        warnings.add(step.location, step.path, f"{predicate}: to share it, give it type: task and a source")
     secrets = (
         replace(secret, file=_without_signal(secret.file))
         for secret in main.secrets

@@ -9,6 +9,7 @@ from pyswarm.common.compose.containers.host_settings import ulimits_of
 from pyswarm.common.compose.containers.mounts import MountSources, mounts_of
 from pyswarm.common.compose.containers.privileges import with_privileges
 from pyswarm.common.compose.containers.variables import ReadText, secret_variables_of, variables_of
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.networks import texts_by_name
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.compose.secrets_configs import DeclaredPayloads, configs_used, secrets_used
@@ -31,7 +32,7 @@ class ContainerContext(Struct, frozen=True):
     read_text: ReadText
 
 
-def container_of(section: Section, resources: Section, context: ContainerContext, warnings: list[str]) -> ContainerSpec:
+def container_of(section: Section, resources: Section, context: ContainerContext, warnings: Warnings) -> ContainerSpec:
     """Return the container in `section`; `resources` may request its devices. Raises InvalidStackFile."""
     container = ContainerSpec(
         image=section.text("image"),

@@ -1,13 +1,14 @@
 """Parse a service's `healthcheck`, `readiness` and `pre_stop`."""
 
 from pyswarm.common.compose.document import Scalar, Sequence, Table, failure
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import HEALTHCHECK, PRE_STOP
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.validation.health import KINDS
 from pyswarm.proto.model.spec import HealthConfig
 
 
-def check_of(service: Section, key: str, warnings: list[str]) -> HealthConfig:
+def check_of(service: Section, key: str, warnings: Warnings) -> HealthConfig:
     """Return the check under `key`. Raises InvalidStackFile."""
     section = service.section(key)
     section.check_keys(HEALTHCHECK, warnings)
@@ -56,7 +57,7 @@ def _test(section: Section) -> tuple[str, ...]:
     return test
 
 
-def pre_stop_of(service: Section, warnings: list[str]) -> tuple[str, ...]:
+def pre_stop_of(service: Section, warnings: Warnings) -> tuple[str, ...]:
     """Return the command of the one hook under `pre_stop`. Raises InvalidStackFile."""
     node = service.get("pre_stop")
     if node is None:
@@ -71,7 +72,7 @@ def pre_stop_of(service: Section, warnings: list[str]) -> tuple[str, ...]:
     words = hook.words("command")
     if not words:
         # Compose loads such a file too, and runs nothing: the Docker daemon rejects the exec when the container stops.
-        warnings.append(f"{hook.location}: {hook.path} is ignored: its command is empty")
+        warnings.ignore(hook.location, hook.path, "its command is empty")
         return ()
     # A string is run by a shell (Compose only splits it into words); a list is executed as it is.
     return ("/bin/sh", "-c", command.text) if isinstance(command, Scalar) else words

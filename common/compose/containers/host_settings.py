@@ -1,6 +1,7 @@
 """Parse a service's DNS settings, `extra_hosts`, `sysctls` and `ulimits`."""
 
 from pyswarm.common.compose.document import Node, Scalar, Sequence, Table, failure
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import ULIMIT
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.validation.host_settings import parse_host
@@ -31,13 +32,13 @@ def sysctls_of(service: Section) -> dict[str, str]:
     return sysctls
 
 
-def ulimits_of(service: Section, warnings: list[str]) -> tuple[Ulimit, ...]:
+def ulimits_of(service: Section, warnings: Warnings) -> tuple[Ulimit, ...]:
     """Return the limits: one number for both, or `soft` and `hard`. Raises InvalidStackFile."""
     section = service.section("ulimits")
     return tuple(_ulimit(section, name, node, warnings) for name, node in section.table.entries.items())
 
 
-def _ulimit(section: Section, name: str, node: Node, warnings: list[str]) -> Ulimit:
+def _ulimit(section: Section, name: str, node: Node, warnings: Warnings) -> Ulimit:
     if isinstance(node, Scalar):
         value = section.integer(name, least=-1)
         return Ulimit(name, value, value)

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from pyswarm.common.compose.document import failure
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.template.placeholders import placeholder_names, substitute_placeholders
 from pyswarm.proto.model.spec import ContainerSpec, Mount, TaskSpec, map_containers
@@ -24,14 +25,13 @@ _LABEL = re.compile(r'index\s+\.Service\.Labels\s+(?:"([^"\\]*)"|`([^`]*)`)|\.Se
 _LITERAL_VALUE_REMEDY = "Write the value instead of the placeholder."
 
 
-def with_labels_filled_in(task: TaskSpec, labels: Mapping[str, str], service: Section, warnings: list[str]) -> TaskSpec:
+def with_labels_filled_in(task: TaskSpec, labels: Mapping[str, str], service: Section, warnings: Warnings) -> TaskSpec:
     """Return `task` with `labels` in each container's environment, hostname and mounts. Raises InvalidStackFile."""
     expander = _LabelExpander({**labels, _IMAGE_LABEL: task.container_spec.image}, service)
     filled = map_containers(task, expander.container)
-    warnings += (
-        f"{service.location}: {service.path} has no label {name} under deploy.labels: its placeholder is left empty"
-        for name in sorted(expander.missing)
-    )
+    for name in sorted(expander.missing):
+        predicate = f"has no label {name} under deploy.labels: its placeholder is left empty"
+        warnings.add(service.location, service.path, predicate)
     return filled
 
 

@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from pyswarm.common.compose.containers.host_settings import one_or_many
 from pyswarm.common.compose.document import FilePosition, Node, Scalar, Table, failure
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import BIND, MOUNT, TASK_VOLUME, TMPFS, VOLUME_OPTIONS
 from pyswarm.common.compose.merge import latest
 from pyswarm.common.compose.reader import Section, did_you_mean
@@ -52,7 +53,7 @@ class MountSources(Struct, frozen=True):
     home: str = ""
 
 
-def mounts_of(service: Section, sources: MountSources, warnings: list[str]) -> tuple[Mount, ...]:
+def mounts_of(service: Section, sources: MountSources, warnings: Warnings) -> tuple[Mount, ...]:
     """Return the service's mounts. Raises InvalidStackFile."""
     entries = [(node, _mount(service, node, sources, warnings)) for node in service.items("volumes")]
     if (tmpfs := service.get("tmpfs")) is not None:
@@ -79,13 +80,13 @@ def _argument(location: FilePosition, path: str, parse: Callable[[str], T], text
         raise failure(location, f"{path}: {error.message}", error.remedy) from error
 
 
-def _mount(service: Section, node: Node, sources: MountSources, warnings: list[str]) -> Mount:
+def _mount(service: Section, node: Node, sources: MountSources, warnings: Warnings) -> Mount:
     if isinstance(node, Table):
         return _long_mount(Section(node, service.name("volumes")), sources, warnings)
     return _short_mount(service, node, sources, warnings)
 
 
-def _long_mount(mount: Section, sources: MountSources, warnings: list[str]) -> Mount:
+def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mount:
     mount.check_keys(MOUNT, warnings)
     if mount.get("type") is None:
         raise failure(mount.location, f"{mount.path} has no type", "Write type: volume, bind, tmpfs or task.")
@@ -148,16 +149,16 @@ def _long_mount(mount: Section, sources: MountSources, warnings: list[str]) -> M
     )
 
 
-def _creates_source(bind: Section, warnings: list[str]) -> bool:
+def _creates_source(bind: Section, warnings: Warnings) -> bool:
     """The key was once ignored, whatever it held."""
     try:
         return bind.flag("create_host_path")
-    except InvalidStackFile as error:
-        warnings.append(f"{error.message}: it is ignored")
+    except InvalidStackFile:
+        bind.ignore("create_host_path", "it must be true or false", warnings)
         return False
 
 
-def _short_mount(service: Section, node: Node, sources: MountSources, warnings: list[str]) -> Mount:
+def _short_mount(service: Section, node: Node, sources: MountSources, warnings: Warnings) -> Mount:
     text = service.text_of("volumes", node)
     path = service.name("volumes")
     parts = split_short_mount(text)
@@ -171,7 +172,7 @@ def _short_mount(service: Section, node: Node, sources: MountSources, warnings: 
     options = parts[2].split(",") if len(parts) == 3 else []
     for option in options:
         if option in _WITHOUT_EFFECT:
-            warnings.append(f'{node.location}: {path}: option "{option}" is ignored: it has no effect in a cluster')
+            warnings.add(node.location, f"{path}:", f'option "{option}" is ignored: it has no effect in a cluster')
         elif option not in ("ro", "rw", "nocopy", *PROPAGATIONS):
             raise failure(node.location, f'{path}: option "{option}" is not supported', "Use ro, rw, nocopy or rslave.")
     is_directory, volume, is_exclusive = _is_absolute(source) or source.startswith((".", "~")), None, False

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.compose.containers.variables import ReadText
 from pyswarm.common.compose.document import Node, Scalar, Table, failure
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import BLKIO, BLKIO_RATE, BLKIO_WEIGHT, DEVICE, DEVICE_REQUEST
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.specs.device_text import merged_limits, parse_count, parse_devices
@@ -36,7 +37,7 @@ _RATES = {
 
 
 def with_privileges(
-    container: ContainerSpec, service: Section, resources: Section, read_text: ReadText, warnings: list[str]
+    container: ContainerSpec, service: Section, resources: Section, read_text: ReadText, warnings: Warnings
 ) -> ContainerSpec:
     """Return the container with these keys of a service or a companion applied. Raises InvalidStackFile."""
     requested = ContainerSpec(image="any")
@@ -47,9 +48,7 @@ def with_privileges(
             raise_if_any(key, tuning_problems(alone.tuning or Tuning(), Resources()))
             requested = change(requested)
         except (SwarmError, OSError) as error:
-            why = error.message if isinstance(error, SwarmError) else f"{error.filename}: {error.strerror}"
-            why = why.removeprefix(f"{key}: ")
-            warnings.append(f"{service.table.keys[key]}: {service.name(key)} is ignored: {why}")
+            service.ignore(key, _reason(error, service, key), warnings)
     confinement = requested.confinement or Confinement()
     reservations = resources.section("reservations")
     requests = (*_requests(service, "gpus", warnings), *_requests(reservations, "devices", warnings))
@@ -63,6 +62,13 @@ def with_privileges(
     tuning = _tuning(service, requested.tuning or Tuning(), warnings)
     container = replace(container, domainname=requested.domainname, new_privileges=requested.new_privileges)
     return with_records(container, confinement, tuning)
+
+
+def _reason(error: SwarmError | OSError, service: Section, key: str) -> str:
+    """Return an error's message without the position and the path with which it may begin."""
+    if isinstance(error, OSError):
+        return f"{error.filename}: {error.strerror}"
+    return error.message.rpartition(service.name(key))[2].removeprefix(f"{key}: ").lstrip(":. ")
 
 
 def _lenient_changes(service: Section, read_text: ReadText) -> Iterator[tuple[str, Change]]:
@@ -95,7 +101,7 @@ def _with_devices(service: Section, container: ContainerSpec) -> ContainerSpec:
         if not isinstance(node, Table):
             return service.text_of("devices", node)
         device = Section(node, service.name("devices"))
-        device.check_keys(DEVICE, [])
+        device.check_keys(DEVICE, Warnings())
         return ":".join(filter(None, map(device.text, ("source", "target", "permissions"))))
 
     devices, requests = parse_devices(map(text_of, service.items("devices")))
@@ -115,7 +121,7 @@ def _with_option(service: Section, node: Node, read_text: ReadText, container: C
     )
 
 
-def _requests(section: Section, key: str, warnings: list[str]) -> Iterator[DeviceRequest]:
+def _requests(section: Section, key: str, warnings: Warnings) -> Iterator[DeviceRequest]:
     """Yield what `gpus: all`, `gpus: 2` or a list of requests asks for; without a number or ids it is all."""
     if key == "gpus" and isinstance(section.get(key), Scalar):
         if count := _count(section, key):
@@ -141,7 +147,7 @@ def _count(section: Section, key: str) -> int:
         raise failure(section.table.keys[key], f"{section.name(key)}: {error.message}", "Write all or 1.") from error
 
 
-def _tuning(service: Section, tuning: Tuning, warnings: list[str]) -> Tuning:
+def _tuning(service: Section, tuning: Tuning, warnings: Warnings) -> Tuning:
     blkio = service.section("blkio_config")
     blkio.check_keys(BLKIO, warnings)
     limits = []

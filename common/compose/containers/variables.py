@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from pyswarm.common.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
 from pyswarm.common.compose.dot_env import parse_dot_env
+from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import ENV_FILE, SECRET_VARIABLE
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.compose.secrets_configs import DeclaredPayloads, declared_name
@@ -19,7 +20,7 @@ ReadText = Callable[[str], str]
 
 
 def variables_of(
-    container: Section, environment: Mapping[str, str], read_text: ReadText, warnings: list[str]
+    container: Section, environment: Mapping[str, str], read_text: ReadText, warnings: Warnings
 ) -> tuple[str, ...]:
     """Return NAME=value entries in the order written, without the variables that come from secrets.
 
@@ -35,13 +36,13 @@ def variables_of(
             continue
         value = environment.get(name) if given is None else given
         if value is None:
-            warnings.append(f"{location}: variable {name} is not set: leaving it out")
+            warnings.add(location, name, "is not set: leaving it out", noun="variable")
         else:
             values[name] = value
     return tuple(f"{name}={value}" for name, value in values.items())
 
 
-def secret_variables_of(container: Section, declared: DeclaredPayloads, warnings: list[str]) -> list[SecretReference]:
+def secret_variables_of(container: Section, declared: DeclaredPayloads, warnings: Warnings) -> list[SecretReference]:
     """Return a reference for each `NAME: {secret: KEY}` in `environment`. Raises InvalidStackFile."""
     references = []
     for variable, table in _secret_entries(container).items():
@@ -62,7 +63,7 @@ def with_files_read(container: Section, environment: Mapping[str, str], read_tex
     table, location = container.table, container.location
     if not _has_long_spelling(table.entries.get("env_file")):
         return table
-    values = variables_of(container, environment, read_text, [])
+    values = variables_of(container, environment, read_text, Warnings())
     variables: Node
     if secrets := _secret_entries(container):
         pairs = (text.partition("=") for text in values)
@@ -85,7 +86,7 @@ def _has_long_spelling(node: Node | None) -> bool:
 
 
 def _from_files(
-    service: Section, environment: Mapping[str, str], read_text: ReadText, warnings: list[str]
+    service: Section, environment: Mapping[str, str], read_text: ReadText, warnings: Warnings
 ) -> Iterator[tuple[str, str | None, FilePosition]]:
     node = service.get("env_file")
     if node is None:
@@ -111,7 +112,7 @@ def _from_files(
             yield name, value if equals else None, named.location
 
 
-def _env_file(service: Section, node: Node, warnings: list[str]) -> tuple[str, bool, bool]:
+def _env_file(service: Section, node: Node, warnings: Warnings) -> tuple[str, bool, bool]:
     """Return (path, whether it is taken as it is, whether it must be there)."""
     if not isinstance(node, Table):
         return service.text_of("env_file", node), True, True

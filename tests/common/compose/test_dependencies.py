@@ -100,7 +100,7 @@ def test_a_dependency_cycle_is_reported_in_order() -> None:
 
 def test_a_dependency_that_restarts_after_completion_causes_a_warning() -> None:
     (warning,) = parsed(web("{db: {condition: service_completed_successfully}}")).warnings
-    assert warning.startswith("f0:2:21: services.web.depends_on: db is restarted whenever it completes")
+    assert warning.startswith("f0:3:7: services.db is restarted whenever it completes")
 
 
 def test_restart_on_a_dependency_causes_a_warning() -> None:

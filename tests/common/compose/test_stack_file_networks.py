@@ -190,7 +190,7 @@ def test_the_name_in_a_link_becomes_an_alias_on_the_networks_that_both_are_on() 
 def test_a_link_does_not_make_one_name_mean_two_services() -> None:
     stack_file = parse(file("links: ['db:peer']", db="links: ['web:peer', 'db:web']"))
     assert names(stack_file) == [{"s_default": ["web"]}, {"s_default": ["db"]}]
-    assert len(stack_file.warnings) == 3
+    assert [warning.count(".links") for warning in stack_file.warnings] == [2, 1]
 
 
 def test_a_later_file_adds_networks_in_either_spelling_and_replaces_subnets() -> None:
