@@ -6,7 +6,8 @@ The gRPC gate (proto/rpc) has already checked the lowest role of each method. ma
     scope.py        which stacks, names, networks and ports a scope covers
     checks.py       what the API calls: `authorize` for every plan, `check_request` before it
     writes.py       the rules for each change of a plan, closed by default
-    services.py     its rules for services and what they use; volumes.py compares volume names
+    services.py     its rules for services, and for the secrets and configs that they use
+    volumes.py      its rules for mounts of volumes
     elevation.py    the classification of every field of a service's spec
     networks.py     its rules for networks
     requests.py     early checks of a scoped user's request, so that a decider's errors reveal nothing

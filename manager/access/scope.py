@@ -1,16 +1,18 @@
 """A scope: the stacks that a user is limited to, with their names, shared networks and ports (pure).
 
-An object belongs to the stack in its label. Any client can write that label, and volumes have none, so a scope also
-owns the names that start with `STACK_`. Two stacks whose names overlap in this way cannot be kept apart.
+An object belongs to the stack in its label, and a volume to its recorded owner. For what does not exist yet, a scope
+also has the names that start with `STACK_`. Two stacks whose names overlap in this way cannot be kept apart.
 """
 
 from collections.abc import Iterator
 
 from msgspec import Struct
 
+from pyswarm.manager.ownership.references import Dependent
+from pyswarm.manager.ownership.volume_owners import owning_stacks
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.objects import STACK_LABEL, Config, Network, Secret, Service
+from pyswarm.proto.model.objects import STACK_LABEL, Config, Network, Revision, Secret, Service, Stack
 from pyswarm.proto.model.users import PortRange, User, UserSpec
 
 Labelled = Service | Secret | Config | Network
@@ -34,11 +36,29 @@ class Scope(Struct, frozen=True):
         )
 
     def has_name(self, name: str) -> bool:
-        """Whether a name starts with `STACK_` for one of the stacks."""
+        """Whether a name starts with `STACK_` for one of the stacks. It says nothing about an object that exists."""
         return any(
             name.startswith(prefix) and (not each.endswith("*") or "_" in name[len(prefix) :])
             for each, prefix in zip(self.stacks, self._prefixes(), strict=True)
         )
+
+    def has_service(self, snapshot: Snapshot, name: str) -> bool:
+        """Whether the service of this name is in the stacks, or could be created in them."""
+        return self.has_name(name) and ((service := snapshot.service_by_name(name)) is None or self.owns(service))
+
+    def has_volume(self, snapshot: Snapshot, name: str) -> bool:
+        """Whether a volume has one of the stacks' names, and is not known to belong elsewhere."""
+        return self.has_name(name) and all(map(self.has_stack, owning_stacks(snapshot, name)))
+
+    def has_dependent(self, snapshot: Snapshot, dependent: Dependent) -> bool:
+        """Whether a dependent is one of the stacks or of their services. A removed service may have only its name."""
+        holder, spec = dependent.holder, dependent.spec
+        if spec is None:
+            return isinstance(holder, Stack) and self.has_stack(holder.id)
+        stack = spec.labels.get(STACK_LABEL)
+        if isinstance(holder, Revision) and snapshot.service(holder.service_id) is None:
+            return self.has_name(spec.name) and (stack is None or self.has_stack(stack))
+        return self.has_stack(stack or "")
 
     def has_port(self, port: int) -> bool:
         return any(port in each for each in self.ports)

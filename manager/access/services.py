@@ -1,11 +1,10 @@
-"""The rules for an operator's changes to services, and to the secrets, configs and volumes that they use (pure).
+"""The rules for an operator's changes to services, and to the secrets and configs that they use (pure).
 
 A spec is *restricted* for an operator who could not have written it: it is elevated (elevation.py), or it uses
 something outside the operator's scope. Whoever controls what a restricted service runs or reads gains its access, so
-the operator may only scale and restart it.
+the operator may only scale and restart it. volumes.py applies that to its volumes.
 """
 
-from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from functools import cache, cached_property
 from typing import Final
@@ -14,23 +13,25 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.affinity import parse_affinity
 from pyswarm.common.specs.refusals import Refusal
-from pyswarm.common.template.placeholders import is_template
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.manager.access.elevation import NODE_PORTS, elevations, node_port_clause
 from pyswarm.manager.access.rights import Rights, storable_as_sent
-from pyswarm.manager.access.scope import Scope, existing_stacks
+from pyswarm.manager.access.scope import Scope
+from pyswarm.manager.access.volumes import VolumeRules
 from pyswarm.manager.allocator.network_usage import may_still_run
 from pyswarm.manager.operations.network_references import find_network
 from pyswarm.manager.operations.secrets import Payload, newest_config, newest_secret
 from pyswarm.manager.operations.services import IN_PROGRESS
-from pyswarm.manager.ownership.volume_names import VolumeUse, volumes_used
+from pyswarm.manager.ownership.dependents import Dependents
+from pyswarm.manager.ownership.references import Dependent, Need, Referent, certificate_names, spec_of_revision
+from pyswarm.manager.ownership.volume_names import volumes_used
 from pyswarm.manager.routes.network import PROXY_NETWORK
-from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
-from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Secret, Service
-from pyswarm.proto.model.spec import EndpointSpec, PortConfig, ServiceSpec, configs_of, containers_of, secrets_of
+from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Secret, Service, Stack
+from pyswarm.proto.model.spec import PortConfig, ServiceSpec, configs_of, containers_of, secrets_of
 from pyswarm.proto.model.states import FailureAction
+from pyswarm.proto.model.volumes import BackupTarget
 
 _RESTRICTED_REMEDY: Final = "You may scale and restart such a service; ask an admin for any other change."
 
@@ -47,9 +48,10 @@ class ServiceRules:
         self._created_ids = created_ids
         # One plan may ask the same question for each of hundreds of objects.
         self._restrictions_by_id: dict[str, Refusal | None] = {}
-        self._restricted_user = cache(self._find_restricted_user)
-        self._why_not_mountable = cache(self._find_why_not_mountable)
+        self._restricted_use = cache(self._find_restricted_use)
         self._restricted_specs: dict[int, bool] = {}
+        self._dependents = Dependents(snapshot)
+        self._volumes = VolumeRules(rights.scope, snapshot, self._dependents, self._is_restricted)
 
     def of_write(self, old: Service | None, new: Service) -> Iterator[Refusal]:
         """Yield why the operator may not create a service, or change one that is visible."""
@@ -63,7 +65,7 @@ class ServiceRules:
                 yield from refusals
                 return
         yield from self.restrictions(new.spec, new.ports)
-        yield from self._of_new_volumes(old, new.spec)
+        yield from self._volumes.of_new_mounts(old, new.spec)
 
     def of_touching(self, service: Service) -> Iterator[Refusal]:
         """Yield a refusal if the service is restricted."""
@@ -74,14 +76,14 @@ class ServiceRules:
             yield cause._replace(message=message.removesuffix(" and needs an admin"), remedy=_RESTRICTED_REMEDY)
 
     def of_payload(self, payload: Payload) -> Iterator[Refusal]:
-        """Yield a refusal if a restricted spec uses any version of this secret or config.
+        """Yield a refusal if anything that the operator may not change uses any version of this secret or config.
 
         Stacks resolve names to the newest version at each deploy and rollback, so earlier specs count too.
         """
-        kind, name = "secret" if isinstance(payload, Secret) else "config", payload.spec.name
+        kind: Referent = "secret" if isinstance(payload, Secret) else "config"
+        name = payload.spec.name
         base = payload.spec.labels.get(VERSION_OF_LABEL, name)
-        if user := self._restricted_user(kind, base) or self._restricted_user(kind, name):
-            message = f"{user} uses it, now or after a rollback, and only an admin may change that service"
+        if message := self._restricted_use(kind, base) or self._restricted_use(kind, name):
             yield Refusal(kind, name, "", message, f"Ask an admin, or use another {kind}.")
 
     def restrictions(self, spec: ServiceSpec, allocated_ports: Sequence[PortConfig] = ()) -> list[Refusal]:
@@ -93,27 +95,36 @@ class ServiceRules:
             if (port.published_port, port.protocol) in self._other_node_ports
         ]
         if (scope := self._rights.scope) is not None:
-            findings += [*_port_findings(scope, ports), *_name_findings(scope, spec), *self._references(scope, spec)]
-            findings += _host_findings(scope, spec)
+            findings += [*_port_findings(scope, ports), *_name_findings(scope, self._snapshot, spec)]
+            findings += [*self._references(scope, spec), *_host_findings(scope, spec)]
         return [*elevations(spec), *(Refusal("service", spec.name, *finding) for finding in findings)]
 
-    def _find_restricted_user(self, kind: str, name: str) -> str:
-        """Describe a restricted service that uses this secret or config, or a version of it; "" if there is none."""
-        versions = self._snapshot.secrets_named(name) if kind == "secret" else self._snapshot.configs_named(name)
-        for each in dict.fromkeys((name, *(version.spec.name for version in versions))):
-            for spec in self._specs_by_payload.get((kind, name_key(each)), ()):
-                if self._is_restricted(spec):
-                    return f"service {spec.name}" if self._is_in_scope(spec) else "a service outside your stacks"
+    def _find_restricted_use(self, kind: Referent, name: str) -> str:
+        """Describe a restricted use of this secret or config, or of a version of it; "" if there is none."""
+        for dependent in filter(self._is_restricted, self._dependents.of_any_version(kind, name)):
+            if isinstance(dependent.holder, BackupTarget):
+                return "a backup target uses it, and only an admin may change that target"
+            spec = dependent.spec if self._is_in_scope(dependent) else None
+            user = "a service outside your stacks" if spec is None else f"service {spec.name}"
+            return f"{user} uses it, now or after a rollback, and only an admin may change that service"
         return ""
 
-    def _is_restricted(self, stored: ServiceSpec) -> bool:
-        """The snapshot keeps its specs alive, so their `id` identifies them."""
-        if id(stored) not in self._restricted_specs:
-            self._restricted_specs[id(stored)] = not self._is_in_scope(stored) or bool(self.restrictions(stored))
-        return self._restricted_specs[id(stored)]
+    def _is_restricted(self, dependent: Dependent) -> bool:
+        """Whether the operator may not change a dependent, and so neither what it uses. All guards ask this."""
+        holder, spec = dependent.holder, dependent.spec
+        if not self._is_in_scope(dependent):
+            return True
+        if spec is None:
+            return not isinstance(holder, Stack)
+        if isinstance(holder, Service) and dependent.need is Need.NOW:
+            return any(self.of_touching(holder))
+        # `Dependents` keeps its specs alive, so their `id` identifies them.
+        if id(spec) not in self._restricted_specs:
+            self._restricted_specs[id(spec)] = bool(self.restrictions(spec))
+        return self._restricted_specs[id(spec)]
 
-    def _is_in_scope(self, spec: ServiceSpec) -> bool:
-        return self._rights.has_stack(spec.labels.get(STACK_LABEL, ""))
+    def _is_in_scope(self, dependent: Dependent) -> bool:
+        return self._rights.scope is None or self._rights.scope.has_dependent(self._snapshot, dependent)
 
     def _first_restriction(self, service: Service) -> Refusal | None:
         """Tasks of an earlier revision count until they end: files that are replaced in place would reach them."""
@@ -122,8 +133,7 @@ class ServiceRules:
         for revision in self._snapshot.revisions_of_service(service.id):
             if revision.spec_version == service.spec_version:
                 continue
-            earlier = replace(service.spec, task_template=revision.task_template, endpoint_spec=EndpointSpec())
-            if (restrictions := self.restrictions(earlier, revision.ports)) and any(
+            if (restrictions := self.restrictions(spec_of_revision(self._snapshot, revision))) and any(
                 task.spec_version == revision.spec_version and may_still_run(self._snapshot, task)
                 for task in self._snapshot.tasks_of_service(service.id)
             ):
@@ -144,34 +154,6 @@ class ServiceRules:
                     remedy="Wait until the update has completed, or ask an admin.",
                 )
 
-    def _of_new_volumes(self, old: Service | None, spec: ServiceSpec) -> Iterator[Refusal]:
-        mounted: defaultdict[str, list[VolumeUse]] = defaultdict(list)
-        for volume in volumes_used(old.spec) if old is not None else ():
-            mounted[volume.name].append(volume)
-        for volume in volumes_used(spec):
-            is_new = not any(each.covers(volume) for each in mounted[volume.name])
-            if is_new and (reason := self._why_not_mountable(volume)):
-                yield Refusal("service", spec.name, "mounts", reason, "Use a volume of another name, or ask an admin.")
-
-    def _find_why_not_mountable(self, volume: VolumeUse) -> str:
-        """The volume of an elevated service may be a host directory, or hold programs that the service runs."""
-        if any(volume.may_be(prefix) for prefix in self._colliding_prefixes):
-            return f"the name of volume {volume.name} also belongs to another stack"
-        users = [(spec, use, is_current) for spec, use, is_current in self._volume_users(volume) if use.may_be(volume)]
-        if not any(elevations(spec) for spec, _, _ in users):
-            return ""
-        # An admin has shared the volume with the operator, by mounting it in a service that the operator controls.
-        is_shared = not is_template(volume.name) and any(
-            is_current and use.covers(volume) and not self._is_restricted(spec) for spec, use, is_current in users
-        )
-        return "" if is_shared else f"an elevated service uses the volume {volume.name}, so mounting it needs an admin"
-
-    def _volume_users(self, volume: VolumeUse) -> list[tuple[ServiceSpec, VolumeUse, bool]]:
-        index = self._uses_by_volume
-        if "{{" in volume.name:
-            return [user for users in index.values() for user in users]
-        return [*index.get(volume.name, ()), *index.get("", ())]
-
     def _references(self, scope: Scope, spec: ServiceSpec) -> Iterator[Finding]:
         """A reference to another stack's object gets the same answer as one to an object that does not exist."""
         snapshot = self._snapshot
@@ -179,7 +161,7 @@ class ServiceRules:
         for secret in secrets_of(spec.task_template):
             id, name = secret.secret_id, secret.secret_name
             payloads.append(("secret", id, name, snapshot.secret(id) if id else newest_secret(snapshot, name)))
-        for name in _certificate_names(spec):
+        for name in certificate_names(spec):
             payloads.append(("secret", "", name, newest_secret(snapshot, name)))
         for config in configs_of(spec.task_template):
             id, name = config.config_id, config.config_name
@@ -211,47 +193,6 @@ class ServiceRules:
         if cluster is not None and cluster.spec.data_path_port:
             firsts.append((cluster.spec.data_path_port, "udp"))
         return {(number + offset, protocol) for number, protocol in firsts for offset in (0, 1)} - NODE_PORTS
-
-    @cached_property
-    def _colliding_prefixes(self) -> list[VolumeUse]:
-        """Root can create a colliding stack with Docker's CLI, where nothing refuses it."""
-        scope = self._rights.scope
-        stacks = filter(scope.collides_with, existing_stacks(self._snapshot)) if scope is not None else ()
-        return [VolumeUse(stack + "_{{}}", "", read_only=False) for stack in stacks]
-
-    @cached_property
-    def _uses_by_volume(self) -> dict[str, list[tuple[ServiceSpec, VolumeUse, bool]]]:
-        """Names with placeholders are filed under ""."""
-        index = defaultdict(list)
-        for spec, is_current in self._stored_specs():
-            for use in volumes_used(spec):
-                index["" if "{{" in use.name else use.name].append((spec, use, is_current))
-        return index
-
-    @cached_property
-    def _specs_by_payload(self) -> dict[tuple[str, str], list[ServiceSpec]]:
-        index = defaultdict(list)
-        for spec, _ in self._stored_specs():
-            for secret in secrets_of(spec.task_template):
-                index["secret", name_key(secret.secret_name)].append(spec)
-            for name in _certificate_names(spec):
-                index["secret", name_key(name)].append(spec)
-            for config in configs_of(spec.task_template):
-                index["config", name_key(config.config_name)].append(spec)
-        return index
-
-    def _stored_specs(self) -> Iterator[tuple[ServiceSpec, bool]]:
-        """Yield each spec that runs or that a rollback could restore, and whether it is a service's current one."""
-        for service in self._snapshot.services():
-            yield service.spec, True
-            if service.previous_spec is not None:
-                yield service.previous_spec, False
-        for stack in self._snapshot.stacks():
-            yield from ((spec, False) for spec in (*stack.services, *stack.previous))
-
-
-def _certificate_names(spec: ServiceSpec) -> list[str]:
-    return sorted({route.certificate for route in spec.endpoint_spec.routes if route.certificate})
 
 
 def _only_scales_or_restarts(old: Service, new: Service) -> bool:
@@ -285,7 +226,7 @@ def _host_findings(scope: Scope, spec: ServiceSpec) -> Iterator[Finding]:
             yield "endpoint_spec.routes", f"host {host or '*'} is outside your domains ({allowed})", remedy
 
 
-def _name_findings(scope: Scope, spec: ServiceSpec) -> Iterator[Finding]:
+def _name_findings(scope: Scope, snapshot: Snapshot, spec: ServiceSpec) -> Iterator[Finding]:
     """Yield the names of volumes and services that the spec uses and the scope lacks."""
     template, example = spec.task_template, f"{spec.labels.get(STACK_LABEL) or 'STACK'}_"
     for volume in volumes_used(spec):
@@ -293,11 +234,12 @@ def _name_findings(scope: Scope, spec: ServiceSpec) -> Iterator[Finding]:
             yield "mounts", f"volume {volume.name} is outside your stacks", f"Start its name with {example}."
     remedy = f"Name a service that starts with {example}."
     for dependency in spec.depends_on:
-        if not scope.has_name(dependency.service):
+        if not scope.has_service(snapshot, dependency.service):
             yield "depends_on", f"service {dependency.service} was not found in your stacks", remedy
     for text in template.placement.affinities:
         affinity = parse_affinity(text)
-        is_own = scope.has_stack(affinity.value) if affinity.label == STACK_LABEL else scope.has_name(affinity.value)
+        is_stack = affinity.label == STACK_LABEL
+        is_own = scope.has_stack(affinity.value) if is_stack else scope.has_service(snapshot, affinity.value)
         # An anti-affinity also keeps the other services' tasks away, and any stack can use any label.
         is_allowed = is_own if affinity.label in ("", STACK_LABEL) else affinity.is_near
         if not is_allowed:

@@ -11,11 +11,13 @@ from msgspec.structs import replace
 
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.access.scope import Scope
+from pyswarm.manager.ownership.references import spec_of_revision
 from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.tables import Tables, positions_of
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.objects import (
+    STACK_LABEL,
     Attachment,
     ClusterImage,
     Config,
@@ -61,16 +63,18 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
     yield from filter(scope.shows, snapshot.configs())
     yield from filter(scope.shows, snapshot.all(Network))
     yield from (stack for stack in snapshot.stacks() if scope.has_stack(stack.id))
-    yield from (location for location in snapshot.all(VolumeHome) if scope.has_name(location.id))
-    yield from (volume for volume in snapshot.all(ManagedVolume) if scope.has_name(volume.name))
+    yield from (home for home in snapshot.all(VolumeHome) if scope.has_service(snapshot, home.id.rpartition(".")[0]))
+    yield from (volume for volume in snapshot.all(ManagedVolume) if scope.has_volume(snapshot, volume.name))
     yield from (each for each in snapshot.all(Attachment) if each.container_id in tasks)
     yield from (image for image in snapshot.all(ClusterImage) if image.id in images or image.name in images)
 
 
 def _shows_revision(snapshot: Snapshot, scope: Scope, revision: Revision) -> bool:
-    """A removed service's label is gone while its tasks still stop, so its name decides."""
-    service = snapshot.service(revision.service_id)
-    return scope.has_name(revision.service_name) if service is None else scope.owns(service)
+    """A removed service's label is gone while its tasks still stop. Its name is not enough: it may be root's."""
+    if (service := snapshot.service(revision.service_id)) is not None:
+        return scope.owns(service)
+    stack = spec_of_revision(snapshot, revision).labels.get(STACK_LABEL, "")
+    return scope.has_name(revision.service_name) and scope.has_stack(stack)
 
 
 class EventFilter:
@@ -89,6 +93,9 @@ class EventFilter:
         for event in events:
             if isinstance(event.object, Revision) and _shows_revision(snapshot, self._scope, event.object):
                 self._service_ids.add(event.object.service_id)
+            elif isinstance(event.object, Service) and event.action == "delete":
+                remember = self._service_ids.add if self._scope.owns(event.object) else self._service_ids.discard
+                remember(event.object.id)
         return tuple(self._without_history(event) for event in events if self._shows(event.object, snapshot))
 
     def _without_history(self, event: Event) -> Event:
@@ -105,7 +112,7 @@ class EventFilter:
             case Stack():
                 return self._scope.has_stack(subject.id)
             case ManagedVolume():
-                return self._scope.has_name(subject.name)
+                return self._scope.has_volume(snapshot, subject.name)
             case Revision():
                 return _shows_revision(snapshot, self._scope, subject)
             case Scale():
@@ -118,9 +125,10 @@ class EventFilter:
         return False
 
     def _shows_task(self, task: Task, snapshot: Snapshot) -> bool:
-        owner = snapshot.service(task.service_id) or snapshot.revision_of(task)
+        service = snapshot.service(task.service_id)
+        owner = service or snapshot.revision_of(task)
         if owner is not None and self._shows(owner, snapshot):
             self._service_ids.add(task.service_id)
-        elif owner is not None:
+        elif service is not None:
             self._service_ids.discard(task.service_id)
         return task.service_id in self._service_ids

@@ -49,7 +49,7 @@ def visible_volumes(
 ) -> pb.NodeStorageReport:
     """Return the volumes that the caller may see, with the names of their services (pure).
 
-    A scope has the volumes whose names it owns, and those that its services use, such as anonymous ones.
+    A scope has the volumes that it owns, and those that its services use, such as anonymous ones.
     """
     data_owners: dict[str, set[str]] = {}
     for volume_name, service_name in service_volumes_on(snapshot, node_id):
@@ -62,7 +62,7 @@ def visible_volumes(
             *map(snapshot.service_by_name, data_owners.get(name, ())),
         )
         names = sorted({service.spec.name for service in services if service is not None and rights.shows(service)})
-        if rights.scope is None or names or rights.scope.has_name(name):
+        if rights.scope is None or names or rights.scope.has_volume(snapshot, name):
             size_bytes = entry.size_bytes if entry.HasField("size_bytes") else None
             shown = visible.volumes.add(volume=entry.volume, size_bytes=size_bytes, services=names)
             if rights.scope is not None:

@@ -15,13 +15,13 @@ from pyswarm.manager.access.checks import check_request, permitted
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.selection import find_configs, find_secrets, one_config, one_secret
+from pyswarm.manager.operations.payload_removal import remove_payload
 from pyswarm.manager.operations.secret_rotation import Rotation, prune_payloads, rotate_payload
 from pyswarm.manager.operations.secrets import (
     create_payload,
     newest_config,
     newest_secret,
     relabel_payload,
-    remove_payload,
 )
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Delete, Plan

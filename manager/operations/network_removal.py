@@ -4,24 +4,20 @@ Only users that are meant to stay prevent a network's removal. Tasks that are st
 ended it is marked `is_going`: its name is free but its subnet is not. The leader then deletes it (leader/networks.py).
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from pyswarm.common.values.standalone_ids import is_standalone_id
-from pyswarm.manager.allocator.network_usage import (
-    is_used,
-    live_tasks_on,
-    may_still_run,
-    standalone_containers_on,
-    tasks_on,
-)
+from pyswarm.manager.allocator.network_usage import may_still_run, tasks_on
+from pyswarm.manager.ownership.dependents import Dependents
+from pyswarm.manager.ownership.references import Dependent, Need
 from pyswarm.manager.routes.ownership import MANAGED_REMEDY
 from pyswarm.manager.routes.table import has_routes
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
-from pyswarm.manager.store.kinds import YES, name_key
+from pyswarm.manager.store.kinds import KIND_OF, YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
@@ -30,38 +26,65 @@ from pyswarm.proto.model.objects import Attachment, Network, Service, Task
 NAMED_MAX: Final = 10
 
 
+class NetworkUse(NamedTuple):
+    """What keeps a network from being removed, such as "services a, b"."""
+
+    users: str
+    remedy: str
+    has_endpoints: bool = False
+
+
 def remove_network(snapshot: Snapshot, network: Network) -> Plan:
     """Raises FailedPrecondition, naming them, while services, live tasks or other networks use it."""
     name = network.spec.name
     if network.id == PROXY_NETWORK_ID and has_routes(snapshot):
         raise FailedPrecondition(f"network {name} is managed by pyswarm for routes", remedy=MANAGED_REMEDY)
-    if derived := [each.spec.name for each in snapshot.found_by(Network, "base", name_key(name))]:
-        raise FailedPrecondition(
-            f"configuration network {name} is in use by {listed('network', derived)}",
-            remedy=f"Remove that first: `pyswarm network rm {derived[0]}`.",
-        )
-    if services := sorted(service.spec.name for service in snapshot.found_by(Service, "network", network.id)):
-        flag = "--force" if network.id == PROXY_NETWORK_ID else f"--network-rm {name}"
-        raise FailedPrecondition(
-            f"network {name} is in use by {listed('service', services)}",
-            remedy=f"Take it out first: `pyswarm service update {flag} {services[0]}`.",
-        )
-    if tasks := list(live_tasks_on(snapshot, network.id)):
-        is_connected = any(
-            each.container_id == tasks[0].id for each in snapshot.found_by(Attachment, "network", network.id)
-        )
-        raise FailedPrecondition(
-            f"network {name} is in use by {listed('task', [container_name(snapshot, task) for task in tasks])}",
-            remedy=f"Disconnect it first: `pyswarm network disconnect {name} {container_name(snapshot, tasks[0])}`."
-            if is_connected
-            else "Their service has left the network: try again when its update has replaced them.",
-        )
-    if standalone := [each.name for each in standalone_containers_on(snapshot, network.id)]:
-        raise FailedPrecondition(
-            f"network {name} has active endpoints: it is in use by {listed('container', standalone)}",
-            remedy=f"Stop it first, or on its node: `pyswarm network disconnect {name} {standalone[0]}`.",
-        )
+    if (use := current_use(snapshot, network) or _use_by_earlier_tasks(snapshot, network)) is not None:
+        subject = f"configuration network {name}" if network.spec.config_only else f"network {name}"
+        subject += " has active endpoints: it" if use.has_endpoints else ""
+        raise FailedPrecondition(f"{subject} is in use by {use.users}", remedy=use.remedy)
     return Plan(removed_network(snapshot, network), why=f"network {name} was removed")
+
+
+def is_used(snapshot: Snapshot, network: Network) -> bool:
+    """Whether something keeps a network from being removed."""
+    return any(_staying(snapshot, network, Need.TASK))
+
+
+def current_use(snapshot: Snapshot, network: Network) -> NetworkUse | None:
+    """Describe what stays on a network. Tasks whose service has left it do not count."""
+    name, staying = network.spec.name, list(_staying(snapshot, network, Need.NOW))
+    holders = [dependent.holder for dependent, _ in staying]
+    if derived := [each.spec.name for each in holders if isinstance(each, Network)]:
+        return NetworkUse(listed("network", derived), f"Remove that first: `pyswarm network rm {derived[0]}`.")
+    if services := sorted({each.spec.name for each in holders if isinstance(each, Service)}):
+        flag = "--force" if network.id == PROXY_NETWORK_ID else f"--network-rm {name}"
+        remedy = f"Take it out first: `pyswarm service update {flag} {services[0]}`."
+        return NetworkUse(listed("service", services), remedy)
+    if connected := [container_name(snapshot, task) for _, tasks in staying for task in tasks]:
+        remedy = f"Disconnect it first: `pyswarm network disconnect {name} {connected[0]}`."
+        return NetworkUse(listed("task", connected), remedy)
+    if standalone := [each.name for each in holders if isinstance(each, Attachment)]:
+        remedy = f"Stop it first, or on its node: `pyswarm network disconnect {name} {standalone[0]}`."
+        return NetworkUse(listed("container", standalone), remedy, has_endpoints=True)
+    others = (f"{KIND_OF[type(each)].name} {each.id}" for each in holders)
+    return next((NetworkUse(user, f"Change or remove {user} first.") for user in others), None)
+
+
+def _use_by_earlier_tasks(snapshot: Snapshot, network: Network) -> NetworkUse | None:
+    names = [container_name(snapshot, task) for _, tasks in _staying(snapshot, network, Need.TASK) for task in tasks]
+    remedy = "Their service has left the network: try again when its update has replaced them."
+    return NetworkUse(listed("task", names), remedy) if names else None
+
+
+def _staying(snapshot: Snapshot, network: Network, least: Need) -> Iterator[tuple[Dependent, list[Task]]]:
+    """Yield the dependents with their live tasks, but not those whose tasks are all about to be stopped."""
+    dependents = Dependents(snapshot)
+    for dependent in dependents.of(network, least):
+        tasks = dependents.tasks_of(dependent)
+        live = [task for task in tasks if task.is_live and snapshot.service(task.service_id) is not None]
+        if live or not tasks:
+            yield dependent, live
 
 
 def prune_networks(snapshot: Snapshot, ids: Iterable[str]) -> tuple[Plan, tuple[str, ...]]:

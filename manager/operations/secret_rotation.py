@@ -2,29 +2,26 @@
 
 The data is immutable, so a new version is a new object, named like `key.2`. Services that use the previous one get the
 new one at the same path: by a rolling update, as for any change of their spec, or in their running tasks if the service
-asks for that (in_place.py). Old versions stay as long as a service, its previous spec, or a task of an earlier revision
-may need them.
+asks for that (in_place.py). Old versions stay as long as anything may need them (payload_removal.py).
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.manager.operations.payload_removal import unused_versions
 from pyswarm.manager.operations.secrets import (
     Payload,
-    certificate_ids,
     config_versions,
     kind_of_payload,
     secret_versions,
-    targets_by_secret_id,
     version_number,
     with_preconditions,
 )
 from pyswarm.manager.operations.services import changed_service
-from pyswarm.manager.orchestrator.in_place import effective_template
 from pyswarm.manager.orchestrator.slots import NewId
-from pyswarm.manager.routes.ownership import check_unmanaged, is_managed
+from pyswarm.manager.routes.ownership import check_unmanaged
 from pyswarm.manager.routes.writes import finish_routes
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan
 from pyswarm.manager.store.kinds import name_key
@@ -37,7 +34,6 @@ from pyswarm.proto.model.spec import (
     SecretReference,
     ServiceSpec,
     map_containers,
-    payload_ids_of,
 )
 
 
@@ -82,11 +78,6 @@ def prune_payloads(snapshot: Snapshot, kind: str, *, everything: bool) -> tuple[
     unused = unused_versions(snapshot, candidates)
     names = tuple(sorted(p.spec.name for p in unused))
     return Plan(_deletes(unused), why=f"{len(unused)} {kind}s were pruned" if unused else ""), names
-
-
-def unused_versions(snapshot: Snapshot, candidates: Sequence[Payload]) -> list[Payload]:
-    needed = _needed(snapshot) if candidates else set()
-    return [payload for payload in candidates if payload.id not in needed and not is_managed(payload.spec)]
 
 
 def _is_newest(snapshot: Snapshot, payload: Payload, newest: dict[str, str]) -> bool:
@@ -143,35 +134,3 @@ def _moved_config(reference: ConfigReference, new_version: Payload) -> ConfigRef
 
 def _stable_target(file: FileTarget, name: str) -> FileTarget:
     return file if file.name else replace(file, name=name)
-
-
-def _needed(snapshot: Snapshot) -> set[str]:
-    """Return the ids that a service or a backup target uses, that a rollback would restore, or that a task may need."""
-    needed = {id for stack in snapshot.stacks() for id in stack.replaced_payloads}
-    needed.update(targets_by_secret_id(snapshot))
-    for service in snapshot.services():
-        needed |= _ids_of(service)
-        for spec in filter(None, (service.spec, service.previous_spec)):
-            needed.update(certificate_ids(snapshot, spec))
-    live: dict[str, set[int]] = {}
-    for revision in snapshot.revisions():
-        held = effective_template(snapshot.service(revision.service_id), revision)
-        ids = set(payload_ids_of(held))
-        if ids <= needed:
-            continue
-        if revision.service_id not in live:
-            live[revision.service_id] = _live_versions(snapshot, revision.service_id)
-        if revision.spec_version in live[revision.service_id]:
-            needed |= ids
-    return needed
-
-
-def _live_versions(snapshot: Snapshot, service_id: str) -> set[int]:
-    """Return the spec versions of which a service has tasks that have not ended."""
-    return {t.spec_version for t in snapshot.tasks_of_service(service_id) if not t.state.is_terminal}
-
-
-def _ids_of(service: Service) -> set[str]:
-    previous = service.previous_spec
-    before = payload_ids_of(previous.task_template) if previous is not None else ()
-    return {*before, *payload_ids_of(service.spec.task_template)}

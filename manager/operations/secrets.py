@@ -1,7 +1,7 @@
 """Plan API writes of secrets and configs, and resolve a service's references to them (pure).
 
-The data of a secret or config is immutable; only its labels change. One that a service uses cannot be removed (SwarmKit
-controlapi/secret.go, config.go). A service may refer to them by name: the ids are filled in here when it is written.
+The data of a secret or config is immutable; only its labels change. A service may refer to them by name: the ids are
+filled in here when it is written. payload_removal.py removes them.
 """
 
 from collections.abc import Collection, Sequence
@@ -14,11 +14,9 @@ from pyswarm.common.specs.in_place_directories import in_place_directories
 from pyswarm.common.values.units import whole_number
 from pyswarm.manager.allocator.network_usage import networks_of
 from pyswarm.manager.orchestrator.slots import NewId
-from pyswarm.manager.routes.ownership import check_unmanaged
-from pyswarm.manager.routes.table import routed_services
-from pyswarm.manager.store.changes import Change, Create, Delete, Expect, Plan, Update
+from pyswarm.manager.store.changes import Change, Create, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence, Reason
+from pyswarm.proto.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
 from pyswarm.proto.model.objects import VERSION_LABEL, Config, Secret, Service
 from pyswarm.proto.model.spec import (
     ConfigReference,
@@ -28,7 +26,6 @@ from pyswarm.proto.model.spec import (
     SecretReference,
     SecretSpec,
     ServiceSpec,
-    TaskSpec,
     configs_of,
     files_of,
     map_containers,
@@ -36,7 +33,6 @@ from pyswarm.proto.model.spec import (
     payload_ids_of,
     secrets_of,
 )
-from pyswarm.proto.model.volumes import BackupTarget
 
 Payload = Secret | Config
 
@@ -94,56 +90,6 @@ def relabel_payload(payload: Payload, version: int, labels: dict[str, str], *, s
         )
     changes = () if same_data and labels == payload.spec.labels else (Update(with_labels(payload, labels)),)
     return Plan(changes, why=f"{kind} {name} was relabelled")
-
-
-def remove_payload(snapshot: Snapshot, payload: Payload) -> Plan:
-    """Raises FailedPrecondition while a service names it, or a route or a backup target uses it."""
-    check_unmanaged(payload)
-    kind = kind_of_payload(payload.spec)
-    users = {service.spec.name: service for service in snapshot.found_by(Service, "payload", payload.id)}
-    if users:
-        first = min(users)
-        remedy = f"Take it out first: `pyswarm service update --{kind}-rm {payload.spec.name} {first}`."
-        if payload.id in payload_ids_of(TaskSpec(companions=users[first].spec.task_template.companions)):
-            remedy = f"A sidecar or init container of {first} uses it: take it out of the stack file, and deploy again."
-        raise FailedPrecondition(
-            f"{kind} {payload.spec.name} is in use by the following services: {', '.join(sorted(users))}",
-            remedy=remedy,
-            reason=Reason.IN_USE_BY_SERVICES,
-        )
-    if (routed := services_by_certificate_id(snapshot).get(payload.id)) is not None:
-        raise FailedPrecondition(
-            f"secret {payload.spec.name} is in use by service {routed.spec.name} as the certificate of a route",
-            remedy=f"Replace it with `pyswarm secret rotate`, or take it out of the routes of {routed.spec.name}.",
-            reason=Reason.IN_USE_BY_SERVICES,
-        )
-    if (target := targets_by_secret_id(snapshot).get(payload.id)) is not None:
-        raise FailedPrecondition(
-            f"secret {payload.spec.name} is in use by backup target {target.id}",
-            remedy=f"Replace its content with `pyswarm secret rotate {target.credentials_secret} FILE`, or remove the "
-            f"target first: `pyswarm volume target rm {target.id}`.",
-        )
-    delete = Delete("secret" if isinstance(payload, Secret) else "config", payload.id, payload.version)
-    return Plan((delete,), why=f"{kind} {payload.spec.name} was removed")
-
-
-def services_by_certificate_id(snapshot: Snapshot) -> dict[str, Service]:
-    """A route uses the newest version of its secret."""
-    return {id: service for service in routed_services(snapshot) for id in certificate_ids(snapshot, service.spec)}
-
-
-def certificate_ids(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
-    secrets = (newest_secret(snapshot, route.certificate) for route in spec.endpoint_spec.routes if route.certificate)
-    return [secret.id for secret in secrets if secret is not None]
-
-
-def targets_by_secret_id(snapshot: Snapshot) -> dict[str, BackupTarget]:
-    """A backup target uses the newest version of its secret."""
-    return {
-        secret.id: target
-        for target in snapshot.all(BackupTarget)
-        if target.credentials_secret and (secret := newest_secret(snapshot, target.credentials_secret)) is not None
-    }
 
 
 def payloads_of_stack(snapshot: Snapshot, stack: str, label: str) -> list[Payload]:

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.manager.allocator.network_usage import present_networks, standalone_containers_on
-from pyswarm.manager.operations.network_removal import container_name, listed, removed_network
+from pyswarm.manager.allocator.network_usage import present_networks
+from pyswarm.manager.operations.network_removal import current_use, listed, removed_network
 from pyswarm.manager.operations.networks import NetworkStep, configured, differing_fields, new_networks
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.routes.writes import as_requested
@@ -17,7 +17,7 @@ from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.networks import NetworkSpec
-from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Service
+from pyswarm.proto.model.objects import STACK_LABEL, Network
 from pyswarm.proto.model.spec import ServiceSpec
 
 
@@ -59,8 +59,8 @@ def check_keeps_networks(snapshot: Snapshot, stack: str, requested: Sequence[Ser
 def drop_networks(snapshot: Snapshot, networks: Iterable[Network]) -> list[NetworkStep]:
     """Remove networks, except those still in use. `snapshot` has the stack's services as they will be."""
     return [
-        NetworkStep(network, "kept", warnings=(f"network {network.spec.name} stays: it is in use by {users}",))
-        if (users := _users(snapshot, network))
+        NetworkStep(network, "kept", warnings=(f"network {network.spec.name} stays: it is in use by {use.users}",))
+        if (use := current_use(snapshot, network)) is not None
         else NetworkStep(network, "removed", removed_network(snapshot, network))
         for network in networks
     ]
@@ -82,16 +82,3 @@ def _unchanged(snapshot: Snapshot, network: Network, request: NetworkSpec) -> Ne
 
 def _without_stack(spec: NetworkSpec) -> NetworkSpec:
     return replace(spec, labels={key: value for key, value in spec.labels.items() if key != STACK_LABEL})
-
-
-def _users(snapshot: Snapshot, network: Network) -> str:
-    """Describe what stays on a network, or return "" if nothing does. Tasks whose service has left it do not count."""
-    if services := sorted(service.spec.name for service in snapshot.found_by(Service, "network", network.id)):
-        return listed("service", services)
-    if made := [each.spec.name for each in snapshot.found_by(Network, "base", name_key(network.spec.name))]:
-        return listed("network", made)
-    if standalone := [each.name for each in standalone_containers_on(snapshot, network.id)]:
-        return listed("container", standalone)
-    connected = (snapshot.task(each.container_id) for each in snapshot.found_by(Attachment, "network", network.id))
-    staying = [task for task in connected if task is not None and task.is_live and snapshot.service(task.service_id)]
-    return listed("task", [container_name(snapshot, task) for task in staying]) if staying else ""

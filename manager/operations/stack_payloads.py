@@ -9,7 +9,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec import Struct
 
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy, is_kept_with_volumes
-from pyswarm.manager.operations.secret_rotation import next_version, unused_versions, versions_of
+from pyswarm.manager.operations.payload_removal import unused_versions
+from pyswarm.manager.operations.secret_rotation import next_version, versions_of
 from pyswarm.manager.operations.secrets import (
     Payload,
     kind_of_payload,

@@ -15,11 +15,11 @@ from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.manager.operations.cluster_volumes import cluster_volume_steps
 from pyswarm.manager.operations.network_references import with_networks
 from pyswarm.manager.operations.networks import NetworkStep
+from pyswarm.manager.operations.payload_removal import remove_payload
 from pyswarm.manager.operations.secret_rotation import base_name
 from pyswarm.manager.operations.secrets import (
     kind_of_payload,
     payloads_of_stack,
-    remove_payload,
     with_preconditions,
     with_references,
 )

@@ -10,8 +10,10 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.caller import authorize_caller
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.api.networks import NetworksServicer
+from pyswarm.manager.ownership.volume_owners import record_owners
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import to_message
@@ -68,6 +70,8 @@ class AccessApi:
         self.store = Store()
         consensus, clock = SingleNodeConsensus(self.store), FakeClock()
         self.consensus = consensus
+        self._leaders_writer = Writer(consensus, self.store, clock=clock, entropy=SYSTEM_ENTROPY)
+        self._recorded_services: tuple[Service, ...] = ()
         self.writer = Writer(consensus, self.store, clock=clock, entropy=SYSTEM_ENTROPY, authorize=authorize_caller)
         parts = {"store": self.store, "writer": self.writer, "consensus": consensus, "entropy": SYSTEM_ENTROPY}
         self.control, self.networks = ControlServicer(clock=clock, **parts), NetworksServicer(**parts)
@@ -77,7 +81,7 @@ class AccessApi:
         api = cls()
         api.act_as(None)
         node = with_overlay(a_node("n1", version=0), routed=("192.168.1.0/24",))
-        await api.writer.write((Create(replace(a_cluster(version=0), format=3)), Create(node)))
+        await api.writer.write((Create(replace(a_cluster(version=0), format=FORMAT)), Create(node)))
         return api
 
     def act_as(self, spec: UserSpec | None) -> None:
@@ -85,6 +89,12 @@ class AccessApi:
             set_caller(Caller(is_local=True))
         else:
             set_caller(Caller(user_id=spec.name), find_user=lambda: User(spec.name, spec=spec))
+
+    async def record_volume_owners(self) -> None:
+        """Do what the leader does after services have changed."""
+        before, self._recorded_services = self._recorded_services, tuple(self.store.view.services())
+        if changes := record_owners(self.store.view, (*before, *self._recorded_services)).changes:
+            await self._leaders_writer.write(changes)
 
     def service(self, name: str) -> Service:
         service = self.store.view.service_by_name(name)

@@ -16,8 +16,9 @@ from pyswarm.manager.access.rights import rights_of
 from pyswarm.manager.access.scope import check_new_stack, check_scope
 from pyswarm.manager.access.view import view_of
 from pyswarm.manager.operations.nodes import keep_only_manager, remove_node, sync_manager_addresses
+from pyswarm.manager.operations.payload_removal import remove_payload
 from pyswarm.manager.operations.secret_rotation import prune_payloads, rotate_payload
-from pyswarm.manager.operations.secrets import create_payload, remove_payload
+from pyswarm.manager.operations.secrets import create_payload
 from pyswarm.manager.operations.services import (
     create_service,
     hold_update,

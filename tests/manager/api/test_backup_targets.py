@@ -14,8 +14,8 @@ from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.api.backup_targets import BackupTargetsServicer
 from pyswarm.manager.member.restore import restore
 from pyswarm.manager.operations import backup_targets as decide
+from pyswarm.manager.operations.payload_removal import remove_payload
 from pyswarm.manager.operations.secret_rotation import prune_payloads, rotate_payload
-from pyswarm.manager.operations.secrets import remove_payload
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import FORMAT

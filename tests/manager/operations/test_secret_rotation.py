@@ -6,8 +6,9 @@ from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.assignments import assignments_of
+from pyswarm.manager.operations.payload_removal import remove_payload
 from pyswarm.manager.operations.secret_rotation import Rotation, prune_payloads, rotate_payload
-from pyswarm.manager.operations.secrets import create_payload, newest_config, newest_secret, remove_payload
+from pyswarm.manager.operations.secrets import create_payload, newest_config, newest_secret
 from pyswarm.manager.operations.services import update_service
 from pyswarm.manager.operations.stacks import apply_stack
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument

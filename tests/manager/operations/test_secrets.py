@@ -7,7 +7,8 @@ from lib.builders import a_service_spec
 from lib.world import World
 
 from pyswarm.manager.operations import services, stacks
-from pyswarm.manager.operations.secrets import create_payload, relabel_payload, remove_payload
+from pyswarm.manager.operations.payload_removal import remove_payload
+from pyswarm.manager.operations.secrets import create_payload, relabel_payload
 from pyswarm.manager.store.changes import Expect
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.snapshot import Snapshot

@@ -8,7 +8,7 @@ from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.operations import services
-from pyswarm.manager.operations.secrets import remove_payload
+from pyswarm.manager.operations.payload_removal import remove_payload
 from pyswarm.manager.orchestrator.update_progress import slots_of_step
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.errors import FailedPrecondition

@@ -1,0 +1,63 @@
+"""Plan the removal of a secret or config, and find those that pruning may remove (pure).
+
+Only current users prevent a removal by name, as in SwarmKit (controlapi/secret.go, config.go). Pruning also keeps what
+a rollback would restore and what a task may still need.
+"""
+
+from collections.abc import Sequence
+
+from pyswarm.manager.operations.secrets import Payload, kind_of_payload
+from pyswarm.manager.ownership.dependents import Dependents
+from pyswarm.manager.ownership.references import Need
+from pyswarm.manager.routes.ownership import check_unmanaged, is_managed
+from pyswarm.manager.store.changes import Delete, Plan
+from pyswarm.manager.store.kinds import KIND_OF
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import FailedPrecondition, Reason
+from pyswarm.proto.model.objects import Object, Service
+from pyswarm.proto.model.spec import TaskSpec, payload_ids_of
+from pyswarm.proto.model.volumes import BackupTarget
+
+
+def remove_payload(snapshot: Snapshot, payload: Payload) -> Plan:
+    """Raises FailedPrecondition while anything uses it, such as a service, a route or a backup target."""
+    check_unmanaged(payload)
+    if holders := [dependent.holder for dependent in Dependents(snapshot).of(payload, Need.NOW)]:
+        raise _in_use(payload, holders)
+    delete = Delete(KIND_OF[type(payload)].name, payload.id, payload.version)
+    return Plan((delete,), why=f"{delete.kind} {payload.spec.name} was removed")
+
+
+def unused_versions(snapshot: Snapshot, candidates: Sequence[Payload]) -> list[Payload]:
+    dependents = Dependents(snapshot)
+    return [each for each in candidates if not is_managed(each.spec) and not any(dependents.of(each, Need.ROLLBACK))]
+
+
+def _in_use(payload: Payload, holders: Sequence[Object]) -> FailedPrecondition:
+    kind, name = kind_of_payload(payload.spec), payload.spec.name
+    services = {each.spec.name: each.spec.task_template for each in holders if isinstance(each, Service)}
+    if users := sorted(user for user, template in services.items() if payload.id in payload_ids_of(template)):
+        remedy = f"Take it out first: `pyswarm service update --{kind}-rm {name} {users[0]}`."
+        if payload.id in payload_ids_of(TaskSpec(companions=services[users[0]].companions)):
+            remedy = (
+                f"A sidecar or init container of {users[0]} uses it: take it out of the stack file, and deploy again."
+            )
+        return FailedPrecondition(
+            f"{kind} {name} is in use by the following services: {', '.join(users)}",
+            remedy=remedy,
+            reason=Reason.IN_USE_BY_SERVICES,
+        )
+    if services:
+        return FailedPrecondition(
+            f"secret {name} is in use by service {min(services)} as the certificate of a route",
+            remedy=f"Replace it with `pyswarm secret rotate`, or take it out of the routes of {min(services)}.",
+            reason=Reason.IN_USE_BY_SERVICES,
+        )
+    if isinstance(holder := holders[0], BackupTarget):
+        return FailedPrecondition(
+            f"secret {name} is in use by backup target {holder.id}",
+            remedy=f"Replace its content with `pyswarm secret rotate {holder.credentials_secret} FILE`, or remove the "
+            f"target first: `pyswarm volume target rm {holder.id}`.",
+        )
+    user = f"{KIND_OF[type(holder)].name} {holder.id}"
+    return FailedPrecondition(f"{kind} {name} is in use by {user}", remedy=f"Change or remove {user} first.")

@@ -1,0 +1,128 @@
+"""What each stored object refers to among secrets, configs, volumes and networks, and how much it needs them (pure).
+
+tests/manager/ownership/test_references.py walks the stored types, and fails for a reference that is not read here.
+"""
+
+from collections.abc import Iterator
+from enum import IntEnum
+from typing import Final, Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from pyswarm.manager.orchestrator.in_place import effective_template
+from pyswarm.manager.ownership.volume_names import VolumeUse, volumes_used
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Object, Revision, Service, Stack
+from pyswarm.proto.model.routes import HostCertificate
+from pyswarm.proto.model.spec import EndpointSpec, ServiceSpec, configs_of, containers_of, secrets_of
+from pyswarm.proto.model.volumes import BackupTarget, VolumeOperation
+
+Referent = Literal["secret", "config", "volume", "network"]
+
+
+class Need(IntEnum):
+    """A guard chooses the weakest need that it respects."""
+
+    ROLLBACK = 1
+    """Rolling a service or a stack back would use the object again."""
+    TASK = 2
+    """Tasks that have not ended use it."""
+    NOW = 3
+
+
+class Dependent(NamedTuple):
+    """A stored object that uses another. `spec` is the service that it describes, if it refers to it through one."""
+
+    holder: Object
+    need: Need
+    spec: ServiceSpec | None = None
+
+
+class Reference(NamedTuple):
+    """Without an `id`, the name of a secret or config means its newest version. `use` is set for a volume."""
+
+    dependent: Dependent
+    id: str = ""
+    name: str = ""
+    use: VolumeUse | None = None
+
+
+HOLDERS: Final[dict[Referent, tuple[type[Object], ...]]] = {
+    "secret": (Service, BackupTarget, HostCertificate, Stack, Revision),
+    "config": (Service, Stack, Revision),
+    "volume": (Service, VolumeOperation, Stack, Revision),
+    "network": (Network, Service, Attachment, Stack, Revision),
+}
+"""The stored types that can refer to each kind. Revisions come last, since their need depends on their tasks."""
+
+
+def references_in(snapshot: Snapshot, holder: Object, kind: Referent) -> Iterator[Reference]:
+    """Yield an object's references to objects of one kind."""
+    for dependent in _specs_in(snapshot, holder):
+        yield from _of_spec(dependent, kind)
+    now, later = Dependent(holder, Need.NOW), Dependent(holder, Need.ROLLBACK)
+    match holder, kind:
+        case Stack() as stack, "secret" | "config":
+            yield from (Reference(later, id) for id in stack.replaced_payloads)
+        case Stack() as stack, "network":
+            for spec in (*stack.networks, *stack.previous_networks):
+                yield from (Reference(later, name=name) for name in (spec.name, spec.config_from) if name)
+        case BackupTarget() as target, "secret" if target.credentials_secret:
+            yield Reference(now, name=target.credentials_secret)
+        case HostCertificate() as certificate, "secret" if certificate.secret_id:
+            yield Reference(now, certificate.secret_id)
+        case Network() as network, "network" if network.spec.config_from:
+            yield Reference(now, name=network.spec.config_from)
+        case Attachment() as attachment, "network":
+            yield Reference(now, attachment.network_id)
+        case VolumeOperation() as operation, "volume" if not operation.is_finished:
+            for each in operation.volumes:
+                yield Reference(now, name=each.name, use=VolumeUse(each.name, "", read_only=False))
+
+
+def certificate_names(spec: ServiceSpec) -> list[str]:
+    """Return the names of the secrets that a service's routes use as certificates."""
+    return sorted({route.certificate for route in spec.endpoint_spec.routes if route.certificate})
+
+
+def spec_of_revision(snapshot: Snapshot, revision: Revision) -> ServiceSpec:
+    """Return the service as the tasks of this revision run it.
+
+    A removed service's labels are gone. Its stack is then the one in its containers' labels, which a stack file sets.
+    """
+    service = snapshot.service(revision.service_id)
+    template, endpoint = effective_template(service, revision), EndpointSpec(ports=revision.ports)
+    if service is not None:
+        return replace(service.spec, task_template=template, endpoint_spec=endpoint)
+    stack = containers_of(template)[0].labels.get(STACK_LABEL)
+    labels = {} if stack is None else {STACK_LABEL: stack}
+    return ServiceSpec(revision.service_name, labels, template, endpoint_spec=endpoint)
+
+
+def _specs_in(snapshot: Snapshot, holder: Object) -> Iterator[Dependent]:
+    match holder:
+        case Service():
+            yield Dependent(holder, Need.NOW, holder.spec)
+            if holder.previous_spec is not None:
+                yield Dependent(holder, Need.ROLLBACK, holder.previous_spec)
+        case Stack():
+            # The next deploy makes the current specs the previous ones.
+            yield from (Dependent(holder, Need.ROLLBACK, spec) for spec in (*holder.services, *holder.previous))
+        case Revision():
+            yield Dependent(holder, Need.TASK, spec_of_revision(snapshot, holder))
+
+
+def _of_spec(dependent: Dependent, kind: Referent) -> Iterator[Reference]:
+    spec = dependent.spec
+    assert spec is not None
+    template = spec.task_template
+    match kind:
+        case "secret":
+            yield from (Reference(dependent, each.secret_id, each.secret_name) for each in secrets_of(template))
+            yield from (Reference(dependent, name=name) for name in certificate_names(spec))
+        case "config":
+            yield from (Reference(dependent, each.config_id, each.config_name) for each in configs_of(template))
+        case "volume":
+            yield from (Reference(dependent, name=use.name, use=use) for use in volumes_used(spec))
+        case "network":
+            yield from (Reference(dependent, each.network_id, each.network_name) for each in template.networks)

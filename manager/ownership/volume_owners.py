@@ -1,0 +1,176 @@
+"""Which stack owns a volume, and the records that remember it after its services are gone (pure).
+
+A volume belongs to the stack of the first service that mounts it for writing. The leader records that
+(leader/volume_owners.py). docs/decisions/204-ownership-and-dependents.md gives the reasons for the rules.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.manager.ownership.volume_names import VolumeUse, volumes_used
+from pyswarm.manager.scheduler.cluster_users import is_created
+from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
+from pyswarm.manager.store.formats import can_store
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import STACK_LABEL, Revision, Service, VolumeHome
+from pyswarm.proto.model.owners import VolumeOwner
+from pyswarm.proto.model.volumes import ManagedVolume
+
+GUESTS_MAX: Final = 32
+
+UNUSED_KEPT: Final = 5_000
+"""Records of volumes that their owner no longer mounts. Managers do not learn when a node deletes a volume."""
+
+
+class _Mounter(NamedTuple):
+    service: Service
+    use: VolumeUse
+
+    @property
+    def has_all(self) -> bool:
+        return not (self.use.read_only or self.use.subpath)
+
+
+# -- reading
+
+
+def recorded_owners(snapshot: Snapshot, name: str) -> list[VolumeOwner]:
+    """Return the record of exactly this name, or else those whose placeholders can make it."""
+    if (exact := snapshot.find(VolumeOwner, name)) is not None:
+        return [exact]
+    volume = _named(name)
+    prefixes = (volume.prefix[:length] for length in range(1, len(volume.prefix) + 1))
+    records = (each for prefix in prefixes for each in snapshot.found_by(VolumeOwner, "base", prefix))
+    return [each for each in records if _named(each.id).may_be(volume)]
+
+
+def owning_stacks(snapshot: Snapshot, name: str) -> set[str]:
+    """Return the stacks that a volume is known to belong to, "" for no stack; usually one or none."""
+    if records := recorded_owners(snapshot, name):
+        return {record.stack for record in records}
+    clusters = (each.cluster for each in snapshot.found_by(ManagedVolume, "volume", name))
+    return {cluster.labels[STACK_LABEL] for cluster in clusters if cluster and STACK_LABEL in cluster.labels}
+
+
+def possible_stacks(snapshot: Snapshot, name: str) -> set[str]:
+    """Return the stacks that can have left the data of a volume without a known owner; none if no data is known.
+
+    `a_b_data` can be from stack `a` or `a_b`. The name of the service that mounted it narrows that down, and a service
+    called `a_b` may have been outside any stack.
+    """
+    stacks = {name[:at] for at, character in enumerate(_named(name).prefix) if character == "_"}
+    if homes := snapshot.found_by(VolumeHome, "volume", name):
+        possible: set[str] = set()
+        for service_name in {home.id.rpartition(".")[0] for home in homes}:
+            fitting = {stack for stack in stacks if service_name.startswith(f"{stack}_")}
+            possible |= fitting if fitting and service_name not in stacks else {*fitting, ""}
+        return possible
+    records = snapshot.found_by(ManagedVolume, "volume", name)
+    return stacks if any(each.cluster is None or is_created(each) for each in records) else set()
+
+
+def known_names(snapshot: Snapshot) -> set[str]:
+    """Return the names of all volumes that have an owner or data. Some have placeholders."""
+    names = {each.id for each in snapshot.all(VolumeOwner)} | {each.name for each in snapshot.all(ManagedVolume)}
+    for home in snapshot.all(VolumeHome):
+        service_name, _, slot = home.id.rpartition(".")
+        values = slot_values(service_name) | {".Task.Slot": slot}
+        names.update(expand_placeholders(volume, values) for volume in home.volumes)
+    return names
+
+
+def _named(name: str) -> VolumeUse:
+    return VolumeUse(name, "", read_only=False)
+
+
+# -- recording
+
+
+def record_owners(snapshot: Snapshot, services: Iterable[Service]) -> Plan:
+    """Bring the records of the volumes up to date that these services mount, or mounted before they changed."""
+    if not can_store(snapshot, VolumeOwner.__name__):
+        return Plan()
+    touched: defaultdict[str, set[str]] = defaultdict(set)
+    for service in services:
+        for use in volumes_used(service.spec):
+            # A scope has only names with an underscore, so other volumes need no record.
+            if "_" in use.prefix and not _is_settled(snapshot, snapshot.find(VolumeOwner, use.name), service):
+                touched[use.name].add(service.id)
+    mounters = _Mounters(snapshot)
+    changes: list[Change] = []
+    for name, service_ids in sorted(touched.items()):
+        old = snapshot.find(VolumeOwner, name)
+        new = _decided(name, old, mounters.of(name, {*service_ids, old.service_id if old else ""}))
+        if new is not None and new != old:
+            changes.append(Create(new) if old is None else Update(new))
+    count, created = snapshot.count("owner"), sum(isinstance(change, Create) for change in changes)
+    if count // UNUSED_KEPT != (count + created) // UNUSED_KEPT:
+        changes += (each for each in _pruned(snapshot) if each.id not in touched)
+    return Plan(tuple(changes), why="the owners of volumes were recorded" if changes else "")
+
+
+def _is_settled(snapshot: Snapshot, record: VolumeOwner | None, service: Service) -> bool:
+    """Whether it is just one more service of the owner. Hundreds may share a volume."""
+    if record is None or record.service_id == service.id or record.stack != service.stack:
+        return False
+    return snapshot.service(record.service_id) is not None
+
+
+class _Mounters:
+    """Reads each service's mounts once."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self._by_service: dict[str, dict[str, list[_Mounter]]] = {}
+
+    def of(self, name: str, service_ids: set[str]) -> list[_Mounter]:
+        """Return the current mounts of a volume, oldest service first. The index lacks names that are Go templates."""
+        ids = service_ids | {each.service_id for each in self._snapshot.found_by(Revision, "volume", name)}
+        services = sorted(filter(None, map(self._snapshot.service, ids)), key=lambda each: (each.created_at, each.id))
+        return [mounter for service in services for mounter in self._of_service(service).get(name, ())]
+
+    def _of_service(self, service: Service) -> dict[str, list[_Mounter]]:
+        if service.id not in self._by_service:
+            by_name = self._by_service[service.id] = {}
+            for use in volumes_used(service.spec):
+                by_name.setdefault(use.name, []).append(_Mounter(service, use))
+        return self._by_service[service.id]
+
+
+def _decided(name: str, record: VolumeOwner | None, mounters: Sequence[_Mounter]) -> VolumeOwner | None:
+    writers = [each for each in mounters if not each.use.read_only]
+    if record is None:
+        if not writers:
+            return None
+        record = VolumeOwner(name, stack=writers[0].service.stack)
+    is_left = not any(each.service.stack == record.stack for each in writers)
+    if is_left and (heirs := [each.service for each in writers if _inherits(each, record)]):
+        record = replace(record, stack=heirs[0].stack, guests=())
+    own = [each for each in writers if each.service.stack == record.stack]
+    others = {each.service.spec.name for each in mounters if each.service.stack != record.stack}
+    guests = others if any(each.has_all for each in own) else others.intersection(record.guests)
+    return replace(record, service_id=own[0].service.id if own else "", guests=tuple(sorted(guests)[:GUESTS_MAX]))
+
+
+def _inherits(mounter: _Mounter, record: VolumeOwner) -> bool:
+    """A volume follows its service to another stack, or is handed to the stack that it is named after."""
+    stack = mounter.service.stack
+    is_named_after = bool(stack) and record.id.startswith(f"{stack}_")
+    return mounter.service.id == record.service_id or (is_named_after and mounter.has_all)
+
+
+def _pruned(snapshot: Snapshot) -> Iterator[Delete]:
+    """Forget first what a volume's name says anyway. Pruning only well above the limit keeps the scans rare."""
+    unused = [
+        record
+        for record in snapshot.all(VolumeOwner)
+        if snapshot.service(record.service_id) is None and not snapshot.ids_by(ManagedVolume, "volume", record.id)
+    ]
+    if len(unused) > UNUSED_KEPT * 3 // 2:
+        unused.sort(key=lambda each: (not each.id.startswith(f"{each.stack}_"), "_" in each.stack, each.updated_at))
+        yield from (Delete("owner", record.id, record.version) for record in unused[:-UNUSED_KEPT])
