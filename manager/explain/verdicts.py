@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, required_features
+from pyswarm.common.rules.constraints import matches
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.silent_nodes import SILENT_REMEDY, is_silent
 from pyswarm.common.specs.cluster_volumes import INSTALL_REMEDY
@@ -40,7 +41,7 @@ from pyswarm.manager.scheduler.writers import exclusive_mount_remedy
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.network_support import ENGINE_NO_OVERLAY, NO_ENCRYPTION, TOO_OLD
 from pyswarm.manager.tasks.node_support import CLUSTER_IMAGES, is_fixed_by_upgrade
-from pyswarm.manager.tasks.placement import is_lost, matches
+from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import Node, Revision
 from pyswarm.proto.model.resources import WINDOWS, platform_text

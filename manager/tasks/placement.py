@@ -4,11 +4,10 @@ Used by the orchestrators (is a task lost, is a node eligible) and by the schedu
 disagree.
 """
 
-import ipaddress
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from pyswarm.common.specs.constraint import Constraint, parse_constraint
+from pyswarm.common.rules.constraints import satisfies as satisfies
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import cannot_have_started
 from pyswarm.proto.model.objects import Node, Task
@@ -72,47 +71,3 @@ def reason_to_leave(task: Task, node: Node | None, placement: Placement) -> str:
     if is_drained(node):
         return f"{subject} is drained {at}"
     return f"{subject} no longer meets the placement constraints {at}"
-
-
-def satisfies(node: Node, constraints: Sequence[str]) -> bool:
-    return not constraints or all(matches(node, parse_constraint(text)) for text in constraints)
-
-
-def matches(node: Node, constraint: Constraint) -> bool:
-    """Whether a node meets one constraint. Values compare without case; a missing label equals the empty string."""
-    return _equals(node, constraint) is constraint.is_equal
-
-
-def _equals(node: Node, constraint: Constraint) -> bool:
-    key, wanted = constraint.key, constraint.value
-    if key == "node.ip":
-        return _address_in(node.status.addr, wanted)
-    if key.startswith("node.labels."):
-        value = node.spec.labels.get(constraint.label or "", "")
-    elif key.startswith("engine.labels."):
-        value = node.description.engine_labels.get(constraint.label or "", "")
-    elif key == "node.platform.arch":
-        return normal_architecture(node.description.platform.architecture) == normal_architecture(wanted)
-    else:
-        value = {
-            "node.id": node.id,
-            "node.hostname": node.description.hostname,
-            "node.role": node.role.name,
-            "node.platform.os": node.description.platform.os,
-        }[key]
-    return value.casefold() == wanted.casefold()
-
-
-def _address_in(address: str, network: str) -> bool:
-    try:
-        return ipaddress.ip_address(address) in ipaddress.ip_network(network, strict=False)
-    except ValueError:
-        return False
-
-
-_ARCHITECTURES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64"}
-
-
-def normal_architecture(name: str) -> str:
-    """Normalize an architecture name: uname reports x86_64 and aarch64 where images use amd64 and arm64."""
-    return _ARCHITECTURES.get(name.lower(), name.lower())

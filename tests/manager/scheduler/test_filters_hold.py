@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
+from pyswarm.common.rules.constraints import matches
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.placement import matches
 from pyswarm.proto.model.objects import Node, Object, Revision, Service, Task
 from pyswarm.proto.model.states import Availability, NodeState, PlacementStrategy, TaskState
 

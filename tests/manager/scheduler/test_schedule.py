@@ -7,13 +7,13 @@ import pytest
 from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
+from pyswarm.common.rules.constraints import matches
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.manager.scheduler import least_loaded as module
 from pyswarm.manager.scheduler.least_loaded import WIDE_NODES
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.placement import matches
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.states import Availability, NodeState, PublishMode, TaskState
