@@ -29,6 +29,7 @@ from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_nodes
+from pyswarm.cli.view.node_changes import stranded_service_warnings
 from pyswarm.cli.view.nodes import node_columns, node_pretty, node_row, node_warnings
 from pyswarm.common.docker_api.cluster.node_json import node_json
 from pyswarm.proto.errors import NotFound, SwarmError
@@ -41,6 +42,7 @@ _CHOICES = {"role": ("worker", "manager"), "membership": ("accepted", "pending")
 _LAZY = {
     "stats": Lazy("pyswarm.cli.commands.usage:node_stats", "Display the resource usage of all or the named nodes.")
 }
+_detach_option = click.option("-d", "--detach", is_flag=True, help="Exit without waiting for the role to take effect")
 
 
 @click.group(cls=CommandGroup, lazy=_LAZY, help="Manage the cluster's nodes.")
@@ -176,7 +178,10 @@ def update(
 
     async def write() -> None:
         async with connect(settings) as client:
+            connected_id = "" if role is None else (await client.info()).node_id
             updated_node = await _change(client, name, changed)
+            if role is not None:
+                echo_each_failure(list((await _wait_for_role(client, [updated_node], role, connected_id)).values()))
             if wait:
                 with continues_in_background():
                     await wait_until_drained(client, updated_node.id, notify=echo_stderr)
@@ -185,18 +190,20 @@ def update(
     click.echo(name)
 
 
-@node.command(help="Promote one or more nodes to manager.")
+@node.command(help="Promote one or more nodes to manager, and wait up to 20 s until they have joined the managers.")
+@_detach_option
 @click.argument("names", metavar="NODE...", nargs=-1, required=True)
 @pass_settings
-def promote(settings: Settings, names: Sequence[str]) -> None:
-    _set_role(settings, names, Role.MANAGER)
+def promote(settings: Settings, detach: bool, names: Sequence[str]) -> None:
+    _set_role(settings, names, Role.MANAGER, detach=detach)
 
 
-@node.command(help="Demote one or more nodes from manager.")
+@node.command(help="Demote one or more nodes from manager, and wait up to 20 s until they have left the managers.")
+@_detach_option
 @click.argument("names", metavar="NODE...", nargs=-1, required=True)
 @pass_settings
-def demote(settings: Settings, names: Sequence[str]) -> None:
-    _set_role(settings, names, Role.WORKER)
+def demote(settings: Settings, detach: bool, names: Sequence[str]) -> None:
+    _set_role(settings, names, Role.WORKER, detach=detach)
 
 
 @node.command("rm", help="Remove one or more nodes that have left the cluster, and revoke their certificates.")
@@ -216,33 +223,47 @@ def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
     echo_each_failure(run(remove_all()))
 
 
-def _set_role(settings: Settings, names: Sequence[str], role: Role) -> None:
-    async def write() -> list[SwarmError]:
+def _set_role(settings: Settings, names: Sequence[str], role: Role, *, detach: bool) -> None:
+    from pyswarm.cli.commands.following import run_and_follow
+
+    async def write() -> None:
         async with connect(settings) as client:
 
-            async def write_one(name: str) -> None:
-                click.echo(await _change_role(client, name, role))
+            async def write_one(name: str) -> tuple[str, Node]:
+                return name, await _change(client, name, lambda spec: replace(spec, role=role))
 
-            ordered = await _connected_manager_last(client, names) if role is Role.WORKER else names
-            return await collect_failures(ordered, write_one)
+            connected = await client.node("self")
+            ordered = _connected_manager_last(connected, names) if role is Role.WORKER else names
+            written, failures = await run_for_each(ordered, write_one)
+            errors = {} if detach else await _wait_for_role(client, [node for _, node in written], role, connected.id)
+        for name, before in written:
+            if before.id not in errors:
+                click.echo(_role_message(name, before, role))
+        echo_each_failure([*failures, *errors.values()])
 
-    echo_each_failure(run(write()))
+    run_and_follow(write(), status_command="pyswarm node ls")
 
 
-async def _connected_manager_last(client: ControlClient, names: Sequence[str]) -> Sequence[str]:
+async def _wait_for_role(
+    client: ControlClient, nodes: Sequence[Node], role: Role, connected_id: str
+) -> dict[str, SwarmError]:
+    from pyswarm.cli.commands.following import continues_in_background
+    from pyswarm.cli.commands.node_roles import wait_for_roles
+
+    changed = [replace(node, spec=replace(node.spec, role=role)) for node in nodes]
+    is_leaving = role is Role.WORKER and any(node.id == connected_id for node in nodes)
+    with continues_in_background():
+        return await wait_for_roles(client, changed, is_leaving=is_leaving)
+
+
+def _connected_manager_last(connected: Node, names: Sequence[str]) -> Sequence[str]:
     """Sort the connected manager last: once demoted, it no longer serves requests."""
-    if len(names) < 2:
-        return names
-    connected = await client.node("self")
     return sorted(names, key=lambda name: name in ("self", connected.id, connected.description.hostname))
 
 
-async def _change_role(client: ControlClient, name: str, role: Role) -> str:
-    """Set the role and return the message to print."""
-    word = role.name.lower()
-    before = await _change(client, name, lambda spec: replace(spec, role=role))
+def _role_message(name: str, before: Node, role: Role) -> str:
     if before.spec.role is role:
-        return f"Node {name} is already a {word}."
+        return f"Node {name} is already a {role.name.lower()}."
     return (
         f"Node {name} promoted to a manager in the swarm."
         if role is Role.MANAGER
@@ -256,7 +277,11 @@ async def _change(client: ControlClient, name: str, change: Callable[[NodeSpec],
     async def write(current: Node) -> Node:
         spec = change(current.spec)
         if spec != current.spec:
+            # Read first: a demoted manager soon stops answering.
+            listed = await client.tasks(node_ids=[current.id])
+            nodes = await client.nodes() if listed.tasks else ()
             await client.update_node(current, spec)
+            echo_warnings(stranded_service_warnings(current, spec, listed, nodes))
         return current
 
     return await update_with_retry(lambda: client.node(name), write)

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from pyswarm.cli.view.node_changes import pending_role_change
 from pyswarm.cli.view.pretty import Field, render_fields, rfc3339
 from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
@@ -114,13 +115,14 @@ def node_fields(node: Node) -> list[Field]:
 
 
 def node_warnings(nodes: Sequence[Node]) -> list[str]:
-    """Return held evictions, and the first few conditions and network problems (of ready nodes), with remedies."""
+    """Return held evictions, and the first few conditions, network problems (of ready nodes) and role changes."""
     ready = [node for node in nodes if node.status.state is NodeState.READY]
     warnings = silent_node_warnings(nodes)
     warnings += [
         f"{node.description.hostname}: {each.with_remedy}" for node in nodes for each in node.status.conditions
     ]
     warnings += [f"{node.description.hostname}: {text}" for node in ready for text in network_problems(node)]
+    warnings += filter(None, map(pending_role_change, nodes))
     more = len(warnings) - _WARNINGS_SHOWN
     return (
         warnings

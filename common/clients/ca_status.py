@@ -13,12 +13,15 @@ TIMEOUT_SECONDS: Final = 5.0
 async def external_ca_warnings(channel: Any) -> list[str]:
     """Return a warning for each external CA that fails. `channel` leads to a manager."""
     try:
-        response = await ca_pb2_grpc.CAStatusStub(channel).CheckExternalCAs(
-            pb.CheckExternalCAsRequest(), timeout=TIMEOUT_SECONDS
-        )
+        statuses = await external_ca_statuses(channel)
     except SwarmError as error:
         return [f"failed to check the external CAs: {error.message}"]
-    return warnings_of(response.external_cas)
+    return warnings_of(statuses)
+
+
+async def external_ca_statuses(channel: Any) -> Sequence[pb.ExternalCAStatus]:
+    stub = ca_pb2_grpc.CAStatusStub(channel)
+    return list((await stub.CheckExternalCAs(pb.CheckExternalCAsRequest(), timeout=TIMEOUT_SECONDS)).external_cas)
 
 
 def warnings_of(statuses: Sequence[pb.ExternalCAStatus]) -> list[str]:

@@ -335,7 +335,7 @@ def test_each_procedure_reports_a_full_disk_and_works_once_space_is_freed(site: 
     here.until(lambda: bool(here.pyswarm("node", "update", "--advertise-addr", m1.address, "self")), "m1 to move back")
     here.until_ready("m1", "w1")
     with here.full_disk("w1"):
-        here.do("m1", "node", "promote", "w1")
+        here.do("m1", "node", "promote", "--detach", "w1")
     here.until(lambda: "2 of 2 managers" in here.pyswarm("raft", "status", on="m1"), "w1 to be a manager", 120)
 
     w1.partition()
@@ -379,7 +379,7 @@ def test_managers_are_locked_renewed_and_replaced_while_one_has_a_full_disk(site
     with here.full_disk("m3"):  # as for a disk that was set back
         here.do("m1", "node", "demote", "m3")
         here.until(lambda: "2 of 2 managers" in here.pyswarm("raft", "status"), "m3 to be out")
-        here.do("m1", "node", "promote", "m3")
+        here.do("m1", "node", "promote", "--detach", "m3")
     until_all_take_part()
     with here.full_disk("m3"):  # as for a manager that is lost for good
         here.do("m1", "node", "demote", "m3")

@@ -7,10 +7,11 @@ import pytest
 from lib.builders import a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
+from pyswarm.cli.commands import node_roles
 from pyswarm.proto.model.objects import ManagerStatus, NodeDescription
 from pyswarm.proto.model.states import Availability, NodeState, Reachability, Role
+from pyswarm.proto.v1 import ca_pb2, types_pb2
 from pyswarm.proto.v1 import control_pb2 as pb
-from pyswarm.proto.v1 import types_pb2
 
 
 @pytest.fixture
@@ -169,6 +170,82 @@ def test_promote_and_demote_print_what_they_did(pyswarm: Any, nodes: Any) -> Non
     assert nodes.last_request(pb.UpdateNodeRequest).spec.role == types_pb2.MANAGER
     assert pyswarm.ok("node", "promote", "w1") == "Node w1 is already a manager.\n"
     assert pyswarm.ok("node", "demote", "w1") == "Manager w1 demoted in the swarm.\n"
+
+
+@pytest.fixture
+def held(nodes: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """No role changes, and the commands give up at once. Worker w2 is ready."""
+    monkeypatch.setattr(node_roles, "WAIT_SECONDS", 0.0)
+    nodes.holds_role_changes = True
+    nodes.add(a_node("n4", hostname="w2"))
+    return nodes
+
+
+def report_cas(monkeypatch: pytest.MonkeyPatch, *problems: str) -> None:
+    async def statuses(_channel: Any) -> list[ca_pb2.ExternalCAStatus]:
+        return [ca_pb2.ExternalCAStatus(url="https://ca", problem=problem) for problem in problems]
+
+    monkeypatch.setattr(node_roles, "external_ca_statuses", statuses)
+
+
+@pytest.mark.parametrize("words", [("promote",), ("update", "--role=manager")])
+def test_a_promotion_fails_while_no_ca_can_sign(pyswarm: Any, held: Any, monkeypatch: Any, words: Any) -> None:
+    report_cas(monkeypatch, "is unreachable")
+    for _ in range(2):
+        result = pyswarm.run("node", *words, "w2")
+        assert (result.status, result.out) == (1, "")
+        assert "w2 is not a manager yet: the external CA https://ca is unreachable" in result.err
+    assert "w2 is not a manager yet" in pyswarm.run("node", "ls").err
+
+
+def test_a_promotion_of_a_node_that_is_down_fails_unless_it_is_detached(pyswarm: Any, held: Any) -> None:
+    assert "w1 is not a manager yet: it is down" in pyswarm.fails("node", "promote", "w1")
+    assert pyswarm.ok("node", "promote", "--detach", "w1") == "Node w1 is already a manager.\n"
+
+
+@pytest.mark.parametrize(("verb", "name", "text"), [("promote", "w2", "manager"), ("demote", "m2", "worker")])
+def test_a_role_change_that_is_only_slow_ends_with_a_warning(
+    pyswarm: Any, held: Any, monkeypatch: Any, verb: str, name: str, text: str
+) -> None:
+    report_cas(monkeypatch, "is unreachable", "")
+    result = pyswarm.run("node", verb, name)
+    assert (result.status, f"{verb}d" in result.out) == (0, True)
+    assert f"{name} is not a {text} yet" in result.err
+
+
+def test_a_promotion_returns_when_the_node_has_joined(pyswarm: Any, nodes: Any, monkeypatch: Any) -> None:
+    nodes.holds_role_changes = True
+    polls = []
+
+    async def join_at_the_third_poll(_seconds: float) -> None:
+        polls.append(nodes.nodes["n3"])
+        status = ManagerStatus("r3") if len(polls) == 3 else None
+        nodes.add(replace(polls[-1], role=Role.MANAGER, manager_status=status))
+
+    monkeypatch.setattr(node_roles, "sleep", join_at_the_third_poll)
+    result = pyswarm.run("node", "promote", "w1")
+    assert (result.status, result.err, len(polls)) == (0, "", 3)
+
+
+@pytest.mark.parametrize(
+    ("constraint", "words", "is_stranded"),
+    [
+        ("node.labels.zone==a", "update --label-rm zone m1", True),
+        ("node.labels.zone==a", "update --label-add zone=b m1", True),
+        ("node.labels.zone==a", "update --availability drain m1", True),
+        ("node.labels.zone==a", "update --availability pause m1", False),
+        ("node.labels.zone==a", "update --label-add disk=ssd m1", False),
+        ("node.role==manager", "demote m1", False),
+        ("node.role==manager", "demote m2 m1", True),
+    ],
+)
+def test_a_change_that_leaves_a_service_without_a_node_is_warned_of(
+    pyswarm: Any, nodes: Any, constraint: str, words: str, is_stranded: bool
+) -> None:
+    service = a_service("db", constraints=(constraint,))
+    nodes.add(service, a_revision(service), a_task(service=service, node="n1"))
+    result = pyswarm.run("node", *words.split())
+    assert (result.status, "service db has no other node" in result.err) == (0, is_stranded)
 
 
 def test_rm_continues_after_an_error_and_then_fails(pyswarm: Any, nodes: Any) -> None:

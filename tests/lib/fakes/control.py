@@ -26,6 +26,7 @@ from pyswarm.proto.model.objects import (
     Cluster,
     Config,
     JoinTokens,
+    ManagerStatus,
     Network,
     Node,
     Revision,
@@ -36,7 +37,7 @@ from pyswarm.proto.model.objects import (
     revision_id,
 )
 from pyswarm.proto.model.spec import ClusterSpec, ConfigSpec, NodeSpec, SecretSpec, ServiceSpec
-from pyswarm.proto.model.states import Role, UpdateState
+from pyswarm.proto.model.states import Reachability, Role, UpdateState
 from pyswarm.proto.rpc.server import serve_unix
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, networks_pb2, networks_pb2_grpc, types_pb2
@@ -46,6 +47,7 @@ Step = Callable[["FakeControl"], None]
 
 class FakeControl(control_pb2_grpc.ControlServicer):
     def __init__(self) -> None:
+        self.holds_role_changes = False
         self.cluster = Cluster(
             "cluster1", root_ca=RootCA(join_tokens=JoinTokens("SWMTKN-1-d-worker", "SWMTKN-1-d-manager"))
         )
@@ -127,6 +129,9 @@ class FakeControl(control_pb2_grpc.ControlServicer):
     async def UpdateNode(self, request: pb.UpdateNodeRequest, context: Any) -> types_pb2.Node:
         self.requests.append(request)
         node = replace(self._node(request.id), spec=from_message(request.spec, NodeSpec))
+        if node.spec.role is not node.role and not self.holds_role_changes:
+            status = ManagerStatus(node.id, reachability=Reachability.REACHABLE)
+            node = replace(node, role=node.spec.role, manager_status=status if node.spec.role is Role.MANAGER else None)
         self.nodes[node.id] = node
         return to_message(node, types_pb2.Node)
 

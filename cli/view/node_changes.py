@@ -1,0 +1,62 @@
+"""What a change of a node's spec has yet to achieve, and which services it leaves without a node (pure)."""
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from pyswarm.cli.records import TaskList
+from pyswarm.common.rules.constraints import satisfies
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.spec import NodeSpec
+from pyswarm.proto.model.states import Availability, NodeState, Role, TaskState
+
+
+def pending_role_change(node: Node) -> str:
+    """Return what the node's role waits for, with a remedy; "" if it has the role in its spec."""
+    name = node_name(node)
+    if node.spec.role is Role.MANAGER and node.manager_status is None:
+        return (
+            f"{name} is not a manager yet: it has to get its certificate, copy the cluster's state and join the "
+            f"others. Run `pyswarm info` on a manager and on {name} for the cause."
+        )
+    if node.spec.role is Role.WORKER and node.role is Role.MANAGER:
+        return (
+            f"{name} is not a worker yet: the leader has to remove it from the managers. "
+            "`pyswarm raft status` shows whether they can make changes."
+        )
+    return ""
+
+
+def stranded_service_warnings(node: Node, spec: NodeSpec, listed: TaskList, nodes: Sequence[Node]) -> Iterator[str]:
+    """Yield a warning for each service whose task the new spec stops, and that no other active node can run.
+
+    `listed` has the node's tasks. Resources and volumes can keep further services from running elsewhere.
+    """
+    changed, name = _with_spec(node, spec), node_name(node)
+    others = [
+        _with_spec(each, each.spec)
+        for each in nodes
+        if each.id != node.id and each.spec.availability is Availability.ACTIVE and each.status.state is NodeState.READY
+    ]
+    running_ids = {task.service_id for task in listed.tasks if task.is_live and task.state is TaskState.RUNNING}
+    services = [service.spec for id, service in listed.services.items() if id in running_ids]
+    for service in sorted(services, key=lambda each: each.name):
+        constraints = service.task_template.placement.constraints
+        if spec.availability is Availability.DRAIN and node.spec.availability is not Availability.DRAIN:
+            cause = f"{name} is drained"
+        elif satisfies(node, constraints) and not satisfies(changed, constraints):
+            cause = f"{name} no longer meets its constraints"
+        else:
+            continue
+        if not any(satisfies(each, constraints) for each in others):
+            needs = f" that meets {', '.join(constraints)}" if constraints else ""
+            yield (
+                f"service {service.name} has no other node, and stops because {cause}. "
+                f"Undo this change, or make another node available{needs}."
+            )
+
+
+def _with_spec(node: Node, spec: NodeSpec) -> Node:
+    """Return the node as it is once the spec's role has taken effect."""
+    return replace(node, spec=spec, role=spec.role or node.role)
