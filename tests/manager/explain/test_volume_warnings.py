@@ -45,7 +45,9 @@ def test_possible_overlaps_are_named(spec: ServiceSpec, words: str):
         mounting(exclusive(LOCAL), update=START_FIRST),
         mounting(exclusive(NFS)),
         mounting(read_only(NFS), replicas=3, update=START_FIRST),
-        mounting(replace(LOCAL, source=""), replicas=3, update=START_FIRST),
+        mounting(replace(LOCAL, source=""), job=ReplicatedJob()),
+        mounting(read_only(replace(LOCAL, source=""))),
+        mounting(replace(NFS, source="")),
         mounting(replace(LOCAL, source="pg-{{.Task.Slot}}"), replicas=3),
         mounting(replace(LOCAL, source="pg-{{.Task.ID}}"), replicas=3, update=START_FIRST),
         mounting(replace(BIND, source="/var/run/docker.sock"), replicas=3, update=START_FIRST),
@@ -81,3 +83,14 @@ def test_making_a_mount_exclusive_on_an_older_agent_is_warned_of():
     world.run(mounting(LOCAL))
     (warning,) = world.warnings(mounting(exclusive(LOCAL)))
     assert "the agent of node n1 is too old" in warning
+
+
+def test_anonymous_volumes_get_one_warning_whose_remedy_saves_the_present_data_first():
+    spec = mounting(*(replace(LOCAL, source="", target=path) for path in ("/data", "/log")), update=START_FIRST)
+    world = VolumeWorld()
+    (warning,) = world.warnings(spec)
+    assert "anonymous volumes at /data, /log" in warning
+    assert ("starts empty" in warning, "NAME:/data" in warning, "service cp" in warning) == (True, True, False)
+    world.run(spec)
+    (warning,) = world.warnings(spec)
+    assert warning.index("pyswarm service cp db:/data") < warning.index("NAME:/data")
