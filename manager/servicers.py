@@ -141,7 +141,7 @@ def build_servicers(
         lambda s: layers_pb2_grpc.add_ClusterImagesServicer_to_server(images, s),
         lambda s: networks_pb2_grpc.add_NetworksServicer_to_server(networks, s),
         lambda s: logs_pb2_grpc.add_LogsServicer_to_server(LogsServicer(broker, engine), s),
-        lambda s: needs_pb2_grpc.add_NeedsServicer_to_server(NeedsServicer(store, broker.questions), s),
+        lambda s: needs_pb2_grpc.add_NeedsServicer_to_server(NeedsServicer(store, broker.questions, pools), s),
         lambda s: raft_pb2_grpc.add_RaftMembershipServicer_to_server(membership, s),
         lambda s: raft_pb2_grpc.add_RaftOperationsServicer_to_server(operations, s),
         lambda s: root_rotation_pb2_grpc.add_RootRotationsServicer_to_server(rotations, s),

@@ -14,6 +14,7 @@ from typing import TypeVar
 
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.layout import UNFINISHED, VolumeDirectory, delete_tree, subvolumes_below
+from pyswarm.agent_runtime.pool.sizing import PoolSpace
 from pyswarm.agent_runtime.pool.storage import PoolStorage
 from pyswarm.agent_runtime.pool.usage import reserved_bytes, volume_reports
 from pyswarm.agent_runtime.threads import run_in
@@ -206,13 +207,12 @@ class Pool:
     def _directories(self) -> list[VolumeDirectory]:
         return [VolumeDirectory(path) for path in sorted((self.root / "volumes").iterdir())]
 
-    def _available_bytes(self) -> int:
-        space = self.storage.space()
+    def _available_bytes(self, space: PoolSpace) -> int:
         return max(0, space.free_bytes + space.growable_bytes - self._reserved_bytes)
 
     def _ensure_space(self, extra_bytes: int) -> None:
         # Checked first, because the pool never shrinks.
-        if extra_bytes and (available_bytes := self._available_bytes()) < extra_bytes:
+        if extra_bytes and (available_bytes := self._available_bytes(self.storage.space())) < extra_bytes:
             raise ResourceExhausted(
                 f"not enough space in the volume pool {self.root}: "
                 f"{human.size(extra_bytes)} needed, {human.size(available_bytes)} available",
@@ -226,7 +226,13 @@ class Pool:
                 f"the volume pool {self.root} has become read-only",
                 remedy="See `dmesg` on that node for the disk error, repair the disk, and reboot.",
             )
-        return pb.PoolReport(volumes=volume_reports(self._directories()), available_bytes=self._available_bytes())
+        space = self.storage.space()
+        return pb.PoolReport(
+            volumes=volume_reports(self._directories()),
+            available_bytes=self._available_bytes(space),
+            capacity_bytes=space.size_bytes + space.growable_bytes,
+            used_bytes=space.size_bytes - space.free_bytes,
+        )
 
 
 async def _repeat(check: Callable[[], Awaitable[None]], interval_seconds: float) -> None:

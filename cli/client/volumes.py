@@ -32,6 +32,11 @@ class VolumesClient:
         request = pb.ListManagedVolumesRequest(name=name, with_backups=with_backups)
         return volume_reports(await _call(self._stub.ListManagedVolumes, request))
 
+    async def pools(self) -> tuple[list[pb.PoolStatus], list[VolumeReport]]:
+        """Return the nodes' pools, and the volumes at the same moment."""
+        response = await _call(self._stub.ListManagedVolumes, pb.ListManagedVolumesRequest())
+        return list(response.pools), volume_reports(response)
+
     async def set_policy(
         self, name: str, *, node: str, target: str | None, schedule: str | None, keep: str | None, is_live: bool | None
     ) -> ManagedVolume:

@@ -22,6 +22,7 @@ from pyswarm.cli.view.node_storage import (
     node_volume_rows,
     with_managed_volumes,
 )
+from pyswarm.cli.view.retained_copies import copy_totals, old_copy_warnings
 from pyswarm.cli.view.table import natural, render_list
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
@@ -55,6 +56,10 @@ def list_volumes_of_nodes(settings: Settings, filter_texts: Sequence[str], *, fo
         reports = [report for report in reports if report.volume.node_id in selected]
     rows = with_managed_volumes(rows, reports, node_names, filters, now=SYSTEM_CLOCK.now())
     echo_list(rows, NODE_VOLUME_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
+    if not (quiet or format_):
+        listed = {(row["Name"], row["NodeID"]) for row in rows}
+        reports = [report for report in reports if (report.volume.name, report.volume.node_id) in listed]
+        echo_warnings(old_copy_warnings(reports, now=SYSTEM_CLOCK.now()))
     _fail_if_incomplete(answers)
 
 
@@ -62,7 +67,9 @@ def show_disk_usage_of_nodes(settings: Settings, filter_texts: Sequence[str], *,
     filters = parse_filters(filter_texts, ("node", "type"), choices={"type": TYPES})
     render_list([], NODE_TOTALS_COLUMNS, format_=format_)
     answers = run(_query(settings, filters, totals=True))
-    echo_list(node_totals_rows(answers.reports, filters), NODE_TOTALS_COLUMNS, format_=format_, quiet=False)
+    reports, _ = run(_managed_volumes(settings))
+    rows = node_totals_rows(answers.reports, filters, copy_totals(reports))
+    echo_list(rows, NODE_TOTALS_COLUMNS, format_=format_, quiet=False)
     _fail_if_incomplete(answers)
 
 

@@ -4,10 +4,10 @@ from collections.abc import Iterator, Sequence
 
 from pyswarm.cli.doctor.facts import Finding, Pool
 from pyswarm.cli.view.backup_problems import BackupOverview, backup_problems
-from pyswarm.common.values.human import size
+from pyswarm.cli.view.retained_copies import copies_notice
 
 
-def backup_findings(overview: BackupOverview) -> Iterator[Finding]:
+def backup_findings(overview: BackupOverview, *, now: float) -> Iterator[Finding]:
     problems = list(backup_problems(overview))
     for problem in problems:
         subject = f"volume {problem.name} on {problem.node}" if problem.node else f"backup target {problem.name}"
@@ -17,16 +17,8 @@ def backup_findings(overview: BackupOverview) -> Iterator[Finding]:
         scheduled = sum(bool(report.volume.policy.target) for report in overview.volumes)
         yield Finding("backups", "ok", f"no backup is overdue or has failed; volumes with a schedule: {scheduled}")
     for report in overview.volumes:
-        if copies := [copy for copy in report.retained_copies if not (copy.expires_at or copy.is_diverged)]:
-            name, total_bytes = report.volume.name, sum(copy.size_bytes for copy in copies)
-            nodes = ", ".join(sorted({copy.node_name or copy.node_id for copy in copies}))
-            count = "a retained copy" if len(copies) == 1 else f"{len(copies)} retained copies"
-            yield Finding(
-                "copies",
-                "note",
-                f"volume {name} has {count} on {nodes}" + (f" ({size(total_bytes)})" if total_bytes else ""),
-                f"`pyswarm volume history {name}` lists the copies, and `pyswarm volume discard` deletes one.",
-            )
+        if notice := copies_notice(report, now=now):
+            yield Finding("copies", "warning" if notice.is_old else "note", notice.message, notice.remedy)
 
 
 def cluster_volume_findings(overview: BackupOverview, nodes_without_btrfs: Sequence[str]) -> Iterator[Finding]:
@@ -50,10 +42,16 @@ def cluster_volume_findings(overview: BackupOverview, nodes_without_btrfs: Seque
 
 
 def pool_findings(pool: Pool) -> Iterator[Finding]:
+    if shortage := pool.volumes and pool.usage.shortage():
+        remedy = (
+            "Writes to all its volumes fail when it is full. Free space on this node's disk, or enlarge it. "
+            "On a manager, `pyswarm volume ls --pools` shows which nodes have room for `pyswarm volume move`."
+        )
+        yield Finding("pool", "warning", f"this node's pool for cluster volumes {shortage}", remedy)
     if pool.error:
         yield Finding("pool", "warning", "this node's pool for cluster volumes cannot be used", pool.error)
     elif pool.volumes and not pool.has_programs:
         message = "btrfs-progs is missing, so this node's cluster volumes cannot be moved or replicated"
         yield Finding("pool", "warning", message, "Run `apt install btrfs-progs`.")
-    elif pool.volumes:
+    elif pool.volumes and not shortage:
         yield Finding("pool", "ok", f"cluster volumes with a copy on this node: {pool.volumes}")

@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from pyswarm.cli.view.backup_problems import BackupOverview
 from pyswarm.cli.view.routes import RouteOverview
+from pyswarm.common.rules.pool_space import PoolUsage
 from pyswarm.proto.model.conditions import NodeCondition
 
 Level = Literal["ok", "note", "warning", "error"]
@@ -43,6 +44,7 @@ class Pool(NamedTuple):
     volumes: int = 0
     error: str = ""
     has_programs: bool = True
+    usage: PoolUsage = PoolUsage()
 
 
 class AppArmorFacts(NamedTuple):
@@ -157,6 +159,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     """On a manager: the state of the cluster's backups."""
     routes: RouteOverview = RouteOverview()
     """On a manager: the cluster's routes and their certificates."""
+    port_problems: tuple[tuple[str, str], ...] = ()
+    """On a manager: each service that does not serve a port, and why, with the remedy on a second line."""
     pool: Pool = Pool()
     apparmor: AppArmorFacts | None = None
     """None if AppArmor is off, or the node uses Docker Engine."""

@@ -26,6 +26,7 @@ from pyswarm.common.node.apparmor import HostAppArmor
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.pool_space import pool_usage
 from pyswarm.common.rules.silent_nodes import describe_silent_nodes
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, NotFound, PermissionDenied, SwarmError
@@ -35,7 +36,7 @@ from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.paths import API_PORT, LAYERS_PORT, RAFT_PORT, NodePaths
 from pyswarm.proto.rpc.client import open_channel
 from pyswarm.proto.rpc.tls import channel_credentials
-from pyswarm.proto.v1 import dispatcher_pb2, dispatcher_pb2_grpc, volume_jobs_pb2
+from pyswarm.proto.v1 import dispatcher_pb2, dispatcher_pb2_grpc, metrics_pb2, volume_jobs_pb2
 
 
 async def gather_facts(settings: Settings, remotes: Sequence[str], *, data_path_port: int | None) -> Facts:
@@ -64,6 +65,7 @@ async def gather_facts(settings: Settings, remotes: Sequence[str], *, data_path_
         held_evictions=describe_silent_nodes(nodes),
         backups=await _backups(settings) if nodes else BackupOverview(),
         routes=await _routes(settings) if nodes else RouteOverview(),
+        port_problems=await _port_problems(settings) if nodes else (),
         pool=await _pool(settings) if machine.is_root else Pool(),
         apparmor=await probe_apparmor(settings, HostAppArmor())
         if machine.is_root and not node.engine_address
@@ -83,7 +85,7 @@ async def _pool(settings: Settings) -> Pool:
             report = await stub.InspectPool(volume_jobs_pb2.InspectPoolRequest(), timeout=RESPONSE_TIMEOUT_SECONDS)
     except SwarmError:
         return Pool()  # the check of this node's daemons reports why
-    return Pool(len(report.volumes), report.error, shutil.which("btrfs") is not None)
+    return Pool(len(report.volumes), report.error, shutil.which("btrfs") is not None, pool_usage(report))
 
 
 async def _backups(settings: Settings) -> BackupOverview:
@@ -100,6 +102,16 @@ async def _routes(settings: Settings) -> RouteOverview:
             return await RoutesClient(client.channel).routes_if_supported()
     except (SwarmError, TimeoutError):
         return RouteOverview()  # the checks of this node's daemons and of its managers report why
+
+
+async def _port_problems(settings: Settings) -> tuple[tuple[str, str], ...]:
+    try:
+        async with asyncio.timeout(RESPONSE_TIMEOUT_SECONDS), connect(settings) as client:
+            stub = service_stub(client.channel, metrics_pb2, "Metrics")
+            figures = await stub.GetClusterMetrics(metrics_pb2.GetClusterMetricsRequest())
+    except (SwarmError, TimeoutError):
+        return ()  # the checks of this node's daemons and of its managers report why
+    return tuple(sorted((service.name, service.port_problem) for service in figures.services if service.port_problem))
 
 
 async def _node(settings: Settings) -> tuple[NodeRecord | None, Node]:

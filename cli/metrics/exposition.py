@@ -138,6 +138,7 @@ def _add_cluster(series: _Series, cluster: metrics_pb2.ClusterMetrics) -> None:
         series.add("service_replicas_desired", service.replicas_desired, *labels)
         series.add("service_replicas_running", service.replicas_running, *labels)
         series.add("service_tasks_pending", service.tasks_pending, *labels)
+        series.add("service_tasks_not_serving", service.tasks_not_serving, *labels)
         series.add("service_task_failures_total", service.task_failures, *labels)
         series.add("service_update_paused", service.is_update_paused, *labels)
         if service.HasField("is_autoscale_at_max"):
@@ -167,6 +168,12 @@ def _add_cluster_volume(series: _Series, info: ClusterVolumeInfo, *labels: str) 
     problems = {problem.kind for problem in info.status.problems}
     series.add("volume_available", {info.status.state, *problems}.isdisjoint(UNUSABLE_STATES), *labels)
     series.add("volume_pool_failed", "pool" in problems, *labels)
+    series.add("volume_pool_low", "space" in problems, *labels)
+    if info.status.pool.capacity_bytes:
+        series.add("volume_pool_used_bytes", info.status.pool.used_bytes, *labels)
+        series.add("volume_pool_capacity_bytes", info.status.pool.capacity_bytes, *labels)
+    if info.status.next_snapshot_at:
+        series.add("volume_snapshot_overdue", "snapshot" in problems, *labels)
     if info.used_bytes is not None:
         series.add("volume_used_bytes", info.used_bytes, *labels)
         series.add("volume_snapshot_bytes", info.status.snapshot_bytes, *labels)

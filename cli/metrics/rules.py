@@ -100,6 +100,14 @@ ALERTS: Final = (
         _WHY_SERVICE,
     ),
     Alert(
+        "PyswarmPortNotServed",
+        "warning",
+        "pyswarm_service_tasks_not_serving > 0",
+        "5m",
+        f"Service {_SERVICE} has tasks that run but do not serve a routed or published port.",
+        _WHY_SERVICE,
+    ),
+    Alert(
         "PyswarmTasksFailing",
         "warning",
         "increase(pyswarm_service_task_failures_total[15m]) > 3.5",
@@ -195,6 +203,22 @@ ALERTS: Final = (
         "pyswarm_volume_used_bytes / pyswarm_volume_limit_bytes >= 0.8",
         "5m",
         f"Volume {_VOLUME} uses {{{{ $value | humanizePercentage }}}} of its limit.",
+        _CLUSTER_VOLUMES,
+    ),
+    Alert(
+        "PyswarmVolumePoolAlmostFull",
+        "warning",
+        "pyswarm_volume_pool_low == 1",
+        "1m",
+        f"The pool of volume {_VOLUME}, or of its standby, is low on space. Writes fail when it is full.",
+        "pyswarm volume ls --pools",
+    ),
+    Alert(
+        "PyswarmVolumeSnapshotOverdue",
+        "warning",
+        "pyswarm_volume_snapshot_overdue == 1",
+        "15m",
+        f"The scheduled snapshot of volume {_VOLUME} has failed or is late.",
         _CLUSTER_VOLUMES,
     ),
     Alert(

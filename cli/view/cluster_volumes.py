@@ -1,6 +1,7 @@
-"""Rows for the lists of cluster volumes, and what `volume failover` says before it asks (pure)."""
+"""Rows for the lists of cluster volumes and pools, and what `volume failover` says before it asks (pure)."""
 
 import math
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -10,10 +11,12 @@ from pyswarm.cli.view.volumes import StoredVolume, volume_row
 from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.pool_space import PoolUsage
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.values.human import binary_size, size
 from pyswarm.common.values.units import format_duration
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.v1.volumes_pb2 import PoolStatus
 
 CLUSTER_VOLUME_COLUMNS: Final = (
     column("VOLUME NAME", "Name"),
@@ -22,6 +25,16 @@ CLUSTER_VOLUME_COLUMNS: Final = (
     column("USED", "Used"),
     Column("STANDBY", lambda row: str(row["Standby"] or "-"), "Standby"),
     Column("BACKUP", lambda row: str(row["Backup"] or "-"), "Backup"),
+)
+POOL_COLUMNS: Final = (
+    column("NODE", "Node"),
+    column("STATUS", "Status"),
+    column("USED", "Used"),
+    column("CAPACITY", "Capacity"),
+    column("AVAILABLE", "Available"),
+    column("VOLUMES", "Volumes"),
+    column("STANDBYS", "Standbys"),
+    column("COPIES", "Copies"),
 )
 UNUSABLE_STATES: Final = ("unavailable", "lost", "conflict")
 
@@ -54,6 +67,55 @@ def cluster_volume_rows(
         }
         for report in sorted(reports, key=lambda report: natural(report.volume.name))
         if (info := report.cluster_info) and info.matches(filters)
+    ]
+
+
+def pool_rows(pools: Sequence[PoolStatus], reports: Sequence[VolumeReport]) -> list[Row]:
+    """Return rows for `volume ls --pools`."""
+    infos = [info for report in reports if (info := report.cluster_info)]
+    volumes = Counter(info.volume.node_id for info in infos)
+    standbys = Counter(info.cluster.standby_node_id for info in infos)
+    copies = Counter(copy.node_id for info in infos for copy in info.volume.copies)
+    return [
+        {
+            "Node": pool.node_name,
+            "NodeID": pool.node_id,
+            **_pool_figures(pool),
+            "Volumes": volumes[pool.node_id],
+            "Standbys": standbys[pool.node_id],
+            "Copies": copies[pool.node_id],
+        }
+        for pool in sorted(pools, key=lambda pool: natural(pool.node_name))
+    ]
+
+
+def _pool_figures(pool: PoolStatus) -> Row:
+    usage = PoolUsage(pool.capacity_bytes, pool.used_bytes, pool.available_bytes)
+    status = "node down" if pool.is_node_lost else "failed" if pool.is_failed else "low" if pool.is_low else "ok"
+    texts = {
+        "Used": f"{binary_size(usage.used_bytes)} ({usage.percent}%)",
+        "Capacity": binary_size(usage.capacity_bytes),
+        "Available": binary_size(usage.available_bytes),
+    }
+    return {
+        "Status": status,
+        **(dict.fromkeys(texts, "N/A") if pool.is_failed else texts),
+        "UsedBytes": usage.used_bytes,
+        "CapacityBytes": usage.capacity_bytes,
+        "AvailableBytes": usage.available_bytes,
+    }
+
+
+def pool_warnings(pools: Sequence[PoolStatus], reports: Sequence[VolumeReport]) -> list[str]:
+    """Name the nodes whose pools are missing from the list, although they have volumes."""
+    listed_ids = {pool.node_id for pool in pools}
+    infos = (info for report in reports if (info := report.cluster_info) and info.cluster.epoch)
+    missing = sorted({info.volume.node_name for info in infos if info.volume.node_id not in listed_ids}, key=natural)
+    if not missing:
+        return []
+    return [
+        f"the list lacks the pools of nodes {', '.join(missing)}: the leader has no report from them, or is too old "
+        "to list pools. `pyswarm node ls` shows their status and version."
     ]
 
 

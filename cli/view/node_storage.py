@@ -6,6 +6,7 @@ from typing import Final
 from pyswarm.cli.view.cluster_volumes import cluster_volume_rows
 from pyswarm.cli.view.disk_usage import KIND_COLUMNS, totals_row
 from pyswarm.cli.view.managed_volumes import VolumeReport, activity, backup_summary
+from pyswarm.cli.view.retained_copies import RETAINED_COPIES
 from pyswarm.cli.view.table import Column, Row, column, natural
 from pyswarm.cli.view.volumes import stored_volume, volume_row
 from pyswarm.common.docker_api.filters import Filters
@@ -27,10 +28,12 @@ NODE_VOLUME_COLUMNS: Final = (
     Column("SERVICES", lambda row: str(row["Services"] or "-"), "Services"),
 )
 NODE_TOTALS_COLUMNS: Final = (column("NODE", "Node"), *KIND_COLUMNS)
-TYPES: Final = ("images", "containers", "volumes", "build-cache")
+TYPES: Final = ("images", "containers", "volumes", "build-cache", "copies")
 """The values of the filter `type`."""
 
-_TYPE_OF: Final = dict(zip(("Images", "Containers", "Local Volumes", "Build Cache"), TYPES, strict=True))
+_TYPE_OF: Final = dict(
+    zip(("Images", "Containers", "Local Volumes", "Build Cache", RETAINED_COPIES), TYPES, strict=True)
+)
 
 
 def node_volume_rows(reports: Iterable[tuple[Node, pb.NodeStorageReport]], filters: Filters) -> list[Row]:
@@ -100,16 +103,22 @@ def _row_order(row: Row) -> tuple[object, ...]:
     return natural(row["Name"]), natural(row["Node"])
 
 
-def node_totals_rows(reports: Iterable[tuple[Node, pb.NodeStorageReport]], filters: Filters) -> list[Row]:
-    return [
-        {
-            "Node": node_name(node),
-            "NodeID": node.id,
-            **totals_row(Totals(each.kind, each.objects, each.active, each.size_bytes, each.reclaimable_bytes)),
-            "SizeBytes": each.size_bytes,
-            "ReclaimableBytes": each.reclaimable_bytes,
-        }
-        for node, report in reports
-        for each in report.totals
-        if filters.exact("type", _TYPE_OF.get(each.kind, ""))
-    ]
+def node_totals_rows(
+    reports: Iterable[tuple[Node, pb.NodeStorageReport]], filters: Filters, copies: Mapping[str, Totals]
+) -> list[Row]:
+    """`copies` has the totals of retained copies by node id. They are the managers' figures, not the node's."""
+    rows: list[Row] = []
+    for node, report in reports:
+        totals = [Totals(t.kind, t.objects, t.active, t.size_bytes, t.reclaimable_bytes) for t in report.totals]
+        rows += [
+            {
+                "Node": node_name(node),
+                "NodeID": node.id,
+                **totals_row(each),
+                "SizeBytes": each.size_bytes,
+                "ReclaimableBytes": each.reclaimable_bytes,
+            }
+            for each in filter(None, (*totals, copies.get(node.id)))
+            if filters.exact("type", _TYPE_OF.get(each.kind, ""))
+        ]
+    return rows

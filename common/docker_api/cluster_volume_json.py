@@ -6,11 +6,12 @@ from typing import Final, NamedTuple
 from pyswarm.common.docker_api.cluster.meta_json import Json, meta_json, without_empty
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.docker_api.volume_json import volume_json
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.values.units import parse_bytes
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume
+from pyswarm.proto.model.volumes import ClusterVolume, CopyState, ManagedVolume, VolumeCopy
 from pyswarm.proto.v1 import runtime_pb2, volumes_pb2
 
 GROUP_REMEDY: Final = "Mount volumes by name; data-{{.Task.Slot}} gives each replica its own."
@@ -94,12 +95,30 @@ def _status_json(info: ClusterVolumeInfo) -> Json:
         "Epoch": info.cluster.epoch,
         "UsedBytes": info.used_bytes,
         "SnapshotBytes": status.snapshot_bytes,
+        "NextSnapshotAt": rfc3339_micros(status.next_snapshot_at) if status.next_snapshot_at else None,
         "StandbyNode": status.standby_node_name,
         "StandbyAgeSeconds": None if age is None else round(age, 1),
+        "Pool": _pool_json(status.pool) if status.HasField("pool") else None,
+        "RetainedCopies": [_copy_json(copy) for copy in info.volume.copies if copy.state is not CopyState.DISCARDING],
         "Services": list(status.services),
         "Set": list(status.set),
         "Problems": [{"Kind": each.kind, "Message": each.message, "Remedy": each.remedy} for each in status.problems],
     }
+
+
+def _copy_json(copy: VolumeCopy) -> Json:
+    return {
+        "ID": copy.id,
+        "Node": copy.node_name,
+        "Reason": copy.reason,
+        "SizeBytes": copy.size_bytes,
+        "CreatedAt": rfc3339_micros(copy.created_at),
+        "ExpiresAt": rfc3339_micros(copy.expires_at) if copy.expires_at else None,
+    }
+
+
+def _pool_json(pool: volumes_pb2.PoolStatus) -> Json:
+    return {"CapacityBytes": pool.capacity_bytes, "UsedBytes": pool.used_bytes, "AvailableBytes": pool.available_bytes}
 
 
 def read_cluster_volume_spec(spec: JsonObject) -> dict[str, str]:

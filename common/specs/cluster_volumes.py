@@ -35,7 +35,13 @@ STANDBY_MIN_SECONDS: Final = 10.0
 LIMIT_MIN_BYTES: Final = 1024 * 1024
 """A smaller limit is nearly always a size without its unit."""
 
-SET_OPTIONS: Final = ("standby", "standby-spread", "backup", "backup-schedule", "backup-keep")
+DEFAULT_SNAPSHOT_KEEP: Final = "last=12,daily=7"
+SCHEDULED_SNAPSHOTS_MAX: Final = 32
+"""With quotas, each snapshot slows down the commits of its whole pool."""
+
+SNAPSHOT_OPTIONS: Final = ("snapshot-schedule", "snapshot-keep")
+
+SET_OPTIONS: Final = ("standby", "standby-spread", "backup", "backup-schedule", "backup-keep", *SNAPSHOT_OPTIONS)
 """The options in which volumes that a task mounts together must agree."""
 
 OPTIONS: Final = (*SET_OPTIONS, "required-bytes", "limit-bytes", "availability", "failover", "sharing")
@@ -48,7 +54,7 @@ _MANUAL_FAILOVER: Final = "Remove it. Failover is manual: set standby, and run `
 
 
 class ClusterOptions(NamedTuple):
-    """0 means no standby, no reservation and no limit."""
+    """0 means no standby, no reservation and no limit. Without a `snapshot_schedule`, no snapshots are scheduled."""
 
     standby_seconds: float
     standby_spread: str
@@ -56,6 +62,8 @@ class ClusterOptions(NamedTuple):
     limit_bytes: int
     availability: str
     backup: BackupPolicy
+    snapshot_schedule: str
+    snapshot_keep: str
 
 
 def is_existing_cluster_mount(mount: Mount) -> bool:
@@ -112,7 +120,11 @@ def cluster_options(options: Mapping[str, str]) -> ClusterOptions:
 def differing_set_options(first: Mapping[str, str], second: Mapping[str, str]) -> list[str]:
     """Return the `SET_OPTIONS` whose meaning differs between two volumes with valid options."""
     first_values, second_values = (
-        (each.standby_seconds, each.standby_spread, each.backup.target, each.backup.schedule, each.backup.keep)
+        (
+            *(each.standby_seconds, each.standby_spread),
+            *(each.backup.target, each.backup.schedule, each.backup.keep),
+            *(each.snapshot_schedule, each.snapshot_keep),
+        )
         for each in map(_parsed, (first, second))
     )
     return [key for key, a, b in zip(SET_OPTIONS, first_values, second_values, strict=True) if a != b]
@@ -158,7 +170,7 @@ def _volume_name(mount: Mount, service_name: str, slot: int) -> str:
 
 def _value(options: Mapping[str, str], key: str) -> str:
     value = options.get(key, "")
-    return "" if value == _OFF and key in ("standby", "backup") else value
+    return "" if value == _OFF and key in ("standby", "backup", "snapshot-schedule") else value
 
 
 def _parsed(options: Mapping[str, str]) -> ClusterOptions:
@@ -171,6 +183,8 @@ def _parsed(options: Mapping[str, str]) -> ClusterOptions:
         backup=BackupPolicy(
             _value(options, "backup"), options.get("backup-schedule", ""), options.get("backup-keep", "")
         ),
+        snapshot_schedule=_value(options, "snapshot-schedule"),
+        snapshot_keep=options.get("snapshot-keep") or DEFAULT_SNAPSHOT_KEEP,
     )
 
 
@@ -197,6 +211,23 @@ def _value_problems(key: str, value: str) -> Iterator[Problem]:
         yield Problem(f"the option {key} is {value!r}", f"Set {key} to {' or '.join(_CHOICES[key])}.")
     elif key == "standby-spread" and (" " in value or "=" in value):
         yield Problem(f"standby-spread is {value!r}", "Give only the name of a node label, such as zone.")
+    elif key in SNAPSHOT_OPTIONS:
+        for problem in _snapshot_problems(key, value):
+            yield problem._replace(message=f"the option {key}: {problem.message}")
     elif key in _PARSERS:
         for problem in caught(_PARSERS[key], value):
             yield problem._replace(message=f"the option {key}: {problem.message}")
+
+
+def _snapshot_problems(key: str, value: str) -> Iterator[Problem]:
+    policy = BackupPolicy(schedule=value) if key == "snapshot-schedule" else BackupPolicy(keep=value)
+    if problems := list(policy_problems(policy)):
+        yield from problems
+    elif policy.keep:
+        from pyswarm.common.restic.retention import parse_keep  # as late as in `policy_problems`
+
+        if (count := sum(parse_keep(value).values())) > SCHEDULED_SNAPSHOTS_MAX:
+            yield Problem(
+                f"it keeps up to {count} snapshots",
+                f"Use counts that add up to at most {SCHEDULED_SNAPSHOTS_MAX}, and backups for a longer history.",
+            )

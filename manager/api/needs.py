@@ -27,6 +27,7 @@ from pyswarm.manager.explain.unsupported import unsupported_warnings
 from pyswarm.manager.explain.volume_warnings import volume_warnings
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
+from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState
@@ -98,14 +99,19 @@ async def _wait_for_answers(question: _PathQuery, wanted: Sequence[PathCheck]) -
 
 
 class NeedsServicer(needs_pb2_grpc.NeedsServicer):
-    def __init__(self, store: Store, questions: PathQueries) -> None:
+    def __init__(self, store: Store, questions: PathQueries, pools: PoolReports) -> None:
         self._store = store
+        self._pools = pools
         self._questions = questions
 
     async def ListUnmetNeeds(self, request: pb.ListUnmetNeedsRequest, context: Any) -> pb.ListUnmetNeedsResponse:
         specs, rights = _validated_specs(request.services), caller_rights()
         snapshot = await visible_part(self._store.view, rights)
         volume_texts = await asyncio.to_thread(volume_warnings, snapshot, specs)
+        if snapshot.count("volume"):
+            from pyswarm.manager.volumes.cluster.space import limit_warnings  # most clusters never need it
+
+            volume_texts += await asyncio.to_thread(limit_warnings, snapshot, specs, self._pools)
         # Also with `only_volumes`, which is all that Docker's API asks for.
         unsupported = await asyncio.to_thread(unsupported_warnings, snapshot, specs)
         if request.only_volumes:

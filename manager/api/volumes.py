@@ -15,7 +15,7 @@ from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.scheduler.cluster_users import ClusterUsers
 from pyswarm.manager.store.changes import Plan
-from pyswarm.manager.store.kinds import YES
+from pyswarm.manager.store.kinds import YES, nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -49,7 +49,7 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
     ) -> pb.ListManagedVolumesResponse:
         await self._consensus.read_barrier()
         snapshot = self._store.view
-        if not snapshot.count("volume"):
+        if not snapshot.count("volume") and not self._pools.by_node:
             return pb.ListManagedVolumesResponse()
         # Thousands of volumes, each with its schedule, are too slow for the event loop.
         return await asyncio.to_thread(list_volumes, snapshot, caller_rights(), request, self._clock.now(), self._pools)
@@ -68,10 +68,13 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
 
     async def UpdateClusterVolume(self, request: pb.UpdateClusterVolumeRequest, context: Any) -> pb.ManagedVolume:
         from pyswarm.manager.volumes.cluster.requests import one_cluster_volume, update
+        from pyswarm.manager.volumes.cluster.space import check_new_limit
 
         def decide(snapshot: Snapshot) -> Plan:
             volume = one_cluster_volume(snapshot, request.name)
-            return update(snapshot, volume, request.options, version=request.version, now=self._clock.now())
+            plan = update(snapshot, volume, request.options, version=request.version, now=self._clock.now())
+            check_new_limit(volume, request.options, self._pools)
+            return plan
 
         return _written_volume(*await self._write(decide))
 
@@ -203,6 +206,7 @@ def list_volumes(
     snapshot: Snapshot, rights: Rights, request: pb.ListManagedVolumesRequest, now: float, pools: PoolReports
 ) -> pb.ListManagedVolumesResponse:
     """Return the volumes that the caller may see, by name and node, with their unfinished operations (pure)."""
+    from pyswarm.manager.volumes.cluster.space import pool_status
     from pyswarm.manager.volumes.cluster.status import cluster_status
     from pyswarm.manager.volumes.health import backup_health
 
@@ -220,6 +224,9 @@ def list_volumes(
         if rights.scope is not None:
             for names in (status.services, status.set):
                 names[:] = list(filter(rights.scope.has_name, names))
+    if not request.name:
+        node_ids = list(pools.by_node) if rights.scope is None else set().union(*map(nodes_with_data, volumes))
+        response.pools.extend(filter(None, (pool_status(snapshot, pools, id) for id in sorted(node_ids))))
     ids = {volume.id for volume in volumes}
     for operation in map(rights.redact, snapshot.found_by(VolumeOperation, "running", YES)):
         if any(each.volume_id in ids for each in operation.volumes):

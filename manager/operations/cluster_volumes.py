@@ -33,7 +33,9 @@ from pyswarm.manager.scheduler.volume_placement import name_list
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import satisfies
-from pyswarm.manager.volumes.cluster.state import cluster_of, find_cluster_volume, with_cluster
+from pyswarm.manager.volumes.cluster.state import check_options_storable, cluster_of, find_cluster_volume, with_cluster
+from pyswarm.manager.volumes.data_sources import recovery_remedy
+from pyswarm.manager.volumes.records import record_for
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, map_containers, mounts_of
@@ -185,7 +187,8 @@ class _Deployment:
         ((node_id, node_name),) = nodes.items()
         node, begin = self._before.node(node_id), f"{begin}: its data is on node {node_name}"
         if node is None:
-            remedy = f"Run `pyswarm volume restore {name}` first, or use another name to start empty."
+            recovery = recovery_remedy(self._before, record_for(self._before, name, node_id, node_name))
+            remedy = f"{recovery} Convert it afterwards, or use another name to start empty."
             raise FailedPrecondition(f"{begin}, which was removed", remedy=remedy)
         if CLUSTER_VOLUMES not in node.description.features:
             raise FailedPrecondition(f"{begin}, which cannot have cluster volumes", remedy=INSTALL_REMEDY)
@@ -202,6 +205,7 @@ class _Deployment:
         for user in self._former_users.of(volume.name) if find_cluster_volume(self._before, volume.name) else ():
             if (user.service.id, user.slot) == (service.id, slot):
                 former = cluster_mounts(user.service.spec.task_template, service.spec.name, slot)[volume.name]
+        check_options_storable(self._before, declared_options(mount))
         options = _merged(cluster.options, declared_options(former), declared_options(mount))
         raise_if_any(f"cluster volume {volume.name}", cluster_option_problems(options))
         target = cluster_options(options).backup.target
@@ -241,7 +245,7 @@ class _Deployment:
             if keys := differing_set_options(cluster_of(volume).options, cluster_of(other).options):
                 raise FailedPrecondition(
                     f"{begin}, but differ in {', '.join(keys)}",
-                    remedy="Give them the same standby and backup options: they are copied at the same instant.",
+                    remedy="Give them the same standby, backup and snapshot options: they are copied at one instant.",
                 )
             if volume.node_id and other.node_id not in ("", volume.node_id):
                 raise FailedPrecondition(

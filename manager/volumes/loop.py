@@ -102,11 +102,13 @@ class _VolumeLoop:
 
     def _housekeeping(self, snapshot: Snapshot) -> Iterator[_Decide]:
         from pyswarm.manager.volumes.cluster.housekeeping import maintain_volume
+        from pyswarm.manager.volumes.cluster.snapshots import plan_snapshots
         from pyswarm.manager.volumes.cluster.standbys import plan_standbys
         from pyswarm.manager.volumes.schedule import plan_schedule
         from pyswarm.manager.volumes.transitions import prune_operations, tidy_volume
 
         yield partial(plan_schedule, new_id=self._entropy.new_id)
+        yield partial(plan_snapshots, new_id=self._entropy.new_id)
         yield prune_operations
         yield partial(plan_standbys, pools=self._pools)
         for volume in snapshot.all(ManagedVolume):

@@ -26,6 +26,7 @@ from pyswarm.manager.volumes.cluster.housekeeping import maintain_volume
 from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.manager.volumes.cluster.reconcile import apply_report
 from pyswarm.manager.volumes.cluster.requests import one_cluster_volume
+from pyswarm.manager.volumes.cluster.snapshots import plan_snapshots
 from pyswarm.manager.volumes.cluster.standbys import plan_standbys
 from pyswarm.manager.volumes.cluster.state import cluster_of
 from pyswarm.manager.volumes.cluster.status import cluster_status
@@ -204,7 +205,8 @@ class PoolWorld(World):
                 self.apply(apply_report(self.snapshot, id, pool, now=now).changes)
         for operation in unfinished_operations(self.snapshot):
             self.apply(advance(self.snapshot, operation.id, leading_since=self.reports.since, now=now).changes)
-        for planner in (partial(plan_provisioning, pools=self.reports), plan_automatic_moves, plan_schedule):
+        provision = partial(plan_provisioning, pools=self.reports)
+        for planner in (provision, plan_automatic_moves, plan_schedule, plan_snapshots):
             self.apply(planner(self.snapshot, now=now, new_id=self.new_id).changes)
         self.apply(plan_standbys(self.snapshot, self.reports, now=now).changes)
         for volume in list(self.snapshot.all(ManagedVolume)):

@@ -1,4 +1,4 @@
-"""The commands that are only for cluster volumes: `volume snapshot`, `volume failover` and `volume ls --cluster`."""
+"""The commands that are only for cluster volumes: `volume snapshot`, `failover`, `ls --cluster` and `ls --pools`."""
 
 from collections.abc import Sequence
 
@@ -11,11 +11,20 @@ from pyswarm.cli.commands.shared import echo_list, echo_warnings, parse_filters
 from pyswarm.cli.commands.volumes.operations import call, confirm, detach_option, run_operation, yes_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.backup_problems import cluster_volume_problems
-from pyswarm.cli.view.cluster_volumes import CLUSTER_VOLUME_COLUMNS, cluster_volume_rows, failover_notice
+from pyswarm.cli.view.cluster_volumes import (
+    CLUSTER_VOLUME_COLUMNS,
+    POOL_COLUMNS,
+    cluster_volume_rows,
+    failover_notice,
+    pool_rows,
+    pool_warnings,
+)
 from pyswarm.cli.view.managed_volumes import VolumeReport
+from pyswarm.cli.view.retained_copies import old_copy_warnings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.volume_json import FILTERS
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.proto.v1.volumes_pb2 import PoolStatus
 
 
 @click.command(
@@ -68,3 +77,17 @@ def list_cluster_volumes(settings: Settings, filter_texts: Sequence[str], *, for
     if not (quiet or format_):
         names = {row["Name"] for row in rows}
         echo_warnings(f"{each.name}: {each.message}" for each in cluster_volume_problems(reports) if each.name in names)
+        listed = (report for report in reports if report.volume.cluster and report.volume.name in names)
+        echo_warnings(old_copy_warnings(listed, now=SYSTEM_CLOCK.now()))
+
+
+def list_pools(settings: Settings, filter_texts: Sequence[str], *, format_: str, quiet: bool) -> None:
+    filters = parse_filters(filter_texts, ("node",))
+
+    async def read(client: VolumesClient) -> tuple[set[str], list[PoolStatus], list[VolumeReport]]:
+        return {(await client.control.node(name)).id for name in filters.values("node")}, *await client.pools()
+
+    node_ids, pools, reports = call(settings, read)
+    rows = pool_rows([pool for pool in pools if not node_ids or pool.node_id in node_ids], reports)
+    echo_list(rows, POOL_COLUMNS, format_=format_, quiet=quiet, id_key="Node")
+    echo_warnings(pool_warnings(pools, [each for each in reports if not node_ids or each.volume.node_id in node_ids]))

@@ -36,7 +36,7 @@ from pyswarm.proto.model.spec import VolumeSpec
     multiple=True,
     metavar="KEY=VALUE",
     help="Set driver specific options. local: type, device, o. "
-    "cluster: standby, standby-spread, backup, backup-schedule, backup-keep",
+    "cluster: standby, standby-spread, backup, backup-schedule, backup-keep, snapshot-schedule, snapshot-keep",
 )
 @click.option("--label", "labels", multiple=True, metavar="KEY=VALUE", help="Set metadata for a volume")
 @all_of(*OPTION_FLAGS)

@@ -47,6 +47,8 @@ _STATES: Final[dict[str, tuple[Tone, str]]] = {
     "pool": ("bad", "Storage error"),
     "standby": ("warn", "Standby overdue"),
     "limit": ("warn", "Almost full"),
+    "space": ("warn", "Pool almost full"),
+    "snapshot": ("warn", "No recent snapshot"),
     "diverged": ("warn", "Diverged copy"),
 }
 

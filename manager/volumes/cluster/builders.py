@@ -51,6 +51,8 @@ def with_options(volume: ManagedVolume, options: Mapping[str, str], now: float) 
         ordered_limit_bytes=parsed.limit_bytes,
         ordered_required_bytes=parsed.required_bytes,
         standby_since=(cluster.standby_since or now) if parsed.standby_seconds else 0.0,
+        snapshot_attempted_at=(cluster.snapshot_attempted_at or now) if parsed.snapshot_schedule else 0.0,
+        snapshot_error=cluster.snapshot_error if parsed.snapshot_schedule else "",
     )
     return with_policy(volume, parsed.backup, now=now)
 
@@ -94,6 +96,21 @@ def start_move(
     operation = replacing_operation(OperationKind.MOVE, volumes, destination.id, now, new_id)
     operation = replace(operation, phase=OperationPhase.FETCHING, reason=reason, images=tuple(sorted(images)))
     return list(starting(snapshot, operation, volumes))
+
+
+def start_snapshot(
+    snapshot: Snapshot,
+    volumes: Sequence[ManagedVolume],
+    now: float,
+    new_id: NewId,
+    *,
+    label: str = "",
+    reason: str = "",
+) -> tuple[Change, ...]:
+    """Snapshot a set under one freeze. The snapshot has the same id in each volume."""
+    operation, id = new_operation(OperationKind.SNAPSHOT, new_id(), volumes, now=now), new_id()
+    parts = tuple(replace(part, new_copy_id=id, backup_id=id) for part in operation.volumes)
+    return starting(snapshot, replace(operation, volumes=parts, label=label, reason=reason), volumes)
 
 
 def replacing_operation(

@@ -24,5 +24,9 @@ def cluster_events(event: Event) -> Iterator[tuple[str, dict[str, str]]]:
     for snapshot in new.snapshots:
         if snapshot not in old.snapshots:
             yield "snapshot", {"snapshot": snapshot.id, "label": snapshot.label}
+    remaining_ids = {snapshot.id for snapshot in new.snapshots} | {copy.id for copy in event.object.copies}
+    for snapshot in old.snapshots:
+        if snapshot.id not in remaining_ids:
+            yield "discard", {"snapshot": snapshot.id, "label": snapshot.label}
     for kind in sorted(set(old.alerts) ^ set(new.alerts)):
         yield "update", {"problem.raised" if kind in new.alerts else "problem.cleared": kind}

@@ -7,7 +7,8 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.cluster.jobs import standby_interval
 from pyswarm.manager.volumes.cluster.pools import GRACE_SECONDS, PoolReports
-from pyswarm.manager.volumes.cluster.state import cluster_of, is_settled, with_cluster, with_job
+from pyswarm.manager.volumes.cluster.snapshots import expired_snapshots
+from pyswarm.manager.volumes.cluster.state import cluster_of, is_settled, with_cluster, with_job, without_snapshot
 from pyswarm.manager.volumes.cluster.status import volume_problems
 from pyswarm.manager.volumes.copies import with_copies
 from pyswarm.manager.volumes.transitions import resumed
@@ -28,10 +29,11 @@ def maintain_volume(snapshot: Snapshot, volume_id: str, pools: PoolReports, *, n
         return Plan((Delete("volume", stored.id, stored.version),), why=f"volume {stored.name} is removed")
     replica_ids = tuple(filter(snapshot.node, cluster.replica_node_ids))
     volume = with_cluster(stored, pending_jobs=jobs, replica_node_ids=replica_ids)
-    if is_settled(snapshot, volume):
-        is_confirmed = _has_confirmed_primary(volume, pools, now)
-        volume = _expire_copies(volume, now, is_confirmed=is_confirmed)
-        if is_confirmed and _has_wanted_standby(snapshot, volume, pools):
+    if is_settled(snapshot, volume) and _has_confirmed_primary(volume, pools, now):
+        volume = _expire_copies(volume, now)
+        for expired in expired_snapshots(volume, pools.by_node[volume.node_id].volumes[volume.id].snapshot_ids):
+            volume = without_snapshot(snapshot, volume, expired)
+        if _has_wanted_standby(snapshot, volume, pools):
             volume = _drop_replicas(volume)
     alerts = {problem.kind for problem in volume_problems(snapshot, volume, pools, now=now)}
     if now < pools.since + GRACE_SECONDS:
@@ -58,10 +60,10 @@ def _has_wanted_standby(snapshot: Snapshot, volume: ManagedVolume, pools: PoolRe
     return is_current and not is_lost(snapshot.node(node_id))
 
 
-def _expire_copies(volume: ManagedVolume, now: float, *, is_confirmed: bool) -> ManagedVolume:
+def _expire_copies(volume: ManagedVolume, now: float) -> ManagedVolume:
     """Of the copies that moves have left, keep only the last one, until it expires."""
     copies = [copy for copy in volume.copies if copy.expires_at and copy.state is CopyState.RETAINED]
-    if copies and (now < copies[-1].expires_at or not is_confirmed):
+    if copies and now < copies[-1].expires_at:
         copies.pop()
     return with_copies(volume, *(replace(copy, state=CopyState.DISCARDING) for copy in copies))
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.builders import marked_for_removal
 from pyswarm.manager.volumes.cluster.state import (
+    SCHEDULE_REASON,
     cluster_of,
     is_healthy,
     with_cluster,
@@ -19,7 +20,7 @@ from pyswarm.manager.volumes.cluster.state import (
     with_standby,
     without_expiry,
 )
-from pyswarm.manager.volumes.copies import name_of_node, new_copy, with_copies, without_copy
+from pyswarm.manager.volumes.copies import name_of_node, new_copy, replacement_reason, with_copies, without_copy
 from pyswarm.proto.model.volumes import (
     CopyState,
     JobRetry,
@@ -33,12 +34,6 @@ from pyswarm.proto.model.volumes import (
 
 MOVED_COPY_SECONDS: Final = 24 * 3600.0
 
-_VERBS: Final = {
-    OperationKind.MOVE: "moved to",
-    OperationKind.RESTORE: "restored on",
-    OperationKind.FAILOVER: "failed over to",
-}
-
 
 def after_commit(
     snapshot: Snapshot, operation: VolumeOperation, part: OperationVolume, volume: ManagedVolume, *, now: float
@@ -46,7 +41,7 @@ def after_commit(
     node_id, is_move = operation.destination_node_id, operation.kind is OperationKind.MOVE
     node_name = name_of_node(snapshot, node_id)
     if part.old_copy_id:
-        reason = f"{_VERBS[operation.kind]} node {node_name}"
+        reason = replacement_reason(operation.kind, node_name)
         is_diverged = operation.kind is OperationKind.FAILOVER or not (is_move or is_healthy(snapshot, volume))
         old = replace(
             new_copy(snapshot, part.old_copy_id, volume.node_id, CopyState.RETIRING, reason, now=now),
@@ -82,6 +77,8 @@ def after_failure(
     """`operation` still has the phase in which it failed."""
     node_id, is_move = operation.destination_node_id, operation.kind is OperationKind.MOVE
     if operation.kind is OperationKind.SNAPSHOT:
+        if operation.reason == SCHEDULE_REASON:
+            volume = with_cluster(volume, snapshot_error=operation.error)
         return with_job(volume, PoolAction.DISCARD, volume.node_id, part.new_copy_id)
     if part.source_volume_id and operation.phase is not OperationPhase.ACTIVATING:
         return marked_for_removal(with_replicas(volume, node_id))

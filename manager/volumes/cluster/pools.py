@@ -1,14 +1,18 @@
 """The nodes' latest pool reports. The leader keeps them in memory; reconcile.py stores what must outlive it."""
 
 from collections.abc import Mapping
+from heapq import nlargest
 from typing import Final, NamedTuple
 
+from pyswarm.common.rules.pool_space import PoolUsage, pool_usage
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import ManagedVolume
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
 GRACE_SECONDS: Final = 15.0
 """How long the leader may take to choose a standby, or after its election to get every node's report."""
+
+LARGEST_MAX: Final = 3
 
 
 class PoolState(NamedTuple):
@@ -24,6 +28,9 @@ class PoolState(NamedTuple):
     """The volumes that had no record when the report arrived. They may have been removed since the inspection."""
     forgotten_ids: frozenset[str] = frozenset()
     """Those of them that had none at the previous report either."""
+    usage: PoolUsage = PoolUsage()
+    largest_ids: tuple[str, ...] = ()
+    """The volumes that use the most space, largest first."""
 
     def is_newer_than(self, volume: ManagedVolume) -> bool:
         """Whether the pool was inspected after the record's last change. A node sends one report at a time."""
@@ -48,6 +55,8 @@ class PoolReports:
         volumes = {} if report.error else {each.volume_id: each for each in report.volumes}
         previous_version = 0 if previous is None else previous.version
         pool = PoolState(volumes, report.available_bytes, report.error, now, snapshot.version, previous_version)
+        largest = nlargest(LARGEST_MAX, filter(occupied_bytes, volumes.values()), key=occupied_bytes)
+        pool = pool._replace(usage=pool_usage(report), largest_ids=tuple(entry.volume_id for entry in largest))
         if unrecorded_ids := frozenset(id for id in volumes if snapshot.find(ManagedVolume, id) is None):
             forgotten_ids = unrecorded_ids.intersection(() if previous is None else previous.unrecorded_ids)
             pool = pool._replace(unrecorded_ids=unrecorded_ids, forgotten_ids=forgotten_ids)
@@ -85,6 +94,10 @@ class PoolReports:
         """By volume id."""
         entries = (self.entry(volume, volume.node_id) for volume in snapshot.all(ManagedVolume))
         return {entry.volume_id: entry.used_bytes for entry in entries if entry is not None}
+
+
+def occupied_bytes(entry: pb.PoolVolumeReport) -> int:
+    return entry.used_bytes + entry.snapshot_bytes
 
 
 def has_data(entry: pb.PoolVolumeReport) -> bool:

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.specs.cluster_volumes import SCHEDULED_SNAPSHOTS_MAX
 from pyswarm.common.values.volume_name import is_volume_name
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
@@ -27,6 +28,7 @@ from pyswarm.manager.volumes.cluster.state import (
     without_expiry,
 )
 from pyswarm.manager.volumes.copies import name_of_node, new_copy, with_copies, without_copy
+from pyswarm.manager.volumes.data_sources import with_replica_time
 from pyswarm.manager.volumes.results import TEXT_LENGTH_MAX
 from pyswarm.manager.volumes.schedule import RECORDS_PER_PLAN_MAX
 from pyswarm.manager.volumes.sets import nodes_with_volume
@@ -120,16 +122,27 @@ def _reconciled(snapshot: Snapshot, volume: ManagedVolume, node_id: str, pool: P
     if max(cluster.epoch, cluster.highest_epoch) < epoch < _EPOCH_MAX:
         cause = f"node {name_of_node(snapshot, node_id)} has epoch {epoch}, which these managers never granted"
         volume = _in_conflict(with_cluster(with_replicas(volume, node_id), highest_epoch=epoch), cause)
+    if entry is not None and entry.standby_epoch and entry.HasField("standby_age_seconds"):
+        volume = with_replica_time(snapshot, volume, pool.received_at - entry.standby_age_seconds)
     # Anything else that a report lacks or has may be the effect of a job that has run since.
     operation = current_operation(snapshot, volume)
     is_changing = operation is not None and operation.kind not in (OperationKind.BACKUP, OperationKind.VERIFY)
     if is_changing or not pool.is_newer_than(volume):
         return volume
+    if entry is not None and _has_rejoined(snapshot, volume, entry):
+        volume = replace(volume, node_id=node_id, node_name=name_of_node(snapshot, node_id))
     if cluster.epoch and node_id == volume.node_id:
         volume = with_cluster(volume, pool_error=pool.error[:TEXT_LENGTH_MAX])
         if not pool.error:
             volume = _check_primary(volume, entry or pb.PoolVolumeReport(), now)
     return volume if entry is None else _check_copies(snapshot, volume, node_id, entry, now)
+
+
+def _has_rejoined(snapshot: Snapshot, volume: ManagedVolume, entry: pb.PoolVolumeReport) -> bool:
+    """Whether a node has the writable copy of a removed one. A node that is only down may still write to its own."""
+    cluster = cluster_of(volume)
+    is_current = cluster.epoch > 0 and (entry.active_copy_id, entry.epoch) == (cluster.copy_id, cluster.epoch)
+    return is_current and snapshot.node(volume.node_id) is None
 
 
 def _check_primary(volume: ManagedVolume, entry: pb.PoolVolumeReport, now: float) -> ManagedVolume:
@@ -162,8 +175,11 @@ def _check_snapshots(volume: ManagedVolume, entry: pb.PoolVolumeReport, now: flo
     known = {each.id for each in snapshots} | {copy.id for copy in volume.copies}
     known.update(job.snapshot_id for job in cluster.pending_jobs)
     unknown = sorted(filter(_ID.fullmatch, set(entry.snapshot_ids) - known))
+    # Nothing shows whether a user took these, so they do not count as scheduled.
     snapshots += [VolumeSnapshot(id, created_at=now) for id in unknown]
-    return with_cluster(volume, snapshots=tuple(snapshots[:SNAPSHOTS_MAX]))
+    return with_cluster(
+        volume, snapshots=tuple(snapshots[: max(len(cluster.snapshots), SNAPSHOTS_MAX + SCHEDULED_SNAPSHOTS_MAX)])
+    )
 
 
 def _check_copies(
@@ -178,11 +194,14 @@ def _check_copies(
             volume = without_copy(volume, copy.id)
     # A machine that was removed and has joined again has its copies under a new node id.
     known = {copy.id: copy for copy in volume.copies if snapshot.node(copy.node_id) is not None}
+    of_removed_nodes = {copy.id: copy for copy in volume.copies if copy.id not in known}
     for id in filter(_ID.fullmatch, entry.copy_ids):
         stored = known.get(id)
         if id == cluster.copy_id or len(volume.copies) >= COPIES_MAX or (stored and stored.node_id != node_id):
             continue
         copy = stored or new_copy(snapshot, id, node_id, CopyState.RETAINED, _UNKNOWN, now=now)
+        if (former := of_removed_nodes.get(id)) is not None:
+            copy = replace(copy, created_at=former.created_at, reason=former.reason, is_diverged=former.is_diverged)
         if id == entry.active_copy_id and copy.state is not CopyState.RETIRING:
             copy = replace(copy, state=CopyState.RETIRING, is_diverged=True, expires_at=0.0)
             if entry.epoch >= cluster.epoch:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.jobs import PoolJob
-from pyswarm.manager.volumes.cluster.state import cluster_of, with_cluster
+from pyswarm.manager.volumes.cluster.state import SCHEDULE_REASON, cluster_of, with_cluster
 from pyswarm.manager.volumes.phases import enter, fail, records_of
 from pyswarm.proto.model.volumes import JobRetry, OperationPhase, PoolAction, VolumeOperation, VolumeSnapshot
 
@@ -35,7 +35,8 @@ def after_comparison(snapshot: Snapshot, operation: VolumeOperation, *, now: flo
 def after_snapshot(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Plan:
     records = []
     for part, record in records_of(snapshot, operation):
-        taken = VolumeSnapshot(part.new_copy_id, operation.label, now)
+        taken = VolumeSnapshot(part.new_copy_id, operation.label, now, operation.reason == SCHEDULE_REASON)
+        record = with_cluster(record, snapshot_error="") if taken.is_scheduled else record
         records.append(with_cluster(record, snapshots=(*cluster_of(record).snapshots, taken)))
     return enter(operation, OperationPhase.SUCCEEDED, records, now=now)
 

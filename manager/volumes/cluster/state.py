@@ -1,9 +1,12 @@
 """Read and change the record of a cluster volume (pure). The *primary* is the node with the writable copy."""
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.specs.cluster_volumes import SNAPSHOT_OPTIONS
+from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.volumes import (
@@ -16,6 +19,10 @@ from pyswarm.proto.model.volumes import (
 )
 
 SNAPSHOTS_MAX: Final = 16
+"""That users have taken. Scheduled ones have a limit of their own."""
+
+SCHEDULE_REASON: Final = "schedule"
+"""The `reason` of the operation that takes a scheduled snapshot."""
 
 
 def find_cluster_volume(snapshot: Snapshot, name: str) -> ManagedVolume | None:
@@ -29,6 +36,13 @@ def cluster_of(volume: ManagedVolume) -> ClusterVolume:
 
 def with_cluster(volume: ManagedVolume, **fields: Any) -> ManagedVolume:
     return replace(volume, cluster=replace(cluster_of(volume), **fields))
+
+
+def check_options_storable(snapshot: Snapshot, options: Mapping[str, str]) -> None:
+    """Raise NotUpgradedYet. An older manager fails on every decision about a volume with an option that it lacks."""
+    for key in filter(options.get, SNAPSHOT_OPTIONS):
+        if not can_store(snapshot, "ClusterVolume.snapshot_attempted_at"):
+            raise NotUpgradedYet(f"the option {key} is not available until all managers are upgraded")
 
 
 def is_new(volume: ManagedVolume) -> bool:
@@ -99,6 +113,16 @@ def with_job(volume: ManagedVolume, action: PoolAction, node_id: str = "", snaps
     key = (action, node_id, snapshot_id)
     others = [job for job in cluster_of(volume).pending_jobs if (job.action, job.node_id, job.snapshot_id) != key]
     return with_cluster(volume, pending_jobs=(*others, PendingJob(f"{volume.id}.{volume.version}", *key)))
+
+
+def without_snapshot(snapshot: Snapshot, volume: ManagedVolume, discarded: VolumeSnapshot) -> ManagedVolume:
+    """Order the nodes to delete it. One that was down before a scheduled snapshot was taken never received that."""
+    cluster = cluster_of(volume)
+    volume = with_cluster(volume, snapshots=tuple(each for each in cluster.snapshots if each != discarded))
+    for node in filter(None, map(snapshot.node, (volume.node_id, cluster.standby_node_id, *cluster.replica_node_ids))):
+        if not (discarded.is_scheduled and is_lost(node) and node.status.changed_at < discarded.created_at):
+            volume = with_job(volume, PoolAction.DISCARD, node.id, discarded.id)
+    return volume
 
 
 def with_replicas(volume: ManagedVolume, *node_ids: str) -> ManagedVolume:

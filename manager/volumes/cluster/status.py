@@ -3,11 +3,14 @@
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from pyswarm.common.rules.pool_space import LOW_PERCENT
 from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.manager.scheduler.cluster_users import ClusterUsers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.cluster.pools import GRACE_SECONDS, PoolReports
+from pyswarm.manager.volumes.cluster.snapshots import next_snapshot_at
+from pyswarm.manager.volumes.cluster.space import largest_volumes, pool_status
 from pyswarm.manager.volumes.cluster.standbys import cluster_set, failover_node, is_spread
 from pyswarm.manager.volumes.cluster.state import (
     cluster_of,
@@ -17,13 +20,17 @@ from pyswarm.manager.volumes.cluster.state import (
     may_fail_over,
 )
 from pyswarm.manager.volumes.copies import name_of_node
+from pyswarm.manager.volumes.data_sources import newer_than_standby, recovery_remedy
 from pyswarm.manager.volumes.results import TEXT_LENGTH_MAX
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, PoolAction
 from pyswarm.proto.v1 import volumes_pb2 as pb
 
 OVERDUE_INTERVALS: Final = 3
 OVERDUE_SECONDS_MIN: Final = 60.0
+SNAPSHOT_OVERDUE_SECONDS: Final = 3600.0
 LIMIT_WARNING_PERCENT: Final = 80
+SPACE_CLEARED_PERCENT: Final = 75
+"""A low pool stays a problem down to here, because its use swings with each snapshot."""
 
 _ACTIVITIES: Final = {
     OperationKind.CREATE: "creating",
@@ -56,6 +63,8 @@ def cluster_status(
         state=_state(snapshot, volume, users),
         services=[service.spec.name for service in users.services([volume.name])],
         set=sorted(each.name for each in volumes),
+        pool=pool_status(snapshot, pools, volume.node_id),
+        next_snapshot_at=next_snapshot_at(volume, now=now),
     )
     for kind, message, remedy, cause in volume_problems(snapshot, volume, pools, now=now):
         text = f"{message}: {cause[:TEXT_LENGTH_MAX]}" if cause and with_causes else message
@@ -65,6 +74,8 @@ def cluster_status(
     standby_id = cluster_of(volume).standby_node_id
     if may_fail_over(snapshot, volume):
         standby_id = failover_node(snapshot, volumes, pools, now=now) or standby_id
+    if has_failed_primary(snapshot, volume):
+        status.newer_than_standby = newer_than_standby(snapshot, volume)
     status.standby_node_name = name_of_node(snapshot, standby_id)
     if (age_seconds := pools.replica_age_seconds(volume, standby_id, now=now)) is not None:
         node = snapshot.node(volume.node_id)
@@ -98,6 +109,8 @@ def volume_problems(
         yield problem
     if is_healthy(snapshot, volume) and (problem := _standby_problem(snapshot, volume, pools, now)) is not None:
         yield problem
+    if is_healthy(snapshot, volume) and (problem := _snapshot_problem(volume, now)) is not None:
+        yield problem
     name, limit_bytes = volume.name, cluster_options(cluster_of(volume).options).limit_bytes
     entry = pools.entry(volume, volume.node_id)
     if (
@@ -107,6 +120,7 @@ def volume_problems(
     ):
         remedy = f"Delete data, or raise the limit with `pyswarm volume update {name} --limit-bytes SIZE`."
         yield VolumeProblem("limit", f"it uses {percent}% of its limit", remedy)
+    yield from _space_problems(snapshot, volume, pools)
     for node_id, earlier in pools.earlier_volumes(snapshot, volume).items():
         if earlier.active_copy_id and cluster_of(volume).epoch:
             yield VolumeProblem(
@@ -141,18 +155,14 @@ def primary_problem(snapshot: Snapshot, volume: ManagedVolume) -> VolumeProblem 
     if not has_failed_primary(snapshot, volume):
         return None
     node, subject = snapshot.node(volume.node_id), f"its node {volume.node_name}"
-    if is_lost(snapshot.node(cluster.standby_node_id)):
-        recovery = f"`pyswarm volume restore {name}` continues from the latest backup."
-    else:
-        recovery = f"`pyswarm volume failover {name}` continues from the standby."
+    recovery = recovery_remedy(snapshot, volume)
     if node is None:
         return VolumeProblem("lost", f"{subject} was removed", recovery)
     if cluster.is_missing:
         return VolumeProblem("lost", f"its data is missing from the pool of node {volume.node_name}", recovery)
     if is_lost(node):
-        return VolumeProblem("unavailable", f"{subject} is down", f"Bring the node back. If it is lost, {recovery}")
-    remedy = f"Run `pyswarm doctor` on that node. If its pool is lost, {recovery}"
-    return VolumeProblem("pool", f"{subject} cannot open it", remedy, cluster.pool_error or volume.unseal_retry.error)
+        return VolumeProblem("unavailable", f"{subject} is down", recovery)
+    return VolumeProblem("pool", f"{subject} cannot open it", recovery, cluster.pool_error or volume.unseal_retry.error)
 
 
 def _standby_problem(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, now: float) -> VolumeProblem | None:
@@ -182,6 +192,36 @@ def _standby_problem(snapshot: Snapshot, volume: ManagedVolume, pools: PoolRepor
     if age_seconds is None and now >= max(cluster.standby_since + overdue_seconds, pools.since + GRACE_SECONDS):
         return VolumeProblem("standby", f"{subject} has reported no complete snapshot", remedy, cause)
     return None
+
+
+def _snapshot_problem(volume: ManagedVolume, now: float) -> VolumeProblem | None:
+    due_at, command = next_snapshot_at(volume, now=now), f"`pyswarm volume snapshot {volume.name}`"
+    if due_at and (error := cluster_of(volume).snapshot_error):
+        return VolumeProblem("snapshot", "its scheduled snapshot failed", "Fix the cause; it is tried again.", error)
+    if due_at and now > due_at + SNAPSHOT_OVERDUE_SECONDS:
+        message = f"its scheduled snapshot has been due for {(now - due_at) / 3600:.0f} h"
+        return VolumeProblem("snapshot", message, f"{command} takes one, or names the operation that it waits for.")
+    return None
+
+
+def _space_problems(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> Iterator[VolumeProblem]:
+    cluster = cluster_of(volume)
+    low_percent = SPACE_CLEARED_PERCENT if "space" in cluster.alerts else LOW_PERCENT
+    for node_id in dict.fromkeys((volume.node_id, cluster.standby_node_id)):
+        pool = pools.by_node.get(node_id)
+        if pool is None or is_lost(snapshot.node(node_id)) or not (shortage := pool.usage.shortage(low_percent)):
+            continue
+        node, remedy = name_of_node(snapshot, node_id), "Free space on that node's disk, or enlarge it."
+        if node_id == volume.node_id:
+            subject = f"its pool on node {node}"
+            remedy = (
+                f"Writes fail when the pool is full. {remedy} Or find room with `pyswarm volume ls --pools`, "
+                f"and run `pyswarm volume move {volume.name} --to NODE`."
+            )
+        else:
+            subject = f"the pool of its standby on node {node}"
+            remedy = f"The standby falls behind when the pool is full. {remedy}"
+        yield VolumeProblem("space", f"{subject} {shortage}", remedy, largest_volumes(pool))
 
 
 def _job_problems(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[VolumeProblem]:

@@ -29,7 +29,7 @@ def test_rows_have_their_own_nodes_backups_and_lost_volumes_stay_listed():
 
 
 def test_doctor_warns_once_of_each_problem_and_notes_retained_copies():
-    findings = list(backup_findings(TROUBLED_BACKUPS))
+    findings = list(backup_findings(TROUBLED_BACKUPS, now=NOW))
     assert [(each.level, each.message) for each in findings] == [
         ("warning", "backup target offsite: failed"),
         ("warning", "backup target nas: paused"),
@@ -39,4 +39,4 @@ def test_doctor_warns_once_of_each_problem_and_notes_retained_copies():
         ("note", "volume shop_data has a retained copy on w2 (2MB)"),
     ]
     assert all(each.remedy for each in findings)
-    assert list(backup_findings(BackupOverview())) == []
+    assert list(backup_findings(BackupOverview(), now=NOW)) == []

@@ -7,11 +7,13 @@ from msgspec.structs import replace
 from pyswarm.cli.doctor.backup_findings import backup_findings, cluster_volume_findings, pool_findings
 from pyswarm.cli.doctor.facts import Pool
 from pyswarm.cli.view.backup_problems import BackupOverview
-from pyswarm.cli.view.cluster_volumes import cluster_volume_rows, failover_notice
+from pyswarm.cli.view.cluster_volumes import cluster_volume_rows, failover_notice, pool_rows, pool_warnings
 from pyswarm.cli.view.managed_volumes import history_rows, select_history_entry
 from pyswarm.cli.view.node_storage import with_managed_volumes
 from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.rules.pool_space import PoolUsage
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.v1.volumes_pb2 import PoolStatus
 
 ORDERS, MAIL, PHOTOS = CLUSTER_VOLUMES
 
@@ -65,7 +67,7 @@ def test_the_history_has_snapshots_and_in_a_conflict_the_current_copy():
 
 def test_doctor_reports_each_problem_once():
     overview = BackupOverview(CLUSTER_VOLUMES)
-    findings = [*backup_findings(overview), *cluster_volume_findings(overview, [])]
+    findings = [*backup_findings(overview, now=NOW), *cluster_volume_findings(overview, [])]
     assert [finding.level for finding in findings] == ["warning"] * 4
 
 
@@ -76,3 +78,22 @@ def test_doctor_mentions_btrfs_only_when_it_is_needed():
     for report, level in ((ORDERS, "note"), (cluster_report("a", "new", services=["db"]), "warning")):
         *_, finding = cluster_volume_findings(BackupOverview((report,)), ["w3"])
         assert (finding.level, "btrfs-progs" in finding.remedy) == (level, True)
+
+
+@pytest.mark.parametrize(("used_bytes", "level"), [(79, "ok"), (80, "warning")])
+def test_doctor_warns_of_the_nodes_own_pool_before_it_is_full(used_bytes: int, level: str):
+    (finding,) = pool_findings(Pool(1, usage=PoolUsage(100, used_bytes, 100 - used_bytes)))
+    assert (finding.level, "80% full" in finding.message) == (level, level == "warning")
+
+
+def test_the_list_of_pools_shows_their_space_and_names_those_that_it_lacks():
+    sizes = {"capacity_bytes": 10 << 30, "used_bytes": 9 << 30, "available_bytes": 1 << 30}
+    low = PoolStatus(node_id="id-w1", node_name="w1", is_low=True, **sizes)
+    failed = PoolStatus(node_id="id-w10", node_name="w10", is_failed=True)
+    rows = pool_rows([failed, low], CLUSTER_VOLUMES)
+    assert [(row["Node"], row["Status"], row["Used"], row["Available"], row["Volumes"]) for row in rows] == [
+        ("w1", "low", "9GiB (90%)", "1GiB", 3),
+        ("w10", "failed", "N/A", "N/A", 0),
+    ]
+    assert pool_warnings([low], CLUSTER_VOLUMES) == []
+    assert "the pools of nodes w1:" in pool_warnings([failed], CLUSTER_VOLUMES)[0]

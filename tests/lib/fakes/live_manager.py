@@ -29,6 +29,7 @@ from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.proto.model.objects import Node, Task, TaskStatus
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.rpc.server import AddServicer, serve_unix
@@ -109,7 +110,7 @@ class LiveManager:
             lambda s: networks_pb2_grpc.add_NetworksServicer_to_server(networks, s),
         ]
         if serves_needs:
-            needs = NeedsServicer(self.store, PathQueries(lambda *_: False, SYSTEM_ENTROPY))
+            needs = NeedsServicer(self.store, PathQueries(lambda *_: False, SYSTEM_ENTROPY), PoolReports())
             served.append(lambda s: needs_pb2_grpc.add_NeedsServicer_to_server(needs, s))
         server = await serve_unix(path, served)
         leading = lead(

@@ -8,6 +8,8 @@ from pyswarm.proto.v1.volume_jobs_pb2 import JobVolume, PoolReport, VolumeJob, V
 
 Writes = list[int]
 
+CAPACITY_BYTES = 2**40
+
 
 class JobFailed(Exception):
     pass
@@ -43,9 +45,12 @@ class FakePool:
     local: dict[str, Writes] = field(default_factory=dict)
     round_seconds: float = 0.1
     error: str = ""
+    used_bytes: int = 0
+    reserved_bytes: int = 0
 
     def report(self, now: float) -> PoolReport:
-        report = PoolReport(available_bytes=2**40, error=self.error)
+        report = PoolReport(capacity_bytes=CAPACITY_BYTES, used_bytes=self.used_bytes, error=self.error)
+        report.available_bytes = max(0, CAPACITY_BYTES - self.used_bytes - self.reserved_bytes)
         for id, volume in self.volumes.items():
             entry = report.volumes.add(
                 volume_id=id,

@@ -17,6 +17,8 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.jobs import standby_jobs
 from pyswarm.manager.volumes.cluster.pools import PoolReports, PoolState
 from pyswarm.manager.volumes.cluster.reconcile import apply_report
+from pyswarm.manager.volumes.cluster.snapshots import plan_snapshots
+from pyswarm.manager.volumes.cluster.space import limit_warnings
 from pyswarm.manager.volumes.cluster.standbys import plan_standbys
 from pyswarm.manager.volumes.cluster.status import cluster_status
 from pyswarm.manager.volumes.sets import choose_destination
@@ -97,11 +99,12 @@ def _(size: int) -> Work:
     return partial(nodes_with_changed_jobs, event, snapshot)
 
 
-def _replicated(size: int) -> tuple[Snapshot, str]:
+def _replicated(size: int, **options: str) -> tuple[Snapshot, str]:
     """Return a cluster in which one node, whose id is returned too, has a cluster volume for each replica."""
     count, places = size // 5, list(map(with_pool, nodes(3)))
     service = a_service("db", replicas=count, container=ContainerSpec("db:1", mounts=(cluster(PER_SLOT),)))
-    state = ClusterVolume({"standby": "1m"}, copy_id="c", epoch=1, standby_node_id=places[1].id)
+    state = ClusterVolume({"standby": "1m", **options}, copy_id="c", epoch=1, standby_node_id=places[1].id)
+    state = replace(state, snapshot_attempted_at=1.0)
     volumes = [
         ManagedVolume(
             f"v{slot}", 1, name=f"pg-{slot}", node_id=places[0].id, cluster=replace(state, standby_group=f"v{slot}")
@@ -115,6 +118,20 @@ def _replicated(size: int) -> tuple[Snapshot, str]:
 @shape(plan_standbys, "every replica's volume has its standby")
 def _(size: int) -> Work:
     return partial(plan_standbys, _replicated(size)[0], PoolReports(), now=NOW)
+
+
+@shape(plan_snapshots, "all volumes of a node are due")
+def _(size: int) -> Work:
+    return partial(
+        plan_snapshots, _replicated(size, **{"snapshot-schedule": "@hourly"})[0], now=NOW, new_id=lambda: "s"
+    )
+
+
+@shape(limit_warnings, "a deploy sets the limit of every replica's volume")
+def _(size: int) -> Work:
+    container = ContainerSpec("db:1", mounts=(cluster(PER_SLOT, limit_bytes="1G"),))
+    spec = a_service("db", replicas=size // 5, container=container).spec
+    return partial(limit_warnings, _replicated(size)[0], [spec], PoolReports())
 
 
 @shape(cluster_status, "all volumes are listed")

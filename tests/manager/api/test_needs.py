@@ -27,6 +27,7 @@ from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.spec import ContainerSpec, LogDriver, Mount, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.states import Availability, MountType, NodeState
@@ -168,7 +169,7 @@ async def cluster_of(**nodes: str) -> AsyncIterator[Callable[[], Any]]:
     async with asyncio.TaskGroup() as group:
         for node_id, kind in nodes.items():
             group.create_task(listen(node_id, kind))
-        yield partial(ask, NeedsServicer(store, broker.questions))
+        yield partial(ask, NeedsServicer(store, broker.questions, PoolReports()))
         broker.end_all()
 
 
