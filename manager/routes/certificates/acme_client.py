@@ -63,7 +63,9 @@ def call_ca(job: AcmeJob) -> AcmeOutcome:
             ca_file.write(job.account.ca_pem.encode())
             network.verify_ssl = f"/proc/self/fd/{ca_file.fileno()}"  # type: ignore[assignment]
         try:
-            return _Session(job.account, network).run(job)
+            if (directory := _read_directory(job.account.directory, network)) is None:
+                return problems.directory_failure(network.status, network.problem, network.retry_after_seconds)
+            return _Session(job.account, network, directory).run(job)
         except requests.exceptions.SSLError:
             return AcmeFailed(
                 "unavailable",
@@ -118,11 +120,20 @@ class _Network(client.ClientNetwork):
             self.problem = None
 
 
+def _read_directory(url: str, network: _Network) -> messages.Directory | None:
+    """Return None if the server answers with anything else."""
+    try:
+        directory = client.ClientV2.get_directory(url, network)
+    except _MALFORMED_RESPONSE:
+        return None
+    return directory if "newOrder" in directory.to_partial_json() else None
+
+
 class _Session:
-    def __init__(self, account: AcmeAccount, network: _Network) -> None:
+    def __init__(self, account: AcmeAccount, network: _Network, directory: messages.Directory) -> None:
         self._account = account
         self._network = network
-        self._client = client.ClientV2(client.ClientV2.get_directory(account.directory, network), network)
+        self._client = client.ClientV2(directory, network)
 
     def run(self, job: AcmeJob) -> AcmeOutcome:
         # A refused contact must not end an order that is under way.

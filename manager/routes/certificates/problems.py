@@ -83,6 +83,14 @@ def request_failure(status: int, problem: AcmeProblem | None, retry_after_second
     return AcmeFailed("refused" if status >= 400 else "unavailable", error, DIRECTORY_REMEDY, retry_after_seconds)
 
 
+def directory_failure(status: int, problem: AcmeProblem | None, retry_after_seconds: float) -> AcmeFailed:
+    """The CA has seen no order yet, so this never counts as a refused one."""
+    if status == 429 or status >= 500:
+        return request_failure(status, problem, retry_after_seconds)
+    error = _explained(f"the URL is not an ACME directory (HTTP status {status})", problem)
+    return AcmeFailed("unavailable", error, DIRECTORY_REMEDY, retry_after_seconds)
+
+
 def refusal(problem: AcmeProblem, retry_after_seconds: float = 0.0) -> AcmeFailed:
     cause, remedy = _CAUSES.get(problem.code, ("the CA refused the request", OWN_REMEDY))
     return AcmeFailed("refused", _explained(cause, problem), remedy, retry_after_seconds)

@@ -360,6 +360,32 @@ def test_errors_of_the_ca_are_classified(strict, reply, kind, text, seconds):
     assert len(failure.error.encode()) < 2200
 
 
+def test_a_mistyped_directory_url_is_named_as_the_cause(client):
+    client.account = replace(client.account, directory=f"{client.account.directory}x")
+    failure = client.place()
+    assert "the URL is not an ACME directory" in failure.error
+    assert "--acme-directory" in failure.remedy
+    assert failure.kind == "unavailable", "no order has failed, so the backoff of orders must not grow"
+
+
+@pytest.mark.parametrize(
+    ("reply", "text"),
+    [
+        ((200, {}, "<html>confidential</html>"), "not an ACME directory (HTTP status 200)"),
+        ((200, {}, {"status": "confidential"}), "not an ACME directory (HTTP status 200)"),
+        ((403, {}, "confidential"), "not an ACME directory (HTTP status 403)"),
+        (Problem(403, "unauthorized", "banned").reply, "(HTTP status 403): banned"),
+        ((503, {}, "confidential"), "failed with HTTP status 503"),
+        ((429, {}, "confidential"), "rate limit"),
+    ],
+)
+def test_a_wrong_directory_is_told_from_an_outage(strict, reply, text):
+    strict.ca.faults["directory"] = [reply]
+    error = strict.place().error
+    assert text in error
+    assert "confidential" not in error
+
+
 def test_subproblems_are_shown_with_their_names(strict):
     causes = [
         Problem(403, "caa", detail, identifier={"type": "dns", "value": HOST}).document for detail in ("one", "two")
