@@ -28,7 +28,7 @@ class BadLayer(InvalidArgument):
     """A layer that is malicious or corrupt."""
 
     code = "bad-layer"
-    remedy = "The image is broken or malicious: rebuild it and push it again. Nothing was stored."
+    remedy = "The image or archive is broken or malicious: get an intact copy, or build it again. Nothing was stored."
 
 
 def parts_of(path: str) -> list[str]:
