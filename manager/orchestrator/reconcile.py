@@ -27,6 +27,7 @@ from pyswarm.manager.orchestrator.drain import decide_moves, reason_to_move
 from pyswarm.manager.orchestrator.jobs import reconcile_job
 from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
 from pyswarm.manager.orchestrator.pending_revision import differs_only_in_placement, with_current_version
+from pyswarm.manager.orchestrator.port_waits import PortWaits
 from pyswarm.manager.orchestrator.rebalance import can_be_rebalanced, rebalance, should_rebalance
 from pyswarm.manager.orchestrator.replica_count import change_text, desired_replicas
 from pyswarm.manager.orchestrator.restart import (
@@ -124,6 +125,7 @@ class _Pass:
             self._move()
         self._update()
         self._start_ready_tasks()
+        self._await_ports()
         changed = [Update(task) for id, task in sorted(self._touched()) if task != self.stored[id]]
         changes: list[Change] = [*self.extra, *changed]
         changes += [Create(task) for task in sorted(self.created.values(), key=lambda t: (t.slot, t.node_id, t.id))]
@@ -466,6 +468,18 @@ class _Pass:
                     self.recheck_times.append(task.start_after)
                 elif task.id not in self.created and self._predecessors_stopped(slot, task):
                     self._desire(task, TaskState.RUNNING)
+
+    def _await_ports(self) -> None:
+        if self.service.spec_version == 1 or self.service_after.spec_version != self.service.spec_version:
+            return  # nothing was ever replaced, or a rollback has just begun
+        waits = PortWaits(self.snapshot, self.service_after, self._slots(), now=self.now)
+        for task in waits.changed_tasks(self.created):
+            if task.id in self.created:
+                self.created[task.id] = task
+                self.table.put(task)
+            else:
+                self._put(task)
+        self.recheck_times += waits.recheck_times
 
     def _predecessors_stopped(self, slot: Slot, task: Task) -> bool:
         stopping = [t for t in slot.tasks if t.id != task.id and blocks_replacement(self.snapshot, t)]
