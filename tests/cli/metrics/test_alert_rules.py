@@ -31,6 +31,7 @@ HEALTHY = {
     # A new leader starts from zero.
     f"pyswarm_service_task_failures_total{{{SERVICE}}}": "50x30 0 3+0",
     f"pyswarm_service_oom_kills_total{{{SERVICE}}}": "0x30 1+0",
+    f"pyswarm_service_tasks_not_serving{{{SERVICE}}}": "0x20 1 1 0+0",
     f"pyswarm_service_update_paused{{{SERVICE}}}": "0+0",
     f"pyswarm_service_autoscale_at_max{{{SERVICE}}}": "0x20 1+0",
     # Less than 7 days are left, but renewal is not due yet.
@@ -69,6 +70,7 @@ FAULTS = {
     "PyswarmNodeDown": {"pyswarm_node_ready": "0+0"},
     "PyswarmDiskAlmostFull": {f'pyswarm_node_disk_bytes{{{NODE}, kind="used"': "91+0"},
     "PyswarmReplicasMissing": {"pyswarm_service_replicas_running": "2+0"},
+    "PyswarmPortNotServed": {"pyswarm_service_tasks_not_serving": "1+0"},
     "PyswarmTasksFailing": {"pyswarm_service_task_failures": "0x30 4+0"},
     "PyswarmOutOfMemory": {"pyswarm_service_oom_kills": "0x30 2+0"},
     "PyswarmUpdatePaused": {"pyswarm_service_update_paused": "1+0"},
