@@ -23,6 +23,7 @@ from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.api.raft_status import CONFIRM_TIMEOUT_SECONDS, RaftOperationsServicer
 from pyswarm.manager.api.root_rotation import RootRotationsServicer
 from pyswarm.manager.api.routes import RoutesServicer
+from pyswarm.manager.api.target_backups import TargetBackupsServicer
 from pyswarm.manager.api.user_certificates import UserBootstrapServicer
 from pyswarm.manager.api.users import UsersServicer
 from pyswarm.manager.api.volumes import VolumesServicer
@@ -135,6 +136,7 @@ def build_servicers(
         UsageServicer(store=store, consensus=engine, clock=clock, dispatcher=dispatcher).add_to_server,
         VolumesServicer(consensus=engine, pools=pools, **parts).add_to_server,
         BackupTargetsServicer(store=store, writer=writer, consensus=engine, clock=clock).add_to_server,
+        TargetBackupsServicer(consensus=engine, recorder=audit.recorder, **parts).add_to_server,
         RoutesServicer(store=store, writer=writer, consensus=engine, clock=clock).add_to_server,
         lambda s: ca_pb2_grpc.add_CAStatusServicer_to_server(CAStatusServicer(store, signer), s),
         lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s),
