@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.records import TaskList
 from pyswarm.common.rules.constraints import satisfies
+from pyswarm.common.rules.host_data import movable_host_paths
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import NodeSpec
@@ -29,7 +30,8 @@ def pending_role_change(node: Node) -> str:
 
 
 def stranded_service_warnings(node: Node, spec: NodeSpec, listed: TaskList, nodes: Sequence[Node]) -> Iterator[str]:
-    """Yield a warning for each service whose task the new spec stops, and that no other active node can run.
+    """Yield a warning for each service whose task the new spec stops, and that no other active node can run
+    or that leaves data in a host path behind.
 
     `listed` has the node's tasks. Resources and volumes can keep further services from running elsewhere.
     """
@@ -54,6 +56,11 @@ def stranded_service_warnings(node: Node, spec: NodeSpec, listed: TaskList, node
             yield (
                 f"service {service.name} has no other node, and stops because {cause}. "
                 f"Undo this change, or make another node available{needs}."
+            )
+        elif paths := movable_host_paths(service):
+            yield (
+                f"service {service.name} moves because {cause}, and its data in host path {', '.join(sorted(paths))} "
+                "stays there. Its next task gets the files of another node, unless the nodes share that path."
             )
 
 
