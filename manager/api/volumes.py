@@ -49,7 +49,8 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
     ) -> pb.ListManagedVolumesResponse:
         await self._consensus.read_barrier()
         snapshot = self._store.view
-        if not snapshot.count("volume") and not self._pools.by_node:
+        may_have_unrecorded = request.with_unrecorded and snapshot.count("home")
+        if not snapshot.count("volume") and not self._pools.by_node and not may_have_unrecorded:
             return pb.ListManagedVolumesResponse()
         # Thousands of volumes, each with its schedule, are too slow for the event loop.
         return await asyncio.to_thread(list_volumes, snapshot, caller_rights(), request, self._clock.now(), self._pools)
@@ -208,16 +209,22 @@ def list_volumes(
     """Return the volumes that the caller may see, by name and node, with their unfinished operations (pure)."""
     from pyswarm.manager.volumes.cluster.space import pool_status
     from pyswarm.manager.volumes.cluster.status import cluster_status
+    from pyswarm.manager.volumes.data_sources import local_data_problem
     from pyswarm.manager.volumes.health import backup_health
+    from pyswarm.manager.volumes.unrecorded import unrecorded_volumes
 
     response, users = pb.ListManagedVolumesResponse(), ClusterUsers(snapshot)
     stored = snapshot.found_by(ManagedVolume, "volume", request.name) if request.name else snapshot.all(ManagedVolume)
+    unrecorded = unrecorded_volumes(snapshot) if request.with_unrecorded else []
+    stored = (*stored, *(volume for volume in unrecorded if request.name in ("", volume.name)))
     volumes = [volume for volume in stored if rights.scope is None or rights.scope.has_name(volume.name)]
     for volume in map(rights.redact, sorted(volumes, key=lambda each: (each.name, each.node_name, each.id))):
         response.volumes.append(to_message(volume, pb.ManagedVolume))
         if not request.with_backups:
             del response.volumes[-1].backups[:-1]
-        response.health.add(**backup_health(snapshot, volume, now=now)._asdict())
+        health = response.health.add(**backup_health(snapshot, volume, now=now)._asdict())
+        if (problem := local_data_problem(snapshot, volume)) is not None:
+            health.problem.CopyFrom(pb.VolumeProblem(**problem._asdict()))
         status = response.cluster_status.add()
         if volume.cluster is not None:
             status.CopyFrom(cluster_status(snapshot, volume, pools, users, now=now, with_causes=rights.scope is None))
