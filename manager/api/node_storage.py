@@ -11,11 +11,13 @@ from pyswarm.manager.access.redaction import HIDDEN
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.dispatcher.assignments import service_volumes_on
+from pyswarm.manager.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1 import node_storage_pb2_grpc
+from pyswarm.proto.v1.runtime_pb2 import Volume
 
 
 class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
@@ -55,7 +57,13 @@ def visible_volumes(
     for volume_name, service_name in service_volumes_on(snapshot, node_id):
         data_owners.setdefault(volume_name, set()).add(service_name)
     visible = pb.NodeStorageReport()
-    for entry in report.volumes:
+    present = {entry.volume.name for entry in report.volumes}
+    lost = [
+        pb.NodeVolume(volume=Volume(name=name))
+        for name, required in required_volumes_on(snapshot, node_id).items()
+        if name not in present and not required.is_inherited
+    ]
+    for entry in (*report.volumes, *lost):
         name = entry.volume.name
         services = (
             *map(snapshot.service, entry.service_ids),
@@ -65,6 +73,7 @@ def visible_volumes(
         if rights.scope is None or names or rights.scope.has_volume(snapshot, name):
             size_bytes = entry.size_bytes if entry.HasField("size_bytes") else None
             shown = visible.volumes.add(volume=entry.volume, size_bytes=size_bytes, services=names)
+            shown.is_lost = name not in present
             if rights.scope is not None:
                 shown.volume.containers[:] = [HIDDEN] * len(entry.volume.containers)
     return visible
