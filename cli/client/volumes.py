@@ -28,8 +28,10 @@ class VolumesClient:
         self._stub: VolumesAsyncStub = service_stub(control.channel, pb, "Volumes")
         self.cluster = ClusterVolumesClient(self._stub)
 
-    async def reports(self, name: str = "", *, with_backups: bool = False) -> list[VolumeReport]:
-        request = pb.ListManagedVolumesRequest(name=name, with_backups=with_backups)
+    async def reports(
+        self, name: str = "", *, with_backups: bool = False, with_unrecorded: bool = False
+    ) -> list[VolumeReport]:
+        request = pb.ListManagedVolumesRequest(name=name, with_backups=with_backups, with_unrecorded=with_unrecorded)
         return volume_reports(await _call(self._stub.ListManagedVolumes, request))
 
     async def pools(self) -> tuple[list[pb.PoolStatus], list[VolumeReport]]:
@@ -126,6 +128,7 @@ def volume_reports(response: pb.ListManagedVolumesResponse) -> list[VolumeReport
             is_node_lost=health.is_node_lost,
             operation=by_volume.get(message.id),
             cluster_status=response.cluster_status[index] if message.HasField("cluster") else None,
+            data_problem=health.problem if health.HasField("problem") else None,
         )
         for index, (message, health) in enumerate(zip(response.volumes, response.health, strict=True))
     ]
