@@ -95,6 +95,8 @@ def _volumes(view: ClusterView, request: Request, overview: BackupOverview) -> h
 
 def _volume_status(report: VolumeReport) -> Status:
     if (info := report.cluster_info) is None:
+        if (problem := report.data_problem) is not None:
+            return backup_status("lost", f"{problem.message}. {problem.remedy}")
         return backup_status("lost" if report.is_node_lost else report.backup_state, report.backup_problem)
     problems = [(problem.state, problem.message) for problem in cluster_volume_problems([report])]
     problems += [(report.backup_state, report.backup_problem)] if report.backup_problem else []
