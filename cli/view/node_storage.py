@@ -51,9 +51,10 @@ def node_volume_rows(reports: Iterable[tuple[Node, pb.NodeStorageReport]], filte
 
 def _volume_row(node: Node, entry: pb.NodeVolume) -> Row:
     size_bytes = entry.size_bytes if entry.HasField("size_bytes") else None
+    status = "in use" if entry.volume.containers else "kept" if entry.services else "unused"
     return {
         **volume_row(stored_volume(entry.volume)),
-        "Status": "in use" if entry.volume.containers else "kept" if entry.services else "unused",
+        "Status": "lost" if entry.is_lost else status,
         "Node": node_name(node),
         "NodeID": node.id,
         "Size": "N/A" if size_bytes is None else size(size_bytes, 4),
@@ -74,7 +75,7 @@ def with_managed_volumes(
     merged = {(row["Name"], row["NodeID"]): row for row in rows}
     for report in (each for each in reports if each.volume.cluster is None):
         key = report.volume.name, report.volume.node_id
-        row = merged.get(key) or (_lost_volume_row(report, node_names, filters) if report.is_node_lost else None)
+        row = merged.get(key) or (_lost_volume_row(report, node_names, filters) if report.is_data_lost else None)
         if row is not None:
             status = activity(report.operation, node_names) if report.operation else row["Status"]
             merged[key] = {**row, "Status": status, "Backup": backup_summary(report, now)}
@@ -88,7 +89,7 @@ def _lost_volume_row(report: VolumeReport, node_names: Mapping[str, str], filter
         return None
     return {
         **volume_row(stored_volume(volume)),
-        "Status": "node down" if node_id in node_names else "node removed",
+        "Status": "lost" if not report.is_node_lost else "node down" if node_id in node_names else "node removed",
         "Node": node_names.get(node_id, report.node),
         "NodeID": node_id,
         "Size": "N/A",
