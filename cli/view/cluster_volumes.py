@@ -148,15 +148,16 @@ def failover_notice(info: ClusterVolumeInfo, *, is_node_lost: bool = True) -> st
             remedy=f"`pyswarm volume move {name}` takes it to another node without losing a write.",
         )
     if not standby:
-        raise FailedPrecondition(
-            f"volume {name} has no standby",
-            remedy=f"If its node is lost for good, `pyswarm volume restore {name}` restores its latest backup.",
-        )
+        remedies = (each.remedy for each in status.problems if each.kind in (*UNUSABLE_STATES, "pool"))
+        history = f"`pyswarm volume history {name}` lists its backups and retained copies."
+        raise FailedPrecondition(f"volume {name} has no standby", remedy=next(remedies, history))
     if status.HasField("standby_loss_seconds"):
         loss = f"Writes from up to {_duration(status.standby_loss_seconds)} before {node} failed will be lost."
     else:
         loss = "All writes since the standby's last snapshot will be lost. The age of that snapshot is unknown."
     lines = [f"This continues {', '.join(status.set or [name])} from the standby on {standby}.", loss]
+    if status.newer_than_standby:
+        lines.insert(0, f"There is newer data than the standby's: {status.newer_than_standby}.")
     if is_node_lost:  # otherwise only its pool has failed, and the managers stop the task
         lines += (
             f"Make sure that {node} is off: if it is only unreachable, its task may still accept writes.",
