@@ -7,6 +7,7 @@ from pyswarm.common.compose.merge import latest
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.compose.routes import is_route
 from pyswarm.common.values.ports import (
+    ANY_ADDRESSES,
     PORT_MAX,
     check_protocol,
     parse_short_port,
@@ -30,16 +31,21 @@ def _ports(service: Section, node: Node, warnings: Warnings) -> tuple[PortConfig
     if isinstance(node, Table):
         return (_long_port(Section(node, service.name("ports")), warnings),)
     address, text = without_address(service.text_of("ports", node))
-    if address:
-        warnings.add(node.location, service.name("ports"), _address_ignored(address))
+    _check_address(node, service.name("ports"), address)
     try:
         return parse_short_port(text)
     except InvalidArgument as error:
         raise failure(node.location, f"{service.name('ports')}: {error.message}", error.remedy) from error
 
 
-def _address_ignored(address: str) -> str:
-    return f"is published on every address of the node: the address {address} is ignored"
+def _check_address(node: Node, path: str, address: str) -> None:
+    if address not in ANY_ADDRESSES:
+        raise failure(
+            node.location,
+            f"{path}: a port cannot be published only on {address}: it would be open on every address of every node",
+            "If only other services connect to it, remove the entry; `pyswarm port-forward` reaches it from your "
+            "machine. Otherwise restrict the port with a firewall, then remove the address.",
+        )
 
 
 def _long_port(port: Section, warnings: Warnings) -> PortConfig:
@@ -48,9 +54,8 @@ def _long_port(port: Section, warnings: Warnings) -> PortConfig:
         protocol = check_protocol(port.text("protocol", "tcp"))
     except InvalidArgument as error:
         raise failure(port.location, f"{port.name('protocol')}: {error.message}", error.remedy) from error
-    host_ip = port.get("host_ip")
-    if host_ip is not None and port.text("host_ip") not in ("0.0.0.0", "::"):
-        warnings.add(host_ip.location, port.path, _address_ignored(port.text("host_ip")))
+    if (host_ip := port.get("host_ip")) is not None:
+        _check_address(host_ip, port.path, port.text("host_ip"))
     return PortConfig(
         name=port.text("name"),
         protocol=protocol,

@@ -13,6 +13,7 @@ takes it: `${HASH:-$2y$05$abc}`. Keys are left alone, as Docker leaves them.
 import re
 from collections.abc import Mapping
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.compose.document import (
@@ -35,19 +36,41 @@ _UNSET_REMEDY = "Set it in the environment, or in a file: --env-file .env."
 _NESTING_MAX = 16
 
 
+class UnreadVariables(Struct, frozen=True):
+    """The variables of a `.env` file that Docker Compose would read by itself. They are only warned of."""
+
+    file: str = ""
+    values: Mapping[str, str] = {}
+
+    def would_change(self, name: str, used: str = "") -> bool:
+        """Whether the file has a value for a variable, other than the text that was `used` in its place."""
+        return self.values.get(name, "") not in ("", used)
+
+    def warn(self, name: str, location: FilePosition, warnings: Warnings) -> None:
+        predicate = f"is set in {self.file}, which is not read: to use its value, add `--env-file {self.file}`"
+        warnings.add(location, name, predicate, noun="variable")
+
+
 class Interpolation:
     """Replaces variables from `environment`; collects the places of those that are `unset`, and what is `missing`."""
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         self._environment = environment
         self.unset: list[tuple[str, FilePosition]] = []
+        self._defaulted: list[tuple[str, FilePosition, str]] = []
         self._missing: list[InvalidStackFile] = []
         self._added_characters = 0
 
-    def warn(self, warnings: Warnings) -> None:
+    def warn(self, unread: UnreadVariables, warnings: Warnings) -> None:
         """Add the warnings about the variables that were replaced so far."""
+        for name, location, default in self._defaulted:
+            if unread.would_change(name, default):
+                unread.warn(name, location, warnings)
         for name, location in self.unset:
-            warnings.add(location, name, "is not set: using an empty string", noun="variable")
+            if unread.would_change(name):
+                unread.warn(name, location, warnings)
+            else:
+                warnings.add(location, name, "is not set: using an empty string", noun="variable")
 
     def check_required(self) -> None:
         """Raise InvalidStackFile naming all the required variables that have no value."""
@@ -123,8 +146,13 @@ class Interpolation:
         if operator in ("-", ":-"):
             if is_given and value is not None:
                 return value
-            return self.text(argument, location, depth + 1, is_lenient=True)
+            default = self.text(argument, location, depth + 1, is_lenient=True)
+            if value is None:
+                self._defaulted.append((name, location, default))
+            return default
         if operator in ("+", ":+"):
+            if value is None:
+                self._defaulted.append((name, location, ""))
             return self.text(argument, location, depth + 1, is_lenient=True) if is_given else ""
         if operator in ("?", ":?"):
             if is_given and value is not None:

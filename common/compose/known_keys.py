@@ -1,20 +1,25 @@
 """Every key of Compose version 3, and whether it is supported, ignored with a warning, or rejected.
 
-Nothing is ignored silently. The warnings are for keys that Docker's `stack deploy` ignores too. A key that Docker
-applies and pyswarm does not is rejected, because the service would differ from what was requested.
+Nothing is ignored silently. The warnings are for keys that Docker's `stack deploy` ignores too, and whose loss removes
+no protection. Any other key that pyswarm cannot apply is rejected, because the service would differ from what was
+requested.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 
 @dataclass(frozen=True)
 class KnownKeys:
-    """Keys of one section. `ignored` maps to the reason, `refused` to the remedy."""
+    """Keys of one section. `ignored` maps to the reason, `refused` to the remedy.
+
+    `harmless` has the values of an ignored or refused key that ask for what happens anyway. So does an empty value.
+    """
 
     supported: frozenset[str]
     ignored: Mapping[str, str] = field(default_factory=dict)
     refused: Mapping[str, str] = field(default_factory=dict)
+    harmless: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     @property
     def all_keys(self) -> frozenset[str]:
@@ -61,7 +66,6 @@ SERVICE = KnownKeys(
         "expose": "every port is open to the services on the same network",
         "external_links": "services of two stacks find each other on an external network that both are on",
         "mac_address": _CLUSTER,
-        "userns_mode": _CLUSTER,
     },
     refused={
         "annotations": "Use labels.",
@@ -87,9 +91,11 @@ SERVICE = KnownKeys(
         "seccomp": "Use security_opt: [seccomp=FILE].",
         "storage_opt": _NOT_IMPLEMENTED,
         "use_api_socket": "Bind-mount the socket on the nodes that have one.",
+        "userns_mode": "Containers get no user namespace: remove it, and run the program without root, with `user:`.",
         "volume_driver": "Name the driver with the volume, at the top of the file: `volumes: {NAME: {driver: local}}`.",
         "volumes_from": "Mount the same volume in both services.",
     },
+    harmless={"userns_mode": ("host",)},
 )
 
 SIDECAR = KnownKeys(
@@ -100,12 +106,11 @@ SIDECAR = KnownKeys(
         **dict.fromkeys(_OF_A_TASK, "Set it on the service: it applies to all containers of a task."),
         "deploy": "Set it on the service. For this container's limits and reservations, use resources.",
     },
+    harmless=SERVICE.harmless,
 )
 """An entry of `sidecars`, which is ours."""
 
-PRE_START = KnownKeys(
-    SIDECAR.supported | {"name", "per_replica", "inherit", "sidecar"}, SIDECAR.ignored, SIDECAR.refused
-)
+PRE_START = replace(SIDECAR, supported=SIDECAR.supported | {"name", "per_replica", "inherit", "sidecar"})
 """A step of `pre_start`: an init container, or a sidecar at its place in the order."""
 
 SECRET_VARIABLE = KnownKeys(frozenset({"secret"}))

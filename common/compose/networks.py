@@ -24,6 +24,18 @@ FOR_DOCKER = {"enable_ipv6": "x-enable-ipv6", "ipam": "x-ipam"}
 
 BRIDGE_OPTIONS = "com.docker.network.bridge."
 
+_OFF = ("false", "f", "0")
+_ON = ("true", "t", "1")
+_UNRESTRICTED = {
+    "enable_icc": _ON,
+    "enable_ip_masquerade": _ON,
+    "gateway_mode_ipv4": ("nat", "nat-unprotected"),
+    "gateway_mode_ipv6": ("nat", "nat-unprotected"),
+    "host_binding_ipv4": ("0.0.0.0", "::"),
+    "inhibit_ipv4": _OFF,
+}
+"""The options of a bridge that can restrict traffic, with the values that do not."""
+
 _DEFINITION_KEYS = ("driver", "driver_opts", "ipam", "internal", "attachable", "enable_ipv6", "labels")
 
 
@@ -77,6 +89,12 @@ def specs_of(
             message = f"{network.entry.path}: duplicate network name {spec.name}"
             raise failure(network.location, message, "Give each network a unique name.")
     return tuple(specs.values())
+
+
+def expected_spec(network: DeclaredNetwork) -> NetworkSpec:
+    """Return whether the file expects an external network to be internal or encrypted. Raises InvalidStackFile."""
+    options = {ENCRYPTED_OPTION: ""} if ENCRYPTED_OPTION in texts_by_name(network.entry, "driver_opts") else {}
+    return NetworkSpec(name=network.name, internal=network.entry.flag("internal"), options=options)
 
 
 def _ignore_definition(entry: Section, warnings: Warnings) -> None:
@@ -140,6 +158,13 @@ def _options(entry: Section, warnings: Warnings) -> dict[str, str]:
     for name, value, location in entry.pairs("driver_opts"):
         path = f"{entry.name('driver_opts')}.{name}"
         if name.startswith(BRIDGE_OPTIONS):
+            unrestricted = _UNRESTRICTED.get(name.removeprefix(BRIDGE_OPTIONS))
+            if value and unrestricted and value.lower() not in unrestricted:
+                raise failure(
+                    location,
+                    f"{path} is not supported, and without it the network would let more traffic through",
+                    "Restrict traffic with `internal: true`, separate networks or a firewall, then remove the option.",
+                )
             warnings.ignore(location, path, "an overlay network has no bridge")
             continue
         if name == ENCRYPTED_OPTION and (value or "").lower() in ("false", "no", "0"):

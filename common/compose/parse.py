@@ -20,7 +20,7 @@ from pyswarm.common.compose.document import (
     raise_together,
 )
 from pyswarm.common.compose.file_warnings import Warnings
-from pyswarm.common.compose.interpolation import Interpolation
+from pyswarm.common.compose.interpolation import Interpolation, UnreadVariables
 from pyswarm.common.compose.known_keys import SERVICE, TOP
 from pyswarm.common.compose.loader import parse_document
 from pyswarm.common.compose.merge import merge_tables
@@ -41,13 +41,15 @@ from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.spec import ServiceSpec
 
+_NOTHING_UNREAD = UnreadVariables()
+
 
 class StackFile(Struct, frozen=True):
     """The services in file order, the secrets, configs and networks to create, and warnings for the author.
 
     `external_networks` must already exist; each comes with the position that names it. `implies_networks`: the files
     have no `networks`. `document` is the merged files, with their positions. `on_default_network` are the services
-    that name no network.
+    that name no network. `expected_networks` tell which of the external ones must be internal or encrypted.
     """
 
     services: tuple[ServiceSpec, ...]
@@ -59,6 +61,7 @@ class StackFile(Struct, frozen=True):
     implies_networks: bool = True
     document: Table | None = None
     on_default_network: frozenset[str] = frozenset()
+    expected_networks: tuple[NetworkSpec, ...] = ()
 
 
 def _no_file_access(file: str) -> str:
@@ -72,11 +75,13 @@ def parse_stack(
     environment: Mapping[str, str],
     read_text: ReadText = _no_file_access,
     folder: str = "",
+    unread: UnreadVariables = _NOTHING_UNREAD,
 ) -> StackFile:
     """Return the services of `stack` that `files`, as (name, text), describe together.
 
     `read_text` reads what else they name and is part of a service: its `env_file`. Relative paths of mounts count
-    from `folder`, an absolute one, and are refused without it.
+    from `folder`, an absolute one, and are refused without it. A variable that `environment` lacks and `unread` has
+    causes a warning.
 
     Raises InvalidStackFile, which names file, line and column, and InvalidArgument for the stack's name.
     """
@@ -89,9 +94,9 @@ def parse_stack(
     for document in documents:
         _check_version(document)
     top = Section(reduce(merge_tables, documents), "")
-    interpolation.warn(warnings)
+    interpolation.warn(unread, warnings)
     try:
-        return _stack_of(top, stack, environment, read_text, folder, warnings)
+        return _stack_of(top, stack, environment, unread, read_text, folder, warnings)
     except InvalidStackFile as error:
         raise _with_unset(error, interpolation) from error
 
@@ -99,11 +104,17 @@ def parse_stack(
 def parse_tree(tree: Table, *, stack: str) -> StackFile:
     """As `parse_stack`, for a tree that was built and not read. It has no variables and refers to no files."""
     check_stack_name(stack)
-    return _stack_of(Section(tree, ""), stack, {}, _no_file_access, "", Warnings())
+    return _stack_of(Section(tree, ""), stack, {}, _NOTHING_UNREAD, _no_file_access, "", Warnings())
 
 
 def _stack_of(
-    top: Section, stack: str, environment: Mapping[str, str], read_text: ReadText, folder: str, warnings: Warnings
+    top: Section,
+    stack: str,
+    environment: Mapping[str, str],
+    unread: UnreadVariables,
+    read_text: ReadText,
+    folder: str,
+    warnings: Warnings,
 ) -> StackFile:
     services = top.section("services")
     entries = [services.section(name) for name in services.table.entries]
@@ -117,7 +128,7 @@ def _stack_of(
     sources = MountSources(volumes, folder, environment.get("HOME", "") if folder else "")
     networks = service_networks_of(top, stack=stack, warnings=warnings)
     names = services.table.entries.keys()
-    context = StackContext(stack, environment, secrets, configs, sources, read_text, names, networks.of_service)
+    context = StackContext(stack, environment, unread, secrets, configs, sources, read_text, names, networks.of_service)
     specs = [_service(services, name, context, warnings) for name in names]
     in_order = tuple(without_cycles(services, specs, warnings))
     return StackFile(
@@ -130,6 +141,7 @@ def _stack_of(
         networks.is_implied,
         top.table,
         frozenset(f"{stack}_{name}" for name in networks.on_default),
+        networks.expected,
     )
 
 

@@ -36,8 +36,8 @@ class Section:
         if self.table.entries.keys() <= known_keys.supported:
             return
         raise_together(self.key_errors(known_keys))
-        for key in self.table.entries:
-            if key in known_keys.ignored:
+        for key, value in self.table.entries.items():
+            if key in known_keys.ignored and _has_effect(value, known_keys.harmless.get(key, ())):
                 self.ignore(key, known_keys.ignored[key], warnings)
 
     def ignore(self, key: str, reason: str, warnings: Warnings) -> None:
@@ -51,7 +51,7 @@ class Section:
                 continue
             location, name = self.table.keys[key], self.name(key)
             if key in known_keys.refused:
-                if not _is_empty(value):
+                if _has_effect(value, known_keys.harmless.get(key, ())):
                     yield failure(location, f"{name} is not supported", known_keys.refused[key])
             elif key not in known_keys.all_keys and not key.startswith("x-"):
                 yield failure(location, f"unknown key {name}", did_you_mean(key, known_keys.all_keys))
@@ -230,7 +230,7 @@ def did_you_mean(word: str, known: Iterable[str]) -> str:
     return f"Valid here: {', '.join(candidates)}." if len(candidates) <= 30 else "Remove it, or check its spelling."
 
 
-def _is_empty(node: Node) -> bool:
-    if isinstance(node, Table):
-        return not node.entries
-    return not node.items if isinstance(node, Sequence) else node.is_null
+def _has_effect(node: Node, harmless: Container[str]) -> bool:
+    if isinstance(node, Scalar):
+        return not (node.is_null or node.text == "" or node.text in harmless)
+    return bool(node.entries if isinstance(node, Table) else node.items)

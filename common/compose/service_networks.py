@@ -1,6 +1,7 @@
 """Parse each service's networks and aliases: `networks`, `network_mode` and `links`.
 
-`docker stack deploy` ignores the latter two, so values that cannot be applied are only warnings.
+`docker stack deploy` ignores the latter two, so a value that cannot be applied is only a warning, unless the service
+would be less isolated without it.
 """
 
 from collections import defaultdict
@@ -13,7 +14,14 @@ from pyswarm.common.compose.document import FilePosition, Scalar, Sequence, Tabl
 from pyswarm.common.compose.endpoints import ports_of
 from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import NETWORK_USE
-from pyswarm.common.compose.networks import DEFAULT, DeclaredNetwork, declared_networks, specs_of, texts_by_name
+from pyswarm.common.compose.networks import (
+    DEFAULT,
+    DeclaredNetwork,
+    declared_networks,
+    expected_spec,
+    specs_of,
+    texts_by_name,
+)
 from pyswarm.common.compose.reader import Section, did_you_mean
 from pyswarm.common.validation.network_attachments import alias_problems
 from pyswarm.common.values.ports import PORT_MAX
@@ -36,6 +44,8 @@ class ServiceNetworks(Struct, frozen=True):
     is_implied: bool
     on_default: frozenset[str]
     """The services that are on the default network because they name none."""
+    expected: tuple[NetworkSpec, ...]
+    """The external networks, as far as the file says that they are internal or encrypted."""
 
 
 def service_networks_of(top: Section, *, stack: str, warnings: Warnings) -> ServiceNetworks:
@@ -57,12 +67,14 @@ def service_networks_of(top: Section, *, stack: str, warnings: Warnings) -> Serv
                 on_default.add(name)
             uses[name] = _uses(service, name, named, declared, warnings)
     _add_links(entries, uses, warnings)
+    external = [n for key, n in declared.items() if key in used and n.is_external and n.name not in BUILT_IN]
     return ServiceNetworks(
         {name: tuple(own[network] for network in sorted(own)) for name, own in uses.items()},
         specs_of(declared, used, stack=stack, warnings=warnings),
-        {n.name: n.location for key, n in declared.items() if key in used and n.is_external and n.name not in BUILT_IN},
+        {network.name: network.location for network in external},
         is_implied=not any(map(_has_networks, (top, *entries.values()))),
         on_default=frozenset(on_default),
+        expected=tuple(map(expected_spec, external)),
     )
 
 
@@ -74,23 +86,45 @@ def _has_networks(section: Section) -> bool:
 def _mode(service: Section, warnings: Warnings) -> str:
     """Return the built-in network that `network_mode` puts the service on, or ""."""
     node = service.get("network_mode")
-    if node is None:
+    if node is None or (isinstance(node, Scalar) and not node.text):
         return ""
-    if not isinstance(node, Scalar) or node.text not in BUILT_IN:
+    mode = service.text("network_mode")
+    _check_isolation(mode, service)
+    if mode not in BUILT_IN:
         why = "only bridge, host and none are supported"
     elif _has_networks(service):
         why = "the service also has networks"
-    elif not (why := _mode_conflict(node.text, service)):
-        return node.text
+    elif not (why := _mode_conflict(mode, service)):
+        return mode
     service.ignore("network_mode", why, warnings)
     return ""
+
+
+def _check_isolation(mode: str, service: Section) -> None:
+    """Refuse a mode that cannot be applied, and that keeps the service off the stack's networks."""
+    location, path = service.table.keys["network_mode"], service.name("network_mode")
+    kind, _, other = mode.partition(":")
+    if kind in ("service", "container") and other:
+        raise failure(
+            location,
+            f"{path}: {mode} is not supported, and without it the service would run outside the network of {other}",
+            "Make the two containers one service: move one under `sidecars` of the other. They then share a network.",
+        )
+    if mode not in BUILT_IN and mode != DEFAULT:
+        raise failure(
+            location,
+            f"{path}: {mode} is not supported, and without it the service would run outside the network {mode}",
+            f"Write `networks: [{mode}]` instead, and declare it at the top level with `external: true`.",
+        )
+    if mode == NONE and (_has_networks(service) or ports_of(service, Warnings())):
+        key = "networks" if _has_networks(service) else "ports"
+        remedy = f"Remove {key} to keep the service offline, or network_mode to connect it."
+        raise failure(location, f"{path}: none cannot be combined with {key}", remedy)
 
 
 def _mode_conflict(mode: str, service: Section) -> str:
     """Return what works as long as `network_mode` is ignored, as Docker does, and would not any more; or ""."""
     ports = ports_of(service, Warnings())
-    if mode == NONE and ports:
-        return "the published ports would be unreachable: remove them"
     if mode == HOST and any(port.published_port != port.target_port for port in ports):
         return "the host network cannot map a port to another number: remove ports"
     if mode == HOST and any(name.startswith("net.") for name, _, _ in service.pairs("sysctls")):

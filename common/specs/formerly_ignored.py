@@ -4,13 +4,13 @@ Files with these keys deploy there, so they must not get stuck here: such a key 
 otherwise dropped with a warning (docs/decisions/090-what-services-may-have.md).
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from msgspec.structs import replace
 
 from pyswarm.common.specs.privileges import with_records
-from pyswarm.proto.model.confinement import CDI, Confinement, Tuning
+from pyswarm.proto.model.confinement import CDI, UNCONFINED, Confinement, Tuning
 from pyswarm.proto.model.spec import ContainerSpec, Mount
 
 _FIELDS: Final = {
@@ -30,6 +30,12 @@ def parts_of(container: ContainerSpec) -> dict[str, ContainerSpec]:
     """Return, for each such key that the container uses, a spec with only that key set."""
     parts = {key: _copied(key, container, _EMPTY) for key in KEYS}
     return {key: part for key, part in parts.items() if part != _EMPTY}
+
+
+def loses_profile(container: ContainerSpec, keys: Collection[str]) -> bool:
+    """Whether ignoring these keys drops a seccomp or AppArmor profile, which may be stricter than the default."""
+    confinement = container.confinement or Confinement()
+    return "security_opt" in keys and not {confinement.seccomp, confinement.apparmor} <= {"", UNCONFINED}
 
 
 def without(container: ContainerSpec, keys: Iterable[str]) -> ContainerSpec:

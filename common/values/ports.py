@@ -14,7 +14,13 @@ _SHORT = re.compile(
     r"(?:(?P<published>[0-9]{1,5}(?:-[0-9]{1,5})?)?:)?(?P<target>[0-9]{1,5}(?:-[0-9]{1,5})?)(?:/(?P<protocol>[a-z]+))?",
     re.IGNORECASE | re.ASCII,
 )
-_WITH_ADDRESS = re.compile(r"(?P<address>[0-9.]{7,15}|\[[0-9a-fA-F:.]{2,45}\]):(?P<port>.*)", re.DOTALL)
+_WITH_ADDRESS = re.compile(
+    r"(?P<address>[0-9.]{7,15}|\[[0-9a-fA-F:.]{2,45}\]|[0-9a-fA-F]{0,4}:[0-9a-fA-F:]{1,40}(?=:[^:]*+:[^:]*+$)|(?=:.*:))"
+    r":(?P<port>.*)",
+    re.DOTALL,
+)
+"""IPv4, IPv6 with or without brackets, or the nothing that an unset variable leaves in `${ADDRESS}:443:443`."""
+ANY_ADDRESSES = ("", "0.0.0.0", "::")
 _ANY_ADDRESS = "0.0.0.0:"
 """Every address of the node: what a published port answers on anyway."""
 PROTOCOLS = ("tcp", "udp")
@@ -58,7 +64,7 @@ def without_address(text: str) -> tuple[str, str]:
     if match is None:
         return "", text
     address = match["address"].strip("[]")
-    return "" if address in ("0.0.0.0", "::") else address, match["port"]
+    return "" if address in ANY_ADDRESSES else address, match["port"]
 
 
 def is_chosen_by_node(port: PortConfig) -> bool:

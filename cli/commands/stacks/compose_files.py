@@ -10,6 +10,7 @@ import click
 from pyswarm.cli.commands.shared import echo_warnings, read_bytes, read_text
 from pyswarm.cli.records import StackChange
 from pyswarm.common.compose import StackData, StackFile, parse_dot_env, parse_stack
+from pyswarm.common.compose.interpolation import UnreadVariables
 from pyswarm.common.compose.loader.limits import CHARACTERS_MAX
 from pyswarm.common.validation.secrets_configs import CONFIG_BYTES_MAX
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
@@ -34,7 +35,12 @@ def environment_with(env_files: Sequence[str]) -> Mapping[str, str]:
 
 
 def parse_texts(
-    texts: Sequence[tuple[str, str]], files: Sequence[str], name: str, environment: Mapping[str, str]
+    texts: Sequence[tuple[str, str]],
+    files: Sequence[str],
+    name: str,
+    environment: Mapping[str, str],
+    *,
+    has_env_files: bool,
 ) -> StackFile:
     """Parse what `texts_of` has read, and print its warnings. Raises InvalidStackFile, InvalidArgument, OSError."""
     parsed = parse_stack(
@@ -43,6 +49,8 @@ def parse_texts(
         environment=environment,
         read_text=relative_reader(files),
         folder=str(_folder(files).absolute()),
+        # With `--env-file`, Docker Compose does not read `.env` either.
+        unread=UnreadVariables() if has_env_files else _unread_dot_env(_folder(files) / ".env", environment),
     )
     echo_warnings(parsed.warnings)
     return parsed
@@ -75,6 +83,16 @@ def echo_changes(changes: Sequence[StackChange]) -> None:
             click.echo(f"{change.kind.title()} {change.name} is kept{reason}")
         elif change.kind != "network":  # an existing network is never changed
             click.echo(f"{change.kind.title()} {change.name} is {change.action}")
+
+
+def _unread_dot_env(path: Path, environment: Mapping[str, str]) -> UnreadVariables:
+    """Return no variables for a file that Compose could not read either. It is not an input, so that is no error."""
+    try:
+        # `.env` may also be a virtual environment, or a pipe that a password manager fills.
+        text = read_text(str(path)) if path.is_file() else ""
+        return UnreadVariables(str(path), parse_dot_env(str(path), text, environment))
+    except (InvalidArgument, OSError):
+        return UnreadVariables()
 
 
 def _text(file: str) -> tuple[str, str]:

@@ -92,7 +92,7 @@ def config(inputs: Inputs, skip_interpolation: bool, name: str) -> None:
         return
     environment = environment_with(inputs.env_files)  # only once: a file may be a pipe
     if not skip_interpolation:
-        parse_texts(sources.texts, inputs.files, name, environment)
+        parse_texts(sources.texts, inputs.files, name, environment, has_env_files=bool(inputs.env_files))
     variables = None if skip_interpolation else environment
     echo_document(merged_text(sources.texts, environment=variables, read_text=relative_reader(inputs.files)), end="")
 

@@ -126,7 +126,8 @@ def read_sources(inputs: Inputs) -> Sources:
 def parse_sources(sources: Sources, inputs: Inputs, stack: str) -> StackFile:
     """Return the stack, and print its warnings. Raises InvalidStackFile, InvalidArgument, OSError."""
     if not sources.manifests:
-        return parse_texts(sources.texts, inputs.files, stack, environment_with(inputs.env_files))
+        environment = environment_with(inputs.env_files)
+        return parse_texts(sources.texts, inputs.files, stack, environment, has_env_files=bool(inputs.env_files))
     from pyswarm.common.kubernetes import Options, translate
 
     options = Options(stack, inputs.namespace, tuple(inputs.networks), tuple(inputs.skips))

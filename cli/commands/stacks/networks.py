@@ -18,7 +18,7 @@ from pyswarm.common.compose import StackFile
 from pyswarm.common.rules.windows import runs_only_on_windows
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.errors import FailedPrecondition, NotFound
-from pyswarm.proto.model.networks import BUILT_IN
+from pyswarm.proto.model.networks import BUILT_IN, NONE, NetworkSpec
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers
 from pyswarm.proto.model.states import NodeState
@@ -34,8 +34,8 @@ _UPGRADING = "some managers run a version without network support"
 async def adapt_networks(client: ControlClient, parsed: StackFile, rows: Sequence[ServiceRow]) -> StackFile:
     """Return the stack, adapted to this cluster; `rows` are its current services.
 
-    Raises FailedPrecondition if it declares networks while the managers are being upgraded, and NotFound for a missing
-    external network.
+    Raises FailedPrecondition if it declares networks while the managers are being upgraded, or if a service would be
+    less isolated than its file says; and NotFound for a missing external network.
     """
     stored = await NetworksClient.beside(client).networks()
     if stored.awaits_upgrade:
@@ -49,6 +49,7 @@ async def adapt_networks(client: ControlClient, parsed: StackFile, rows: Sequenc
             "deploy"
         )
         return _without_networks(parsed, {spec.name for spec in parsed.services})
+    _check_protections((*parsed.networks, *parsed.expected_networks), [network.spec for network in stored.networks])
     existing = {network.spec.name.casefold() for network in stored.networks}
     declared = {spec.name.casefold() for spec in parsed.networks}
     if parsed.implies_networks and existing.isdisjoint(declared):
@@ -101,6 +102,23 @@ def leaves_networks(services: Sequence[ServiceSpec], rows: Sequence[ServiceRow])
     """Return whether a service that has networks is to have none."""
     having = _having_networks(rows)
     return any(spec.name.casefold() in having and not spec.task_template.networks for spec in services)
+
+
+def _check_protections(requested: Sequence[NetworkSpec], existing: Sequence[NetworkSpec]) -> None:
+    """A deploy never changes an existing network, so that must already be internal or encrypted if the file says so."""
+    by_name = {spec.name.casefold(): spec for spec in existing}
+    for wanted in requested:
+        present = by_name.get(wanted.name.casefold(), wanted)
+        for word, is_lacking in (
+            ("internal", wanted.internal and not present.internal),
+            ("encrypted", wanted.is_encrypted and not present.is_encrypted),
+        ):
+            if is_lacking:
+                raise FailedPrecondition(
+                    f"network {present.name} exists and is not {word}, although the stack file says that it is",
+                    remedy=f"A network cannot be changed. Use one with another name that is {word}, or remove "
+                    f"`{word}` from the file to keep using this one.",
+                )
 
 
 async def _nodes_without_overlay(client: ControlClient) -> list[Node]:
@@ -167,7 +185,16 @@ def _having_networks(rows: Sequence[ServiceRow]) -> set[str]:
 
 
 def _without_networks(parsed: StackFile, names: Collection[str]) -> StackFile:
-    """Return the stack without its own networks, and with the named services on no network."""
+    """Return the stack without its own networks, and with the named services on no network.
+
+    Raises FailedPrecondition for a service on the network `none`, which would get outbound access.
+    """
+    for spec in parsed.services:
+        if spec.name in names and any(network.network_name == NONE for network in spec.task_template.networks):
+            raise FailedPrecondition(
+                f"service {spec.name} would have network access: some nodes do not support network_mode: none yet",
+                remedy="Upgrade them first: `pyswarm node ls` shows their versions.",
+            )
     services = tuple(
         replace(spec, task_template=replace(spec.task_template, networks=())) if spec.name in names else spec
         for spec in parsed.services

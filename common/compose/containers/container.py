@@ -10,6 +10,7 @@ from pyswarm.common.compose.containers.mounts import MountSources, mounts_of
 from pyswarm.common.compose.containers.privileges import with_privileges
 from pyswarm.common.compose.containers.variables import ReadText, secret_variables_of, variables_of
 from pyswarm.common.compose.file_warnings import Warnings
+from pyswarm.common.compose.interpolation import UnreadVariables
 from pyswarm.common.compose.networks import texts_by_name
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.compose.secrets_configs import DeclaredPayloads, configs_used, secrets_used
@@ -20,12 +21,14 @@ from pyswarm.proto.model.spec import ContainerSpec
 class ContainerContext(Struct, frozen=True):
     """What a container's keys refer to.
 
-    `environment` gives values to variables that the file passes through without one; `secrets` and `configs` are those
-    that the file lists; `sources` is what it can mount; `read_text` reads the files that it names.
+    `environment` gives values to variables that the file passes through without one, and `unread` would have;
+    `secrets` and `configs` are those that the file lists; `sources` is what it can mount; `read_text` reads the files
+    that it names.
     """
 
     stack: str
     environment: Mapping[str, str]
+    unread: UnreadVariables
     secrets: DeclaredPayloads
     configs: DeclaredPayloads
     sources: MountSources
@@ -38,7 +41,7 @@ def container_of(section: Section, resources: Section, context: ContainerContext
         image=section.text("image"),
         command=section.words("entrypoint"),
         args=section.words("command"),
-        env=variables_of(section, context.environment, context.read_text, warnings),
+        env=variables_of(section, context.environment, context.unread, context.read_text, warnings),
         expand_variables=section.flag("expand_variables"),
         dir=section.text("working_dir"),
         user=section.text("user"),

@@ -1,7 +1,8 @@
 """Parse a service's privileges, devices, GPUs, namespaces and cgroup tuning.
 
 A key that was formerly ignored (`specs/formerly_ignored.py`) may hold anything in files that already deploy, so a value
-that cannot be applied is a warning. For all other keys it is an error.
+that cannot be applied is a warning. For all other keys it is an error, and so it is for a seccomp or AppArmor profile,
+which may be stricter than the default.
 """
 
 from collections.abc import Callable, Iterator
@@ -17,7 +18,7 @@ from pyswarm.common.compose.reader import Section
 from pyswarm.common.specs.device_text import merged_limits, parse_count, parse_devices
 from pyswarm.common.specs.gpu_reservations import task_problems
 from pyswarm.common.specs.privileges import with_records
-from pyswarm.common.specs.security_options import names_a_file, parse_security_options
+from pyswarm.common.specs.security_options import name_and_value, names_a_file, parse_security_options
 from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
 from pyswarm.common.validation.problems import raise_if_any
@@ -41,13 +42,17 @@ def with_privileges(
 ) -> ContainerSpec:
     """Return the container with these keys of a service or a companion applied. Raises InvalidStackFile."""
     requested = ContainerSpec(image="any")
-    for key, change in _lenient_changes(service, read_text):
+    for key, change, is_profile in _lenient_changes(service, read_text):
         try:
             alone = change(ContainerSpec(image="any"))
             raise_if_any(key, (*container_problems(alone), *task_problems(TaskSpec(alone))))
             raise_if_any(key, tuning_problems(alone.tuning or Tuning(), Resources()))
             requested = change(requested)
         except (SwarmError, OSError) as error:
+            if is_profile:
+                message = f"{service.name(key)} cannot be applied: {_reason(error, service, key)}"
+                remedy = "Correct it, as in `- seccomp=FILE`. To run with the default profile, remove it."
+                raise failure(service.table.keys[key], message, remedy) from error
             service.ignore(key, _reason(error, service, key), warnings)
     confinement = requested.confinement or Confinement()
     reservations = resources.section("reservations")
@@ -71,7 +76,8 @@ def _reason(error: SwarmError | OSError, service: Section, key: str) -> str:
     return error.message.rpartition(service.name(key))[2].removeprefix(f"{key}: ").lstrip(":. ")
 
 
-def _lenient_changes(service: Section, read_text: ReadText) -> Iterator[tuple[str, Change]]:
+def _lenient_changes(service: Section, read_text: ReadText) -> Iterator[tuple[str, Change, bool]]:
+    """Yield each key that is set, its change, and whether that may select a security profile."""
     changes: dict[str, Change] = {
         "privileged": lambda c: _confined(c, privileged=service.flag("privileged")),
         "devices": partial(_with_devices, service),
@@ -81,10 +87,11 @@ def _lenient_changes(service: Section, read_text: ReadText) -> Iterator[tuple[st
         "domainname": lambda c: replace(c, domainname=service.text("domainname")),
         "cgroup_parent": lambda c: replace(c, tuning=Tuning(cgroup_parent=service.text("cgroup_parent"))),
     }
-    yield from ((key, change) for key, change in changes.items() if service.get(key) is not None)
+    yield from ((key, change, False) for key, change in changes.items() if service.get(key) is not None)
     if (options := service.get("security_opt")) is not None:
         for node in getattr(options, "items", (options,)):
-            yield "security_opt", partial(_with_option, service, node, read_text)
+            is_profile = not isinstance(node, Scalar) or name_and_value(node.text)[0] in ("seccomp", "apparmor")
+            yield "security_opt", partial(_with_option, service, node, read_text), is_profile
 
 
 def _namespace(service: Section, key: str) -> str:

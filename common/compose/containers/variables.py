@@ -4,42 +4,66 @@ Pure: the caller supplies the function that reads files.
 """
 
 from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
 
 from pyswarm.common.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
 from pyswarm.common.compose.dot_env import parse_dot_env
 from pyswarm.common.compose.file_warnings import Warnings
+from pyswarm.common.compose.interpolation import UnreadVariables
 from pyswarm.common.compose.known_keys import ENV_FILE, SECRET_VARIABLE
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.compose.secrets_configs import DeclaredPayloads, declared_name
 from pyswarm.common.values.env_file import parse_env_file
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.spec import SecretReference
 
 ReadText = Callable[[str], str]
 """Return the text of a file that the stack file names; relative paths count from its folder. Raises OSError."""
 
 
+class _Variable(NamedTuple):
+    """`ambiguous_in` names the file from which the value was taken literally, if Compose reads it differently."""
+
+    name: str
+    value: str | None
+    location: FilePosition
+    ambiguous_in: str = ""
+
+
 def variables_of(
-    container: Section, environment: Mapping[str, str], read_text: ReadText, warnings: Warnings
+    container: Section, environment: Mapping[str, str], unread: UnreadVariables, read_text: ReadText, warnings: Warnings
 ) -> tuple[str, ...]:
     """Return NAME=value entries in the order written, without the variables that come from secrets.
 
     Of a name given twice the last value counts, and `environment:` before any file. Raises InvalidStackFile.
     """
     secrets = _secret_entries(container)
-    values: dict[str, str] = {}
-    for name, given, location in (
+    variables: dict[str, _Variable] = {}
+    for variable in (
         *_from_files(container, environment, read_text, warnings),
-        *container.pairs("environment", without=secrets),
+        *(_Variable(*pair) for pair in container.pairs("environment", without=secrets)),
     ):
+        name, value, location, _ = variable
         if name in secrets:
             continue
-        value = environment.get(name) if given is None else given
-        if value is None:
-            warnings.add(location, name, "is not set: leaving it out", noun="variable")
+        if value is not None:
+            variables[name] = variable
+        elif name in environment:
+            variables[name] = _Variable(name, environment[name], location)
+        elif name in variables:
+            continue  # the earlier value stays
+        elif unread.would_change(name):
+            unread.warn(name, location, warnings)
         else:
-            values[name] = value
-    return tuple(f"{name}={value}" for name, value in values.items())
+            warnings.add(location, name, "is not set: leaving it out", noun="variable")
+    for name, _, location, file in variables.values():
+        if file:
+            predicate = (
+                f"is taken literally from {file}, with any quotes, comment or dollar sign, unlike in Docker Compose "
+                f"and `--env-file`: write `- path: {file}` to read it as they do, and add `format: raw` to keep it"
+            )
+            warnings.add(location, name, predicate, noun="variable")
+    return tuple(f"{variable.name}={variable.value}" for variable in variables.values())
 
 
 def secret_variables_of(container: Section, declared: DeclaredPayloads, warnings: Warnings) -> list[SecretReference]:
@@ -63,7 +87,7 @@ def with_files_read(container: Section, environment: Mapping[str, str], read_tex
     table, location = container.table, container.location
     if not _has_long_spelling(table.entries.get("env_file")):
         return table
-    values = variables_of(container, environment, read_text, Warnings())
+    values = variables_of(container, environment, UnreadVariables(), read_text, Warnings())
     variables: Node
     if secrets := _secret_entries(container):
         pairs = (text.partition("=") for text in values)
@@ -87,18 +111,23 @@ def _has_long_spelling(node: Node | None) -> bool:
 
 def _from_files(
     service: Section, environment: Mapping[str, str], read_text: ReadText, warnings: Warnings
-) -> Iterator[tuple[str, str | None, FilePosition]]:
+) -> Iterator[_Variable]:
     node = service.get("env_file")
     if node is None:
         return
     for named in node.items if isinstance(node, Sequence) else (node,):
         file, is_raw, is_required = _env_file(service, named, warnings)
+        as_in_compose: Mapping[str, str] = {}
         try:
             text = read_text(file)
             # Docker's `stack deploy` knows the short spelling alone, and takes what is in such a file as it is.
+            if not isinstance(named, Table):
+                as_in_compose = _read_as_compose(file, text, environment)
             entries = parse_env_file(file, text) if is_raw else _pairs(parse_dot_env(file, text, environment))
         except InvalidArgument as error:
-            raise failure(named.location, f"{service.name('env_file')}: {error.message}", error.remedy) from error
+            hint = f" To read the file as Docker Compose does, write `- path: {file}`." if as_in_compose else ""
+            message = f"{service.name('env_file')}: {error.message}"
+            raise failure(named.location, message, error.remedy + hint) from error
         except OSError as error:
             if isinstance(error, FileNotFoundError) and not is_required:
                 continue
@@ -109,7 +138,16 @@ def _from_files(
             ) from error
         for entry in entries:
             name, equals, value = entry.partition("=")
-            yield name, value if equals else None, named.location
+            is_ambiguous = as_in_compose.get(name, value) != value
+            yield _Variable(name, value if equals else None, named.location, file if is_ambiguous else "")
+
+
+def _read_as_compose(file: str, text: str, environment: Mapping[str, str]) -> Mapping[str, str]:
+    """Return nothing for a file that Compose refuses: such a file has only its literal meaning."""
+    try:
+        return parse_dot_env(file, text, environment)
+    except InvalidStackFile:
+        return {}
 
 
 def _env_file(service: Section, node: Node, warnings: Warnings) -> tuple[str, bool, bool]:

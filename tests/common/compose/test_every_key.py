@@ -61,9 +61,9 @@ CARRIED_OUT = {
     "credential_spec": "{file: web.json}",
     "isolation": "hyperv",
 }
-IGNORED = ("build", "cgroupns_mode", "container_name", "expose", "external_links", "mac_address", "userns_mode")
+IGNORED = ("build", "cgroupns_mode", "container_name", "expose", "external_links", "mac_address")
 REFUSED = (
-    *("extends", "mem_limit", "memswap_limit"),
+    *("extends", "mem_limit", "memswap_limit", "userns_mode"),
     *("volume_driver", "volumes_from", "apparmor", "seccomp", "no_new_privileges"),
 )
 DEPLOY_CARRIED_OUT = {

@@ -128,18 +128,11 @@ def test_env_files_in_the_long_spelling_are_read_as_compose_reads_them() -> None
 
 
 @pytest.mark.parametrize(
-    ("port", "address"),
-    [
-        ("127.0.0.1:8080:80", "127.0.0.1"),
-        ("'[::1]:8080:80'", "::1"),
-        ("{target: 80, published: 8080, host_ip: 127.0.0.1}", "127.0.0.1"),
-        ("0.0.0.0:8080:80", ""),
-    ],
+    "port", ["0.0.0.0:8080:80", "'[::]:8080:80'", "':::8080:80'", "{target: 80, published: 8080, host_ip: 0.0.0.0}"]
 )
-def test_a_port_for_one_address_is_published_with_a_warning(port: str, address: str) -> None:
+def test_a_port_may_name_all_addresses(port: str) -> None:
     found, warnings = service(f"ports: [{port}]")
-    assert found.endpoint_spec.ports == (PortConfig(target_port=80, published_port=8080),)
-    assert [f"the address {address} is ignored" in warning for warning in warnings] == [True] * bool(address)
+    assert (found.endpoint_spec.ports, warnings) == ((PortConfig(target_port=80, published_port=8080),), ())
 
 
 def test_a_host_mode_port_may_omit_the_published_port() -> None:

@@ -57,8 +57,8 @@ def test_a_number_of_gpus_is_reserved(keys: str, count: int, reserved: int):
 
 @pytest.mark.parametrize("keys", [
     "privileged: perhaps", "devices: {a: b}", "devices: [fuse]", "shm_size: large", "ipc: 'service:db'",
-    "pid: 'container:db'", "domainname: a b", "cgroup_parent: ../x", "security_opt: {a: b}",
-    "security_opt: [seccomp=gone.json]", "security_opt: ['label:disable']",
+    "pid: 'container:db'", "domainname: a b", "cgroup_parent: ../x", "security_opt: [a=b]",
+    "security_opt: ['label:disable']",
 ])  # fmt: skip
 def test_a_key_that_was_once_ignored_may_hold_anything(keys: str):
     (warning,) = parsed(keys).warnings

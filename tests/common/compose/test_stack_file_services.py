@@ -428,11 +428,11 @@ services:
 
 
 def test_what_docker_ignores_is_ignored_with_a_warning_that_names_it() -> None:
-    text = "version: '3.8'\nname: x\nservices:\n  web:\n    image: a\n    build: .\n    userns_mode: host\n"
+    text = "version: '3.8'\nname: x\nservices:\n  web:\n    image: a\n    build: .\n    mac_address: x\n"
     assert parse(text).warnings == (
         "a.yaml:2:1: name is ignored: the stack name comes from the command line",
         "a.yaml:6:5: services.web.build is ignored: images are pulled from a registry: build and push it first",
-        "a.yaml:7:5: services.web.userns_mode is ignored: it has no effect in a cluster",
+        "a.yaml:7:5: services.web.mac_address is ignored: it has no effect in a cluster",
     )
 
 

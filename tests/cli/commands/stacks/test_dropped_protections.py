@@ -1,0 +1,59 @@
+"""A deploy is refused where the cluster would run a service without a restriction that its file asks for."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from lib.builders import a_node, with_overlay
+from lib.fakes.control import FakeControl
+from lib.fakes.live_manager import live_manager
+
+DEPLOY = ("stack", "deploy", "-d", "--resolve-image", "never", "-c")
+
+
+def deploy(pyswarm: Any, tmp_path: Path, keys: str, top: str = "") -> Any:
+    (tmp_path / "strict.json").write_text('{"defaultAction": "SCMP_ACT_ERRNO"}')
+    (tmp_path / "s.yaml").write_text(f"services: {{web: {{image: 'web:1', {keys}}}}}\n{top}\n")
+    return pyswarm.run(*DEPLOY, str(tmp_path / "s.yaml"), "s")
+
+
+@pytest.mark.parametrize("option", ["seccomp=strict.json", "apparmor=strict"])
+def test_a_profile_is_not_left_out(pyswarm: Any, control: FakeControl, tmp_path: Path, option: str) -> None:
+    control.add(with_overlay(a_node("n1")))
+    result = deploy(pyswarm, tmp_path, f"security_opt: [{option}]")
+    assert result.status == 1
+    assert "s_web would run without its seccomp or AppArmor profile" in result.err
+    assert "upgrade all managers" in result.err
+
+
+def test_an_option_that_lifts_a_restriction_is_left_out(pyswarm: Any, control: FakeControl, tmp_path: Path) -> None:
+    control.add(with_overlay(a_node("n1")))
+    result = deploy(pyswarm, tmp_path, "security_opt: [seccomp=unconfined]")
+    assert result.status == 0
+    assert "s_web runs without security_opt" in result.err
+
+
+def test_network_mode_none_is_not_left_out_for_an_old_node(pyswarm: Any, control: FakeControl, tmp_path: Path) -> None:
+    control.add(a_node("n1"))
+    result = deploy(pyswarm, tmp_path, "network_mode: none")
+    assert result.status == 1
+    assert "s_web would have network access" in result.err
+
+
+@pytest.mark.parametrize("external", ["false", "true"])
+@pytest.mark.parametrize(
+    ("keys", "flag", "lack"),
+    [("internal: true", "--internal", "internal"), ("driver_opts: {encrypted: ''}", "--opt=encrypted", "encrypted")],
+)
+def test_an_existing_network_must_be_as_closed_as_the_file_says(
+    pyswarm: Any, tmp_path: Path, external: str, keys: str, flag: str, lack: str
+) -> None:
+    top = f"networks: {{default: {{name: %s, external: {external}, {keys}}}}}"
+    with live_manager(pyswarm.paths.manager_socket) as live:
+        live.upgrade()
+        pyswarm.ok("network", "create", "-d", "overlay", "open")
+        pyswarm.ok("network", "create", "-d", "overlay", flag, "closed")
+        result = deploy(pyswarm, tmp_path, "", top % "open")
+        assert result.status == 1
+        assert f"network open exists and is not {lack}" in result.err
+        assert deploy(pyswarm, tmp_path, "", top % "closed").status == 0
