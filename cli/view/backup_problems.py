@@ -38,7 +38,9 @@ def backup_problems(overview: BackupOverview) -> Iterator[BackupProblem]:
     paused_targets = {target.id for target in overview.targets if target.is_paused}
     for report in overview.volumes:
         volume = report.volume
-        if report.is_node_lost and volume.cluster is None:
+        if (problem := report.data_problem) is not None:
+            yield BackupProblem("volume", volume.name, report.node, "lost", f"{problem.message}. {problem.remedy}")
+        elif report.is_node_lost and volume.cluster is None:  # the managers are of an older version
             has_backups = volume.backups or volume.policy.target
             remedy = f", or run `pyswarm volume restore {volume.name}`." if has_backups else "; it has no backup."
             message = f"its node is down or removed. Bring the node back{remedy}"

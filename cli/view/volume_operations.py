@@ -7,6 +7,8 @@ from pyswarm.cli.view.managed_volumes import HistoryEntry, RestorePlan, VolumeRe
 from pyswarm.cli.view.table import SHORT_ID
 from pyswarm.common.values.human import ago, length, size
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.volumes import (
     OperationKind,
     OperationPhase,
@@ -87,15 +89,22 @@ def _result_line(operation: VolumeOperation, volume: OperationVolume, destinatio
             return f"Verified {' and '.join(checked)}: no errors."
 
 
-def retained_copy_lines(operation: VolumeOperation, report: VolumeReport) -> list[str]:
-    """Name the copies that the operation has left of the volume's previous data."""
+def retained_copy_lines(operation: VolumeOperation, report: VolumeReport, nodes: Mapping[str, Node]) -> Iterator[str]:
+    """Name the copies that the operation has left of the volume's previous data. `nodes` has all nodes, by id."""
     ids = {id for volume in operation.volumes for id in (volume.old_copy_id, volume.displaced_copy_id)}
-    return [
-        f"The previous data of {report.volume.name} on {copy.node_name or copy.node_id} is kept{_lifetime(copy)}. "
-        f"To delete it: pyswarm volume discard {report.volume.name} {copy.id[:SHORT_ID]}"
-        for copy in report.retained_copies
-        if copy.id in ids
-    ]
+    name = report.volume.name
+    for copy in (each for each in report.retained_copies if each.id in ids):
+        node, hostname = nodes.get(copy.node_id), copy.node_name or copy.node_id
+        was_missing = copy.is_diverged and copy.node_id == report.volume.node_id and not copy.size_bytes
+        if node is None:
+            yield f"The previous data of {name} was on {hostname}, which is no longer part of the cluster."
+        elif node.status.state is NodeState.DOWN:
+            yield f"If {hostname} returns with the previous data of {name}, that is kept as copy {copy.id[:SHORT_ID]}."
+        elif not was_missing:
+            yield (
+                f"The previous data of {name} on {hostname} is kept{_lifetime(copy)}. "
+                f"To delete it: pyswarm volume discard {name} {copy.id[:SHORT_ID]}"
+            )
 
 
 def _lifetime(copy: VolumeCopy) -> str:
@@ -123,7 +132,9 @@ def restore_notice(plan: RestorePlan, *, to_node: str, now: float) -> Iterator[s
     entry = select_history_entry(report.volume, id) if id else None
     if isinstance(entry, VolumeCopy) and entry.node_id != report.volume.node_id:
         to_node = to_node or entry.node_name  # a copy is restored on the node that has it
-    if report.is_node_lost:
+    if _is_data_missing(report):
+        yield f"This restores volume {name} on {to_node or node} from {source}. {node} no longer has its data."
+    elif report.is_node_lost:
         yield f"This restores volume {name} on {to_node or 'another node'} from {source}."
         yield f"Its node {node} is down or removed. The data there is not deleted, but services will no longer use it."
     else:
@@ -144,6 +155,18 @@ def lost_volumes_notice(plans: Sequence[RestorePlan], *, to_node: str, now: floa
             prefix = "    together with " if index else "  "
             yield f"{prefix}{report.volume.name} of {report.node}, from {_describe_source(report, id, now)}"
     yield "The data on the lost nodes is not deleted, but services will no longer use it."
+
+
+def not_restored_warning(report: VolumeReport) -> str:
+    problems = report.cluster_status.problems if report.cluster_status else filter(None, [report.data_problem])
+    remedy = next((f". {each.remedy}" for each in problems if each.kind in ("unavailable", "lost", "pool")), "")
+    return f"volume {report.volume.name} of {report.node} has no backup target, and is not restored{remedy}"
+
+
+def _is_data_missing(report: VolumeReport) -> bool:
+    if report.volume.cluster is not None:
+        return report.volume.cluster.is_missing
+    return report.data_problem is not None and not report.is_node_lost
 
 
 def _describe_source(report: VolumeReport, id: str, now: float) -> str:

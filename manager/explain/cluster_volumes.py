@@ -21,7 +21,10 @@ from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.automatic_moves import move_reason, plan_automatic_moves
 from pyswarm.manager.volumes.cluster.state import find_cluster_volume
 from pyswarm.manager.volumes.cluster_nodes import ClusterNodes
+from pyswarm.manager.volumes.data_sources import is_unusable, recovery_steps
 from pyswarm.manager.volumes.provisioning import plan_provisioning
+from pyswarm.manager.volumes.records import record_for
+from pyswarm.manager.volumes.sets import nodes_with_volume
 from pyswarm.proto.model.objects import Node, Revision, Task
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
@@ -43,7 +46,8 @@ def explain_cluster_volumes(snapshot: Snapshot, revision: Revision, tasks: Seque
         return VolumeExplanation(facts, (), ())
     table = NodeTable(snapshot)
     placement = ClusterPlacement(snapshot, revision, table, affinity_filter_for(snapshot, revision, table))
-    advice = [wait.remedy for wait in map(placement.node_or_wait, waiting) if isinstance(wait, VolumeWait)]
+    waits = [wait for wait in map(placement.node_or_wait, waiting) if isinstance(wait, VolumeWait)]
+    advice = [step for wait in waits for step in _remedies(snapshot, wait)]
     volumes = _volumes_of(snapshot, waiting)
     groups: tuple[NodeGroup, ...] = ()
     if not any(snapshot.ids_by(VolumeOperation, "volume", volume.name) for volume in volumes):
@@ -67,6 +71,18 @@ def simulated_operations(snapshot: Snapshot, *, now: float, new_id: Callable[[],
                 cluster = replace(volume.cluster, epoch=volume.cluster.epoch + 1)
                 results.append(Update(replace(volume, node_id=node.id, node_name=node_name(node), cluster=cluster)))
     return results or list(changes)
+
+
+def _remedies(snapshot: Snapshot, wait: VolumeWait) -> Sequence[str]:
+    if wait.unusable is not None:
+        return recovery_steps(snapshot, wait.unusable)
+    if wait.apart is None:
+        return (wait.remedy,)
+    name, destination = wait.apart
+    records = (record_for(snapshot, name, id, node) for id, node in nodes_with_volume(snapshot, name).items())
+    if (unusable := next((each for each in records if is_unusable(snapshot, each)), None)) is not None:
+        return recovery_steps(snapshot, unusable)
+    return (f"Run `pyswarm volume move {name} --to {destination}`.",)
 
 
 def _volumes_of(snapshot: Snapshot, tasks: Sequence[Task]) -> list[ManagedVolume]:

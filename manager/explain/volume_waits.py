@@ -7,11 +7,11 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.task_waits import waits_for_volume_operation
+from pyswarm.common.rules.task_waits import lost_volumes, waits_for_volume_operation
 from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, remedies
 from pyswarm.manager.scheduler.volume_holds import start_holds
-from pyswarm.manager.scheduler.volume_locations import VolumeLocations, reattach_command
-from pyswarm.manager.scheduler.volume_placement import VolumeNode, awaited_volume_nodes_of, volume_remedy
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations
+from pyswarm.manager.scheduler.volume_placement import VolumeNode, awaited_volume_nodes_of, move_command
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.objects import Revision, Task
@@ -56,24 +56,28 @@ def volume_node_groups(
 def data_remedies(snapshot: Snapshot, revision: Revision, volume_nodes: Sequence[VolumeNode]) -> tuple[str, ...]:
     """Return how the tasks get to their data, and how they start without it."""
     service = revision.service_name
-    advice = [
-        (
-            f"If node {volume_node.name or volume_node.node_id} has joined again, or its volumes were copied, "
-            f"label the node that has them: `{reattach_command(volume_node.node_id, 'NODE')}`."
-        )
-        for volume_node in volume_nodes
-        if snapshot.node(volume_node.node_id) is None
-    ]
-    for group in volume_node_groups(snapshot, revision, volume_nodes):
+    lost = [each for each in volume_nodes if is_lost(snapshot.node(each.node_id))]
+    present = [each for each in volume_nodes if each not in lost]
+    advice = [step for each in lost for step in volume_recovery_steps(snapshot, each)]
+    for group in volume_node_groups(snapshot, revision, present):
         advice += remedies(snapshot, revision, (group,))
-    for volume_node in volume_nodes:
-        command = volume_remedy(snapshot, volume_node)
-        if is_lost(snapshot.node(volume_node.node_id)):
-            advice.append(f"If the node does not return and the volume has backups, restore it elsewhere: `{command}`.")
-        else:
-            advice.append(f"Move its volumes to another node, and it follows them: `{command}`.")
+    advice += [f"Move its volumes to another node, and it follows them: `{move_command(each)}`." for each in present]
     advice.append(
         "If it can do without the data that is there, it starts elsewhere with empty volumes: "
         f"`pyswarm service update --volume-policy empty {service}`."
     )
     return tuple(dict.fromkeys(advice))
+
+
+def volume_recovery_steps(snapshot: Snapshot, volume_node: VolumeNode) -> tuple[str, ...]:
+    """Return the ways to continue with a `local` volume whose data cannot be used, safest first."""
+    from pyswarm.manager.volumes.data_sources import recovery_steps  # most clusters never lose a volume
+    from pyswarm.manager.volumes.records import record_for
+
+    return recovery_steps(snapshot, record_for(snapshot, volume_node.volume, volume_node.node_id, volume_node.name))
+
+
+def lost_volume_remedies(snapshot: Snapshot, tasks: Iterable[Task]) -> tuple[str, ...]:
+    """Return what can be done about the volumes that the nodes of `tasks` no longer have."""
+    lost = (VolumeNode(task.node_id, volume=name) for task in tasks for name in lost_volumes(task))
+    return tuple(dict.fromkeys(s for each in islice(lost, TASKS_MAX) for s in volume_recovery_steps(snapshot, each)))

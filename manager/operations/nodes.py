@@ -12,6 +12,7 @@ from pyswarm.manager.scheduler.volume_placement import name_list
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.manager.volumes.cluster.state import find_cluster_volume
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import Cluster, ManagerStatus, Node
 from pyswarm.proto.model.states import Role, TaskState
@@ -37,10 +38,10 @@ def remove_node(snapshot: Snapshot, node_id: str, *, force: bool, now: float) ->
             remedy="Wait for it to end or run `pyswarm volume cancel`. With --force, data on the node may be lost.",
         )
     if not force and (volumes := cluster_volumes_on(snapshot, node.id)):
-        way_out = "Run `pyswarm volume failover` or `volume restore`" if is_lost(node) else "Drain the node"
+        way_out = _recovery_of(snapshot, volumes[0]) if is_lost(node) else "Drain the node first."
         raise FailedPrecondition(
             f"node {name} can't be removed: it has cluster volume {name_list(volumes)}",
-            remedy=f"{way_out} first. With --force, only standbys and backups of its volumes remain.",
+            remedy=f"{way_out} With --force, its volumes are lost unless the machine joins again.",
         )
     if not force and not is_lost(node):
         raise FailedPrecondition(
@@ -51,6 +52,14 @@ def remove_node(snapshot: Snapshot, node_id: str, *, force: bool, now: float) ->
     if snapshot.cluster is not None:
         changes.append(Update(_without_nodes(snapshot.cluster, [node], now)))
     return Plan(tuple(changes), why=f"node {name} was removed")
+
+
+def _recovery_of(snapshot: Snapshot, name: str) -> str:
+    from pyswarm.manager.volumes.data_sources import recovery_remedy  # most clusters have no cluster volume
+
+    volume = find_cluster_volume(snapshot, name)
+    assert volume is not None, "the name is of a record"
+    return recovery_remedy(snapshot, volume)
 
 
 def volume_operation_on(snapshot: Snapshot, node_id: str) -> str:

@@ -19,7 +19,7 @@ from pyswarm.manager.scheduler.filters import READY, explain, refusal
 from pyswarm.manager.scheduler.least_loaded import Placed
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.volume_holds import converted_volume_wait, hold_of, start_holds
-from pyswarm.manager.scheduler.volume_locations import VolumeLocations, reattach_command
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations
 from pyswarm.manager.scheduler.volume_placement import (
     VolumeNode,
     destination_of,
@@ -37,10 +37,13 @@ from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOper
 
 
 class VolumeWait(NamedTuple):
-    """`reason` becomes the task's status, and `why` adds `remedy`."""
+    """`reason` becomes the task's status, and `why` adds `remedy`, or else the ways to recover `unusable`."""
 
     reason: str
     remedy: str = ""
+    unusable: ManagedVolume | None = None
+    apart: tuple[str, str] | None = None
+    """A volume that is not with the task's others, and the name of their node."""
 
 
 def place_on_cluster_volumes(
@@ -149,10 +152,8 @@ class ClusterPlacement:
         if not others:
             return None
         name, node = others[0]
-        return VolumeWait(
-            f"no node has all of its volumes ({first.name} on {first.node_name}, {name} on {node})",
-            f"Run `pyswarm volume move {name} --to {first.node_name}`, or `volume restore` if node {node} is lost.",
-        )
+        reason = f"no node has all of its volumes ({first.name} on {first.node_name}, {name} on {node})"
+        return VolumeWait(reason, apart=(name, first.node_name))
 
     def _creation_wait(self, volume: ManagedVolume) -> VolumeWait:
         begin = f"waits for cluster volume {volume.name}"
@@ -214,27 +215,16 @@ def _state_wait(snapshot: Snapshot, volume: ManagedVolume) -> VolumeWait | None:
     if volume.node_id and is_lost(node):
         state = "was removed from the cluster" if node is None else "is down"
         reason = f"waits for node {volume.node_name}, which has cluster volume {name} and {state}"
-        rejoined = f"If the machine has joined again, run `{reattach_command(volume.node_id, 'NODE')}`."
-        return VolumeWait(reason, _recovery_remedy(volume, rejoined if node is None else "Bring the node back."))
+        return VolumeWait(reason, unusable=volume)
     if cluster.is_missing or cluster.pool_error:
         fault = "data is missing" if cluster.is_missing else "pool has failed"
-        remedy = _recovery_remedy(volume, f"`pyswarm volume inspect {name}` shows the cause.")
-        return VolumeWait(f"{begin}, whose {fault} on node {volume.node_name}", remedy)
+        return VolumeWait(f"{begin}, whose {fault} on node {volume.node_name}", unusable=volume)
     if volume.sealed_by:
         return VolumeWait(
             f"{begin}, which node {volume.node_name} has yet to make writable after a failed operation",
             f"That is retried automatically. `pyswarm volume inspect {name}` shows any error.",
         )
     return None
-
-
-def _recovery_remedy(volume: ManagedVolume, first_step: str) -> str:
-    steps = [first_step]
-    if cluster_of(volume).standby_node_id:
-        steps.append(f"To continue from the standby, run `pyswarm volume failover {volume.name}`.")
-    if volume.backups or volume.policy.target:
-        steps.append(f"To continue from the latest backup, run `pyswarm volume restore {volume.name}`.")
-    return " ".join(steps if steps[1:] else [*steps, "The volume has no standby and no backup."])
 
 
 def _operation_wait(snapshot: Snapshot, volume: ManagedVolume, *, only_holding: bool) -> VolumeWait | None:

@@ -1,15 +1,37 @@
 """Edit the list of copies in a volume's record (pure)."""
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.volumes import CopyState, ManagedVolume, VolumeCopy
+from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, VolumeCopy
+
+_REPLACED_BY: Final = {
+    OperationKind.MOVE: "moved to node ",
+    OperationKind.RESTORE: "restored on node ",
+    OperationKind.FAILOVER: "failed over to node ",
+}
+"""How the `reason` of a copy begins that was the volume until such an operation. Stored records depend on these."""
 
 
 def new_copy(snapshot: Snapshot, id: str, node_id: str, state: CopyState, reason: str, *, now: float) -> VolumeCopy:
     name = name_of_node(snapshot, node_id)
     return VolumeCopy(id=id, node_id=node_id, node_name=name, state=state, created_at=now, reason=reason)
+
+
+def replacement_reason(kind: OperationKind, destination_name: str) -> str:
+    return _REPLACED_BY[kind] + destination_name
+
+
+def is_former_data(copy: VolumeCopy) -> bool:
+    """Whether the copy was the volume until its `created_at`. The data of other copies has an unknown age."""
+    return copy.reason.startswith(tuple(_REPLACED_BY.values()))
+
+
+def is_of_move(copy: VolumeCopy) -> bool:
+    return copy.reason.startswith(_REPLACED_BY[OperationKind.MOVE])
 
 
 def with_copies(volume: ManagedVolume, *copies: VolumeCopy) -> ManagedVolume:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.phases import after_commit, after_failure
-from pyswarm.manager.volumes.copies import name_of_node, new_copy, with_copies, without_copy
+from pyswarm.manager.volumes.copies import name_of_node, new_copy, replacement_reason, with_copies, without_copy
 from pyswarm.manager.volumes.sets import relocated
 from pyswarm.proto.model.volumes import (
     CopyState,
@@ -45,8 +45,7 @@ def commit(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Pla
             records.append(after_commit(snapshot, operation, volume, record, now=now))
             continue
         if operation.source_node_id != operation.destination_node_id:
-            reason = f"{'moved to' if operation.kind is OperationKind.MOVE else 'restored on'} node "
-            reason += name_of_node(snapshot, operation.destination_node_id)
+            reason = replacement_reason(operation.kind, name_of_node(snapshot, operation.destination_node_id))
             old = new_copy(snapshot, volume.old_copy_id, operation.source_node_id, CopyState.RETIRING, reason, now=now)
             if snapshot.node(old.node_id) is None:
                 old = replace(old, node_name=record.node_name)

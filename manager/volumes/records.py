@@ -16,6 +16,7 @@ from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.cluster.state import current_operation, find_cluster_volume, restore_reading
+from pyswarm.manager.volumes.data_sources import recovery_remedy
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.volumes import (
     ManagedVolume,
@@ -85,11 +86,9 @@ def node_refusal(snapshot: Snapshot, volume: ManagedVolume) -> FailedPreconditio
     """Return why the volume's node cannot work on it."""
     node = snapshot.node(volume.node_id)
     subject = f"node {volume.node_name or volume.node_id}, which has volume {volume.name},"
-    restore = f"`pyswarm volume restore {volume.name}` puts the latest backup on another node"
-    if node is None:
-        return FailedPrecondition(f"{subject} was removed", remedy=f"{restore}.")
-    if is_lost(node):
-        return FailedPrecondition(f"{subject} is down", remedy=f"Bring the node back. If it is lost, {restore}.")
+    if node is None or is_lost(node):
+        state = "was removed" if node is None else "is down"
+        return FailedPrecondition(f"{subject} {state}", remedy=recovery_remedy(snapshot, volume))
     if VOLUME_JOBS in node.description.features:
         return None
     if node.description.runtime:

@@ -1,6 +1,7 @@
 """Plan a request to restore a volume or its set, and choose the node (pure). restore_origins.py finds the data."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -18,9 +19,9 @@ from pyswarm.manager.volumes.cluster.builders import new_cluster_volume, replaci
 from pyswarm.manager.volumes.cluster.state import (
     cluster_of,
     find_cluster_volume,
-    has_failed_primary,
     is_healthy,
 )
+from pyswarm.manager.volumes.data_sources import SourceKind, data_sources, is_unusable, newer_sources, recovery_remedy
 from pyswarm.manager.volumes.records import new_operation, part_of, starting
 from pyswarm.manager.volumes.restore_origins import Origin, find_origin, matching_ids, restored_together
 from pyswarm.manager.volumes.sets import (
@@ -31,6 +32,7 @@ from pyswarm.manager.volumes.sets import (
     tasks_using,
     volume_set,
 )
+from pyswarm.manager.volumes.transitions import plan_takeover
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationVolume, VolumeOperation
@@ -49,8 +51,28 @@ def restore(
     new_id: Callable[[], str],
 ) -> Plan:
     """Restore the volume's set in place, or `only` the volume; or restore the volume beside its data as `new_name`."""
+    decide = partial(
+        _restore, volume, id=id, new_name=new_name, to_node=to_node, only=only, origin=origin, now=now, new_id=new_id
+    )
+    return plan_takeover(snapshot, volume.node_id, decide, now=now)
+
+
+def _restore(
+    volume: ManagedVolume,
+    snapshot: Snapshot,
+    *,
+    id: str,
+    new_name: str,
+    to_node: str,
+    only: bool,
+    origin: Origin | None,
+    now: float,
+    new_id: Callable[[], str],
+) -> Plan:
     lookup.check_is_directory(snapshot, volume.name, volume.node_id)
     lookup.check_idle(snapshot, volume.name, volume.node_id)
+    if not (id or origin or new_name) and is_unusable(snapshot, volume):
+        _check_backup_is_newest(snapshot, volume)
     origin = origin or find_origin(snapshot, volume, id)
     volumes = [volume] if only or new_name else restored_together(snapshot, volume, origin)
     for other in volumes[1:]:
@@ -76,7 +98,7 @@ def restore(
         parts = [replace(parts[0], name=new_name, new_copy_id=new_id())]
     else:
         node_id = node_id or _default_node(snapshot, volume, [volume.name])
-        _check_replacement(snapshot, volumes, node_id)
+        _check_replacement(snapshot, volumes, origin, node_id)
         parts = [
             replace(each, new_copy_id=new_id(), old_copy_id=new_id(), displaced_copy_id=new_id()) for each in parts
         ]
@@ -115,11 +137,6 @@ def _restore_in_pool(
         _check_unused(snapshot, new_name)
         options = {"limit-bytes": cluster.options.get("limit-bytes", "")}
         restored = [new_cluster_volume(new_name, options, {}, now, new_id)]
-    elif not origin.id and has_failed_primary(snapshot, volume) and _is_ready(snapshot, cluster.standby_node_id):
-        raise FailedPrecondition(
-            f"volume {volume.name} has a standby, which may have newer data than the latest backup",
-            remedy=f"Run `pyswarm volume failover {volume.name}`. To give the standby's data up, name a backup's ID.",
-        )
     node_id = node_id or _default_node(snapshot, volume, [volume.name])
     _check_node(snapshot, volume, node_id)
     if CLUSTER_VOLUMES not in (node := one_node(snapshot, node_id)).description.features:
@@ -129,9 +146,9 @@ def _restore_in_pool(
         )
     if not new_name and node_id != volume.node_id:
         if all(is_healthy(snapshot, each) for each in volumes):
-            _check_replacement(snapshot, volumes, node_id)
+            _check_replacement(snapshot, volumes, origin, node_id)
         else:
-            lookup.check_destination(snapshot, volumes, node_id)
+            _check_destination(snapshot, volumes, origin, node_id)
     operation = replacing_operation(OperationKind.RESTORE, restored, node_id, now, new_id)
     source_id = volume.id if new_name else ""
     parts = tuple(
@@ -167,7 +184,7 @@ def _default_node(snapshot: Snapshot, volume: ManagedVolume, names: list[str]) -
     )
 
 
-def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], node_id: str) -> None:
+def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], origin: Origin, node_id: str) -> None:
     volume, names = volumes[0], {each.name for each in volumes}
     if node_id == volume.node_id:
         lookup.check_available(snapshot, volumes)
@@ -179,7 +196,25 @@ def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], nod
                 f"volume {volume.name} must stay on one node with {', '.join(others)}, which the same tasks mount",
                 remedy=f"Move them all with `pyswarm volume move {volume.name}` first, or restore with --as NEW.",
             )
-    lookup.check_destination(snapshot, volumes, node_id)
+    _check_destination(snapshot, volumes, origin, node_id)
+
+
+def _check_destination(snapshot: Snapshot, volumes: Sequence[ManagedVolume], origin: Origin, node_id: str) -> None:
+    """A copy can be restored only where it is, which is often a drained node. The volume can move on from there."""
+    is_rescue = bool(origin.node_id) and any(is_unusable(snapshot, each) for each in volumes)
+    lookup.check_destination(snapshot, volumes, node_id, with_tasks=not is_rescue)
+
+
+def _check_backup_is_newest(snapshot: Snapshot, volume: ManagedVolume) -> None:
+    sources = data_sources(snapshot, volume)
+    # A standby that has never reported a snapshot does not count.
+    if newer := [each for each in newer_sources(sources, SourceKind.BACKUP) if each.data_at]:
+        message = f"volume {volume.name} has a {newer[0].kind.value}, which may have newer data than any backup"
+    elif not snapshot.count("target") and not volume.backups:
+        message = f"volume {volume.name} has no backups"
+    else:
+        return
+    raise FailedPrecondition(message, remedy=recovery_remedy(snapshot, volume))
 
 
 def _check_node(snapshot: Snapshot, volume: ManagedVolume, node_id: str) -> None:

@@ -100,8 +100,10 @@ def services_using(snapshot: Snapshot, names: Collection[str], node_id: str) -> 
     return tuple(services[name] for name in sorted(services))
 
 
-def refusal_of_destination(snapshot: Snapshot, names: Collection[str], source_node_id: str, node_id: str) -> str:
-    """Return why the volumes and their tasks cannot go from the source to another node, or "" if they can.
+def refusal_of_destination(
+    snapshot: Snapshot, names: Collection[str], source_node_id: str, node_id: str, *, with_tasks: bool = True
+) -> str:
+    """Return why the volumes, `with_tasks` or alone, cannot go from the source to another node, or "" if they can.
 
     The text is a clause that names the node, such as "node w2 is drained".
     """
@@ -110,8 +112,11 @@ def refusal_of_destination(snapshot: Snapshot, names: Collection[str], source_no
         and node_id != source_node_id
         and (node := snapshot.node(node_id))
     ):
-        return ClusterNodes(snapshot).refusal(volumes, node)
-    return _Destinations(snapshot, names, source_node_id).refusal(node_id)
+        if with_tasks:
+            return ClusterNodes(snapshot).refusal(volumes, node)
+        why_not = ClusterNodes(snapshot).storage_refusal(volumes, node)
+        return why_not and f"node {node_name(node)} {why_not}"
+    return _Destinations(snapshot, names, source_node_id).refusal(node_id, with_tasks=with_tasks)
 
 
 def choose_destination(snapshot: Snapshot, names: Collection[str], source_node_id: str) -> str:
@@ -175,7 +180,7 @@ class _Destinations:
         self._users = list(_users(snapshot, names, source_node_id))
         self.preferred = {id for _, slot in self._users for id in slot.other_node_ids}
 
-    def refusal(self, node_id: str) -> str:
+    def refusal(self, node_id: str, *, with_tasks: bool = True) -> str:
         snapshot, info = self._snapshot, self._table.infos.get(node_id)
         if info is None:
             return f"node {node_id} is not part of the cluster"
@@ -186,11 +191,11 @@ class _Destinations:
             return f"{subject} cannot receive volumes: its agent needs an upgrade, or runs on Docker Engine"
         if node_id == self._source_node_id:
             return ""
-        if not is_ready(info):
+        if with_tasks and not is_ready(info):
             return f"{subject} is {'drained' if node.spec.availability is Availability.DRAIN else 'paused'}"
         if why_not := self._name_conflict(node_id):
             return f"{subject} {why_not}"
-        for service, slot in self._users:
+        for service, slot in self._users if with_tasks else ():
             name = service.spec.name
             if service.spec.mode.is_per_node:
                 return f"service {name} is global, so its task cannot follow the volume to {subject}"

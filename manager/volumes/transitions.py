@@ -3,7 +3,7 @@
 results.py applies what nodes report, and phases.py builds the writes.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from msgspec.structs import replace
@@ -45,6 +45,8 @@ TASK_POLL_SECONDS: Final = 0.1
 HANDOVER_POLL_SECONDS: Final = 0.02
 HANDOVER_SECONDS: Final = 3.0
 """The tasks of a cluster volume are polled faster at first, because the delay is a large part of a move's pause."""
+
+_READING_KINDS: Final = (OperationKind.BACKUP, OperationKind.VERIFY, OperationKind.SNAPSHOT)
 
 
 def advance(snapshot: Snapshot, operation_id: str, *, leading_since: float, now: float) -> Plan:
@@ -98,6 +100,23 @@ def cancel(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Pla
             remedy="Repair the node, which then finishes the restore. If it is lost, remove it with `pyswarm node rm`.",
         )
     return fail(snapshot, operation, f"{subject} was cancelled", "", now=now)
+
+
+def plan_takeover(snapshot: Snapshot, node_id: str, decide: Callable[[Snapshot], Plan], *, now: float) -> Plan:
+    """Plan a restore or a failover of a node's volumes. If it is lost, the operations that only read them fail at once.
+
+    `decide` must return only a new operation and the unchanged records that `records.starting` adds to it.
+    """
+    failures = Plan()
+    for operation in snapshot.found_by(VolumeOperation, "node", node_id) if is_lost(snapshot.node(node_id)) else ():
+        if operation.kind in _READING_KINDS and operation.source_node_id == node_id:
+            failures += fail(snapshot, operation, *_node_problem(snapshot, node_id), now=now)
+    if not failures.changes:
+        return decide(snapshot)
+    plan = decide(snapshot.with_changes(failures.changes, version=snapshot.version + 1))
+    failed_ids = {change.object.id for change in failures.changes if isinstance(change, Update)}
+    own = [change for change in plan.changes if not (isinstance(change, Update) and change.object.id in failed_ids)]
+    return replace(plan, changes=(*own, *failures.changes))
 
 
 def tidy_volume(snapshot: Snapshot, volume_id: str, *, now: float) -> Plan:

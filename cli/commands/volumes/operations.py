@@ -116,6 +116,7 @@ def follow(settings: Settings, operation: VolumeOperation) -> OperationFollower:
 
 def echo_retained_copies(settings: Settings, operations: Sequence[VolumeOperation]) -> None:
     with suppress(SwarmError):  # the operations have succeeded, and `volume history` lists the copies too
+        nodes = {node.id: node for node in call(settings, lambda client: client.control.nodes())}
         for operation, report in product(operations, call(settings, lambda client: client.reports())):
-            for line in retained_copy_lines(operation, report):
+            for line in retained_copy_lines(operation, report, nodes):
                 echo_stderr(escape_line(line))

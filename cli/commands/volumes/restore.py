@@ -28,7 +28,7 @@ from pyswarm.cli.progress.volume_operation import OperationFollower
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.managed_volumes import RestorePlan
 from pyswarm.cli.view.table import natural
-from pyswarm.cli.view.volume_operations import lost_volumes_notice, restore_notice
+from pyswarm.cli.view.volume_operations import lost_volumes_notice, not_restored_warning, restore_notice
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
@@ -55,7 +55,7 @@ PARALLEL_RESTORES: Final = 4
     metavar="NODE",
     help="Node to restore on (default: the volume's, or another if that is down or removed)",
 )
-@click.option("--all-lost", is_flag=True, help="Restore every volume whose node is down or removed")
+@click.option("--all-lost", is_flag=True, help="Restore every volume whose node is down or removed, or has lost it")
 @click.option("--only", is_flag=True, help="Restore a volume alone, even if tasks mount it together with others")
 @node_option
 @yes_option
@@ -108,15 +108,16 @@ def _plan(settings: Settings, volume: ManagedVolume, *, id: str = "", to_node: s
 
 def _restore_all_lost(settings: Settings, *, to_node: str, only: bool, yes: bool, detach: bool) -> None:
     call(settings, _wait_for_unknown_nodes)
-    lost = [report for report in call(settings, lambda client: client.reports()) if report.is_data_lost]
+    reports = call(settings, lambda client: client.reports(with_unrecorded=True))
+    lost = [report for report in reports if report.is_data_lost]
     restorable = []
     for report in sorted(lost, key=lambda report: (natural(report.volume.name), report.node)):
         if report.volume.policy.target or report.volume.backups:
             restorable.append(report.volume)
         else:
-            echo_warnings([f"volume {report.volume.name} of {report.node} has no backup target, and is not restored"])
+            echo_warnings([not_restored_warning(report)])
     if not restorable:
-        echo_stderr("Nothing to restore: no volume with a backup target is on a node that is down or removed.")
+        echo_stderr("Nothing to restore: no volume with a backup target is lost, or on a node that is down or removed.")
         return
     plans, failed = _plan_sets(settings, restorable, to_node=to_node, only=only)
     count = len(failed) + sum(len(plan.volumes) for plan in plans)

@@ -31,8 +31,10 @@ from pyswarm.manager.volumes.cluster.state import (
     without_snapshot,
 )
 from pyswarm.manager.volumes.copies import name_of_node
+from pyswarm.manager.volumes.data_sources import SourceKind, data_sources, newer_sources, recovery_steps
 from pyswarm.manager.volumes.records import starting
 from pyswarm.manager.volumes.sets import nodes_with_volume, services_using, tasks_using
+from pyswarm.manager.volumes.transitions import plan_takeover
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeSnapshot
 
@@ -156,6 +158,10 @@ def discard_snapshot(snapshot: Snapshot, volume: ManagedVolume, discarded: Volum
 
 def fail_over(snapshot: Snapshot, volume: ManagedVolume, *, pools: PoolReports, now: float, new_id: NewId) -> Plan:
     _check_driver(volume, "standby")
+    return plan_takeover(snapshot, volume.node_id, lambda later: _fail_over(later, volume, pools, now, new_id), now=now)
+
+
+def _fail_over(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, now: float, new_id: NewId) -> Plan:
     volumes = cluster_set(snapshot, volume)
     for each in volumes:
         lookup.check_idle(snapshot, each.name, each.node_id)
@@ -169,22 +175,43 @@ def fail_over(snapshot: Snapshot, volume: ManagedVolume, *, pools: PoolReports, 
     node_id = failover_node(snapshot, volumes, pools, now=now)
     if not node_id:
         raise _no_replica(snapshot, volumes, pools)
+    if not cluster_of(volume).conflict:
+        _check_no_newer_copy(snapshot, volume, pools.replica_age_seconds(volume, node_id, now=now), now)
     operation = replacing_operation(OperationKind.FAILOVER, volumes, node_id, now, new_id)
     return Plan(starting(snapshot, operation, volumes), why=f"a failover of volume {volume.name} was requested")
 
 
+def _check_no_newer_copy(snapshot: Snapshot, volume: ManagedVolume, age_seconds: float | None, now: float) -> None:
+    """A newer backup is no obstacle, because its target may be out of reach. The command names it before it asks."""
+    if age_seconds is None:
+        return
+    sources = data_sources(snapshot, volume, standby_at=now - age_seconds)
+    if any(source.kind is SourceKind.COPY for source in newer_sources(sources, SourceKind.STANDBY)):
+        steps = recovery_steps(snapshot, volume, [each for each in sources if each.kind is not SourceKind.STANDBY])
+        raise FailedPrecondition(
+            f"the standby of volume {volume.name} is older than a retained copy",
+            remedy=" ".join((*steps, "To fail over anyway, discard that copy first.")),
+        )
+
+
 def _no_replica(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: PoolReports) -> FailedPrecondition:
-    name, node_id = volumes[0].name, cluster_of(volumes[0]).standby_node_id
-    subject = f"the standby of volume {name}, node {name_of_node(snapshot, node_id)},"
-    restore = f"`pyswarm volume restore {name} [ID]` continues from a backup or a retained copy."
+    volume, node_id = volumes[0], cluster_of(volumes[0]).standby_node_id
+    subject = f"the standby of volume {volume.name}, node {name_of_node(snapshot, node_id)},"
     if snapshot.node(node_id) is None:
-        return FailedPrecondition(f"volume {name} has no standby", remedy=restore)
-    if is_lost(snapshot.node(node_id)):
-        return FailedPrecondition(f"{subject} is down", remedy=f"Bring one of the nodes back. Otherwise {restore}")
-    if node_id not in pools.by_node:
+        message = f"volume {volume.name} has no standby"
+    elif is_lost(snapshot.node(node_id)):
+        message = f"{subject} is down"
+    elif node_id not in pools.by_node:
         return FailedPrecondition(f"{subject} has yet to report its snapshots", remedy="Try again in a few seconds.")
-    lacking = ", ".join(each.name for each in volumes if not pools.replica_epoch(each, node_id))
-    return FailedPrecondition(f"{subject} has no complete snapshot of {lacking}", remedy=restore)
+    else:
+        lacking = ", ".join(each.name for each in volumes if not pools.replica_epoch(each, node_id))
+        message = f"{subject} has no complete snapshot of {lacking}"
+    if cluster_of(volume).conflict:
+        remedy = f"Choose an ID from `pyswarm volume history {volume.name}`, and restore that."
+        return FailedPrecondition(message, remedy=remedy)
+    sources = data_sources(snapshot, volume)
+    others = [each for each in sources if each.kind is not SourceKind.STANDBY or not each.is_reachable]
+    return FailedPrecondition(message, remedy=" ".join(recovery_steps(snapshot, volume, others)))
 
 
 def _check_driver(volume: ManagedVolume, feature: str) -> None:

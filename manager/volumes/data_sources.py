@@ -1,0 +1,264 @@
+"""Where the data of an unusable volume still is, safest source first, and the advice that follows from it (pure).
+
+Every message that tells a user how to get a volume's data back takes its text from here, for both drivers. The order
+is: what loses no write; then the standby, retained copies and backups, by the time up to which they have the writes.
+Which node a slot's data is on is decided in scheduler/volume_locations.py.
+"""
+
+from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime
+from enum import Enum
+from functools import cached_property, lru_cache
+from math import inf
+from typing import Final, NamedTuple
+
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.task_waits import lost_volumes
+from pyswarm.manager.scheduler.volume_locations import reattach_command
+from pyswarm.manager.scheduler.volume_relocation import data_node
+from pyswarm.manager.store.formats import can_store
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.manager.volumes.cluster.state import cluster_of, has_failed_primary, with_cluster
+from pyswarm.manager.volumes.copies import is_former_data, is_of_move, name_of_node
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.model.volumes import (
+    Backup,
+    BackupTarget,
+    CopyState,
+    ManagedVolume,
+    OperationKind,
+    OperationPhase,
+    VolumeOperation,
+)
+
+_LATEST: Final = inf
+
+
+class SourceKind(Enum):
+    STANDBY = "standby"
+    COPY = "retained copy"
+    BACKUP = "backup"
+
+
+class DataSource(NamedTuple):
+    """Data from which a volume can continue. It has the writes up to `data_at`, and `advice` says how to use it.
+
+    Unless it `is_reachable`, its node has to come back first.
+    """
+
+    kind: SourceKind
+    data_at: float
+    advice: str
+    is_reachable: bool = True
+
+
+class DataProblem(NamedTuple):
+    """`kind` is "unavailable" while the data may return by itself, otherwise "lost"."""
+
+    kind: str
+    message: str
+    remedy: str
+
+
+def local_data_problem(snapshot: Snapshot, volume: ManagedVolume) -> DataProblem | None:
+    """Return why the data of a `local` volume cannot be used. cluster/status.py does so for the other driver."""
+    if volume.cluster is not None or not is_unusable(snapshot, volume):
+        return None
+    node, name, remedy = data_node(snapshot, volume.node_id), _node_of(volume), recovery_remedy(snapshot, volume)
+    if node is None:
+        return DataProblem("lost", f"its node {name} was removed", remedy)
+    if is_lost(node):
+        return DataProblem("unavailable", f"its node {name} is down", remedy)
+    return DataProblem("lost", f"node {name} no longer has it", remedy)
+
+
+def is_unusable(snapshot: Snapshot, volume: ManagedVolume) -> bool:
+    """Whether the volume's node is down or removed, or is known to lack the data or to be unable to open it."""
+    if volume.cluster is not None:
+        return has_failed_primary(snapshot, volume)
+    node = data_node(snapshot, volume.node_id)
+    return node is None or is_lost(node) or volume.name in _lookups(snapshot).lost_volumes_on(node.id)
+
+
+def recovery_remedy(snapshot: Snapshot, volume: ManagedVolume) -> str:
+    return " ".join(recovery_steps(snapshot, volume))
+
+
+def recovery_steps(
+    snapshot: Snapshot, volume: ManagedVolume, sources: Iterable[DataSource] | None = None
+) -> tuple[str, ...]:
+    """Return the ways to continue with an unusable volume, safest first. A caller may have ruled `sources` out."""
+    steps = list(_lossless_steps(snapshot, volume))
+    advice = [source.advice for source in (data_sources(snapshot, volume) if sources is None else sources)]
+    if not advice:
+        others = "standby, backup or retained copy" if volume.cluster else "backup or retained copy"
+        steps.append(f"Volume {volume.name} has no {others} to continue from.")
+    steps += [f"{'Or, for older data,' if index else 'Otherwise'} {text}." for index, text in enumerate(advice)]
+    if volume.cluster is None and not is_lost(node := data_node(snapshot, volume.node_id)) and node is not None:
+        steps.append(f"To start empty on purpose, run `pyswarm volume create {volume.name}` on node {node_name(node)}.")
+    return tuple(steps)
+
+
+def data_sources(snapshot: Snapshot, volume: ManagedVolume, *, standby_at: float | None = None) -> list[DataSource]:
+    """Return the standby, the newest retained copies and the latest backup, newest first.
+
+    `standby_at` is for a caller that has the standby's report. The store knows only enough of it to give the order.
+    """
+    sources = [*_standby(snapshot, volume, standby_at), *_copies(snapshot, volume)]
+    if (backup := _latest_backup(snapshot, volume)) is not None:
+        # Without an ID, the node takes the repository's latest, which may be later than a restored cluster knows.
+        is_newest = not any(each.is_reachable and each.data_at > backup.created_at for each in sources)
+        command = f"pyswarm volume restore {volume.name}{'' if is_newest else f' {backup.id}'}"
+        made = f", of {_time(backup.created_at)}" if backup.id else ", if it has one"
+        if backup.id or is_newest:
+            advice = f"`{command}{_selector(snapshot, volume)}` continues from the latest backup{made}"
+            sources.append(DataSource(SourceKind.BACKUP, backup.created_at, advice))
+    return sorted(sources, key=lambda source: -source.data_at)
+
+
+def newer_sources(sources: Iterable[DataSource], kind: SourceKind) -> list[DataSource]:
+    """Return those of the ordered sources that can be used now, and come before the one of this kind."""
+    newer = []
+    for source in sources:
+        if source.kind is kind:
+            break
+        if source.is_reachable:
+            newer.append(source)
+    return newer
+
+
+def newer_than_standby(snapshot: Snapshot, volume: ManagedVolume) -> str:
+    """Return how to continue from the newest data, or "" if a failover does that."""
+    return next((each.advice for each in newer_sources(data_sources(snapshot, volume), SourceKind.STANDBY)), "")
+
+
+def with_replica_time(snapshot: Snapshot, volume: ManagedVolume, replicated_at: float) -> ManagedVolume:
+    """Store the time of a reported replica if that changes the order of the sources, which few reports do."""
+    if not can_store(snapshot, "ClusterVolume.replicated_at"):
+        return volume
+    times = [0.0, *(each.created_at for each in volume.copies), *(each.created_at for each in volume.backups[-1:])]
+    has_overtaken = any(cluster_of(volume).replicated_at <= at < replicated_at for at in times)
+    return with_cluster(volume, replicated_at=replicated_at) if has_overtaken else volume
+
+
+def _lossless_steps(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[str]:
+    name, node, hostname = volume.name, data_node(snapshot, volume.node_id), _node_of(volume)
+    for operation in snapshot.found_by(VolumeOperation, "volume", name):
+        is_committed_move = operation.kind is OperationKind.MOVE and operation.phase is OperationPhase.ACTIVATING
+        if is_committed_move and operation.destination_node_id == volume.node_id:
+            command = f"pyswarm volume cancel {name}{_selector(snapshot, volume)}"
+            source = name_of_node(snapshot, operation.source_node_id)
+            yield f"`{command}` gives the move up and returns to node {source}, which has every write."
+    if node is not None and not is_lost(node):
+        if volume.cluster is not None and not volume.cluster.is_missing:
+            yield f"Run `pyswarm doctor` on node {hostname}, and repair what it reports: no write is lost then."
+        else:
+            yield f"If a disk of node {hostname} is only unmounted, mount it and reboot: no write is lost then."
+        return
+    twin = _lookups(snapshot).ready_nodes.get(hostname)
+    if twin is not None and (node is None or twin.created_at > node.created_at):
+        subject = f"If node {hostname} is the same machine and has only joined again,"
+        if node is not None:
+            yield f"{subject} no write is lost. Remove its former entry: `pyswarm node rm --force {node.id}`."
+            return
+        if volume.cluster is None:
+            yield f"{subject} no write is lost. Reattach its volumes: `{reattach_command(volume.node_id, twin.id)}`."
+            return
+    if node is not None:
+        yield f"Bring node {hostname} back: no write is lost then."
+    elif volume.cluster is not None:
+        yield f"If the disk of node {hostname} still exists, join that machine again: its volumes are recognized."
+    else:
+        yield (
+            f"If node {hostname} joins again, or its volumes were copied, label the node that has them: "
+            f"`{reattach_command(volume.node_id, 'NODE')}`."
+        )
+
+
+def _standby(snapshot: Snapshot, volume: ManagedVolume, standby_at: float | None) -> Iterator[DataSource]:
+    node = None if volume.cluster is None else snapshot.node(volume.cluster.standby_node_id)
+    if node is None and standby_at is None:
+        return
+    if standby_at is None:
+        is_recorded = can_store(snapshot, "ClusterVolume.replicated_at")
+        standby_at = cluster_of(volume).replicated_at if is_recorded else _LATEST
+    elif node is None or is_lost(node):
+        node = None  # the report is a former standby's
+    advice = f"`pyswarm volume failover {volume.name}` continues from the standby"
+    if node is None or not is_lost(node):
+        yield DataSource(SourceKind.STANDBY, standby_at, advice if standby_at else f"{advice}, if that is complete")
+    elif standby_at:
+        advice = f"bring node {node_name(node)} back, which has the standby"
+        yield DataSource(SourceKind.STANDBY, standby_at, advice, is_reachable=False)
+
+
+def _copies(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[DataSource]:
+    """Yield the newest copy that can be restored now, and before it a newer one whose node is down."""
+    has_unreachable = False
+    for copy in sorted(filter(is_former_data, volume.copies), key=lambda copy: -copy.created_at):
+        node = snapshot.node(copy.node_id)
+        is_with_volume = copy.node_id == volume.node_id
+        # A healthy cluster volume is restored only to give its data up.
+        was_given_up = volume.cluster is not None and not (copy.is_diverged or is_of_move(copy))
+        if node is None or is_with_volume or was_given_up or copy.state is CopyState.DISCARDING:
+            continue
+        subject = f"the copy on node {node_name(node)}, with the writes from before it was {copy.reason}"
+        if not is_lost(node):
+            command = f"pyswarm volume restore {volume.name} {copy.id}{_selector(snapshot, volume)}"
+            advice = f"`{command}` continues from {subject} at {_time(copy.created_at)}"
+            yield DataSource(SourceKind.COPY, copy.created_at, advice)
+            return
+        if not has_unreachable:
+            has_unreachable = True
+            advice = f"bring node {node_name(node)} back, which has a copy of {_time(copy.created_at)}"
+            yield DataSource(SourceKind.COPY, copy.created_at, advice, is_reachable=False)
+
+
+def _latest_backup(snapshot: Snapshot, volume: ManagedVolume) -> Backup | None:
+    """Return an empty one if the cluster was restored, and so may not know of the volume's backups."""
+    for backup in reversed(volume.backups):
+        if snapshot.find(BackupTarget, backup.target or volume.policy.target) is not None:
+            return backup
+    was_restored = snapshot.cluster is not None and snapshot.cluster.restored_at > 0
+    return Backup() if was_restored and snapshot.find(BackupTarget, volume.policy.target) is not None else None
+
+
+def _selector(snapshot: Snapshot, volume: ManagedVolume) -> str:
+    """Return the option that commands need if several nodes have a volume of this name."""
+    is_ambiguous = volume.cluster is None and len(snapshot.ids_by(ManagedVolume, "volume", volume.name)) > 1
+    return f" --node {volume.node_id}" if is_ambiguous else ""
+
+
+def _node_of(volume: ManagedVolume) -> str:
+    return volume.node_name or volume.node_id
+
+
+def _time(seconds: float) -> str:
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+class _Lookups:
+    """What would otherwise be searched for once for each volume of a list."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self._lost_volumes: dict[str, frozenset[str]] = {}
+
+    @cached_property
+    def ready_nodes(self) -> dict[str, Node]:
+        """By name; of nodes with one name, the one that joined last."""
+        nodes = (node for node in self._snapshot.nodes() if node.status.state is NodeState.READY)
+        return {node_name(node): node for node in sorted(nodes, key=lambda node: node.created_at)}
+
+    def lost_volumes_on(self, node_id: str) -> frozenset[str]:
+        if node_id not in self._lost_volumes:
+            tasks = self._snapshot.tasks_of_node(node_id)
+            self._lost_volumes[node_id] = frozenset(name for task in tasks for name in lost_volumes(task))
+        return self._lost_volumes[node_id]
+
+
+@lru_cache(maxsize=1)
+def _lookups(snapshot: Snapshot) -> _Lookups:
+    return _Lookups(snapshot)

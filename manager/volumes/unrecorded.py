@@ -1,0 +1,30 @@
+"""Find the `local` volumes that services cannot reach, and that have no record: they were never backed up (pure)."""
+
+from collections.abc import Iterator
+
+from pyswarm.manager.scheduler.volume_placement import is_pinned_to_data, own_volume_nodes, ran_last, volumes_of
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.volumes.cluster.state import find_cluster_volume
+from pyswarm.manager.volumes.data_sources import is_unusable
+from pyswarm.manager.volumes.records import record_for
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.volumes import ManagedVolume
+
+
+def unrecorded_volumes(snapshot: Snapshot) -> list[ManagedVolume]:
+    """Return records that are not stored, one for each volume."""
+    services = (service for service in snapshot.services() if is_pinned_to_data(snapshot, service))
+    volumes = {volume.id: volume for service in services for volume in _volumes_of(snapshot, service)}
+    return [
+        each for id, each in volumes.items() if not snapshot.find(ManagedVolume, id) and is_unusable(snapshot, each)
+    ]
+
+
+def _volumes_of(snapshot: Snapshot, service: Service) -> Iterator[ManagedVolume]:
+    """Slots that were scaled away do not count, except the first."""
+    name, template = service.spec.name, service.spec.task_template
+    last_tasks = ran_last(snapshot, service.id, volumes_of(template))
+    for slot in sorted({1, *(task.slot for task in snapshot.tasks_of_service(service.id) if task.is_live)}):
+        for volume, at in own_volume_nodes(snapshot, template, name, slot, last_tasks.get(slot)).items():
+            if "{{" not in volume and find_cluster_volume(snapshot, volume) is None:
+                yield record_for(snapshot, volume, at.node_id, at.name)
