@@ -21,9 +21,13 @@ from pyswarm.common.rules.mount_claims import (
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import INSTALL_REMEDY, cluster_mounts
 from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used
-from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, local_volumes, reattach_command
+from pyswarm.manager.explain.anonymous_volumes import anonymous_volume_warnings
+from pyswarm.manager.explain.host_data import HostPathWarnings
+from pyswarm.manager.explain.volume_waits import volume_recovery_steps
+from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, local_volumes
 from pyswarm.manager.scheduler.volume_placement import (
     Destination,
+    VolumeNode,
     destination_of,
     follows_other_services,
     locations_text,
@@ -49,6 +53,7 @@ def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[st
     """Return the warnings for valid specs that are about to be written together."""
     with_mounts = [spec for spec in specs if mounts_of(spec.task_template) and _concurrent_tasks(spec)]
     writers, locations = _Writers(snapshot, specs), VolumeLocations(snapshot)
+    host_paths = HostPathWarnings(snapshot)
     warnings: list[str] = []
     for spec in with_mounts:
         # A volume has up to two claims, the one of its backing storage first.
@@ -57,8 +62,10 @@ def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[st
             warnings += _overlap_warnings(spec, claim)
         warnings += writers.warnings(spec)
         warnings += _data_warnings(locations, spec)
+        warnings += host_paths.of(spec)
         warnings += _cluster_warnings(locations, spec)
         warnings += _agent_warnings(locations, spec)
+        warnings += anonymous_volume_warnings(snapshot, spec)
     return list(dict.fromkeys(warnings))
 
 
@@ -189,18 +196,18 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
                 f"{service}: volume {volume} has different data on nodes {name_list(names.values())}, and a task sees "
                 "that of one node only. Choose it with a constraint: node.hostname==NODE."
             )
-    obstacles = [_obstacle(snapshot, spec, volume_node.node_id) for volume_node in destination.volume_nodes]
+    obstacles = [_obstacle(snapshot, spec, volume_node) for volume_node in destination.volume_nodes]
     if destination.is_required and obstacles and all(obstacles):
         volume_node, (state, remedy) = destination.volume_nodes[0], obstacles[0] or ("", "")
         volumes = name_list(
             [v for v, names in known.items() if volume_node.node_id in names] or volumes_of(spec.task_template)
         )
         outcome = "start elsewhere with an empty volume" if _may_start_empty(spec) else "wait for that node"
-        way_out = "" if _may_start_empty(spec) else ", or start without the data: --volume-policy empty"
+        way_out = "" if _may_start_empty(spec) else " With --volume-policy empty it starts without the data."
         yield (
             f"{service}: the data of volume {volumes} is on node {volume_node.name or volume_node.node_id}, which "
             f"{state}. "
-            f"Its task will {outcome}. {remedy}{way_out}."
+            f"Its task will {outcome}. {remedy}{way_out}"
         )
 
 
@@ -279,18 +286,16 @@ def _destination(locations: VolumeLocations, spec: ServiceSpec) -> Destination:
     return destination_of(locations, Service("", spec=spec), revision, slot, last)
 
 
-def _obstacle(snapshot: Snapshot, spec: ServiceSpec, node_id: str) -> tuple[str, str] | None:
+def _obstacle(snapshot: Snapshot, spec: ServiceSpec, volume_node: VolumeNode) -> tuple[str, str] | None:
     """Return what keeps the service off a node, and the remedy."""
-    node = snapshot.node(node_id)
-    if node is None:
-        return "was removed", f"If another node has its volumes now, run `{reattach_command(node_id, 'NODE')}`"
-    if is_lost(node):
-        return "is down", "Bring the node back"
+    node = snapshot.node(volume_node.node_id)
+    if node is None or is_lost(node):
+        return "was removed" if node is None else "is down", " ".join(volume_recovery_steps(snapshot, volume_node))
     if node.spec.availability is not Availability.ACTIVE:
         state = "is drained" if node.spec.availability is Availability.DRAIN else "is paused"
-        return state, f"Run `pyswarm node update --availability active {node_name(node)}`"
+        return state, f"Run `pyswarm node update --availability active {node_name(node)}`."
     if not satisfies(node, spec.task_template.placement.constraints):
-        return "its constraints exclude", "Change the constraints"
+        return "its constraints exclude", "Change the constraints."
     return None
 
 

@@ -5,22 +5,26 @@ any. The history keeps only a few, and none of a removed service, so a redeploye
 records.
 """
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import count, takewhile
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.manager.scheduler.host_data import HostDataLocations
+from pyswarm.manager.scheduler.volume_locations import volume_location_id
 from pyswarm.manager.scheduler.volume_placement import (
     keeps_data,
     own_volume_nodes,
     ran_last,
-    volume_location_id,
     volumes_of,
+    written_directories,
 )
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task, VolumeHome
+from pyswarm.proto.model.spec import mounts_of
 
 REMOVED_MAX = 1_000
 """How many slots of removed services keep their record, the most recent ones: some clusters create services hourly."""
@@ -48,14 +52,15 @@ def record_volume_locations(snapshot: Snapshot, service: Service) -> tuple[Chang
     """Return the changes that bring the recorded volume location of each slot up to date."""
     template = service.spec.task_template
     if not keeps_data(template):
-        return ()
+        return tuple(_host_path_changes(snapshot, service)) if mounts_of(template) else ()
     if service.spec.mode.is_per_node and len({task.node_id for task in snapshot.tasks_of_service(service.id)}) > 1:
         return ()  # all its tasks have slot 0, and a record names one node
     if not can_store(snapshot, VolumeHome.__name__):
         return ()  # managers of an older version are still there, and could not read it
     volumes = volumes_of(template)
     changes: list[Change] = []
-    for slot, node_id in _slot_nodes(snapshot, service, volumes):
+    last_tasks = ran_last(snapshot, service.id, volumes)
+    for slot, node_id in _slot_nodes(snapshot, service, volumes, last_tasks):
         known = snapshot.find(VolumeHome, volume_location_id(service.spec.name, slot))
         node = snapshot.node(node_id)
         if node is None:
@@ -67,6 +72,7 @@ def record_volume_locations(snapshot: Snapshot, service: Service) -> tuple[Chang
         updated = replace(
             location, node_id=node.id, hostname=name, volumes=(*sorted(volumes), *former[:FORMER_VOLUMES_MAX])
         )
+        updated = _with_written_volumes(snapshot, replace(updated, host_paths=()), service, last_tasks.get(slot))
         if known is None:
             changes.append(Create(updated))
         elif updated != known:
@@ -74,9 +80,36 @@ def record_volume_locations(snapshot: Snapshot, service: Service) -> tuple[Chang
     return tuple(changes)
 
 
-def _slot_nodes(snapshot: Snapshot, service: Service, volumes: frozenset[str]) -> Iterator[tuple[int, str]]:
+def _with_written_volumes(snapshot: Snapshot, home: VolumeHome, service: Service, last: Task | None) -> VolumeHome:
+    """Unlike `volumes`, these include no volume that the service mounts but that no task has created yet."""
+    revision = None if last is None else snapshot.revision_of(last)
+    if revision is None or not can_store(snapshot, "VolumeHome.written_volumes"):
+        return home
+    earlier = home.written_volumes if home.writer_id == service.id else ()
+    written = written_directories(revision.task_template).union(earlier)
+    kept = sorted(written & written_directories(service.spec.task_template))
+    return replace(home, writer_id=service.id if kept else "", written_volumes=tuple(kept))
+
+
+def _host_path_changes(snapshot: Snapshot, service: Service) -> Iterator[Change]:
+    if not can_store(snapshot, "VolumeHome.host_paths"):
+        return
+    for slot, data in sorted(HostDataLocations(snapshot, service.id, service.spec).of_last_tasks.items()):
+        id, node = volume_location_id(service.spec.name, slot), snapshot.node(data.node_id)
+        known = snapshot.find(VolumeHome, id)
+        # A record names one node, and where the slot's former volumes are matters more.
+        if node is None or (known is not None and known.volumes):
+            continue
+        home = known or VolumeHome(id)
+        home = replace(home, node_id=node.id, hostname=node_name(node), host_paths=tuple(sorted(data.paths)))
+        if home != known:
+            yield Create(home) if known is None else Update(home)
+
+
+def _slot_nodes(
+    snapshot: Snapshot, service: Service, volumes: frozenset[str], last_tasks: Mapping[int, Task]
+) -> Iterator[tuple[int, str]]:
     """Yield each slot with the node on which it ran last, or to which a move or a restore has taken its volumes."""
-    last_tasks = ran_last(snapshot, service.id, volumes)
     if not snapshot.count("volume"):
         yield from ((slot, task.node_id) for slot, task in sorted(last_tasks.items()))
         return

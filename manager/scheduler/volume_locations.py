@@ -152,6 +152,11 @@ def _writability(mounts: Iterable[Mount], service_name: str, slot: int) -> dict[
     return volumes
 
 
+def volume_location_id(service_name: str, slot: int) -> str:
+    """Return the id of a slot's volume location record, which a service of the same name finds again."""
+    return f"{service_name}.{slot}"
+
+
 def has_run(task: Task) -> bool:
     """A short job completes without a manager ever seeing it run."""
     return bool(task.node_id) and (task.status.running_at > 0 or task.state in (TaskState.RUNNING, TaskState.COMPLETE))

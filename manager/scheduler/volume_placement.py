@@ -9,7 +9,8 @@ constraints exclude it) the task waits, unless its service has the volume policy
 elsewhere.
 
 Jobs and services of one replica also follow data that other services wrote (`volume_locations.py`). Tasks wait
-while their volumes are moved or restored (`volume_holds.py`), and then follow them (`volume_relocation.py`).
+while their volumes are moved or restored (`volume_holds.py`), and then follow them (`volume_relocation.py`). A task
+without such data prefers the node on which it has written host paths (`host_data.py`).
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -29,17 +30,24 @@ from pyswarm.common.specs.volume_options import is_cluster_mount, is_node_local_
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.scheduler.filters import READY, is_ready, refusal
+from pyswarm.manager.scheduler.host_data import HostData, HostDataLocations
 from pyswarm.manager.scheduler.node_info import NodeInfo, holds_resources
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.volume_holds import VolumeHold, converted_volume_wait, start_holds
-from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, has_run, local_volumes
+from pyswarm.manager.scheduler.volume_locations import (
+    Evidence,
+    VolumeLocations,
+    has_run,
+    local_volumes,
+    volume_location_id,
+)
 from pyswarm.manager.scheduler.volume_relocation import data_node, placed_at, relocated_volumes, relocation_of
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost, satisfies
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
-from pyswarm.proto.model.states import Availability, TaskState, VolumePolicy
+from pyswarm.proto.model.states import Availability, NodeState, TaskState, VolumePolicy
 
 EMPTY_POLICY_HINT = "with --volume-policy empty it starts without them"
 
@@ -86,6 +94,12 @@ def volumes_of(template: TaskSpec) -> frozenset[str]:
     return frozenset([mount.source for mount in mounts_of(template) if is_node_local_volume(mount)])
 
 
+def written_directories(template: TaskSpec) -> frozenset[str]:
+    """Return the names of the volumes that tasks write, and that are plain directories of their node."""
+    mounts = (mount for mount in mounts_of(template) if is_node_local_volume(mount) and not mount.read_only)
+    return frozenset([mount.source for mount in mounts if mount.volume is None or not mount.volume.options])
+
+
 def _waits(snapshot: Snapshot, service: Service | None) -> bool:
     """Whether tasks of a service with volumes wait for their data. They do so only once all managers support volume
     policies.
@@ -117,11 +131,6 @@ def scheduling_order(snapshot: Snapshot, revision: Revision, task: Task) -> int:
         return 0 if task.node_id else 1
     is_owner = service is not None and not service.spec.mode.is_job and has_writable_mount(template)
     return -1 if is_owner else 0
-
-
-def volume_location_id(service_name: str, slot: int) -> str:
-    """Return the id of a slot's volume location record, which a service of the same name finds again."""
-    return f"{service_name}.{slot}"
 
 
 def ran_last(snapshot: Snapshot, service_id: str, volumes: frozenset[str]) -> Mapping[int, Task]:
@@ -161,6 +170,7 @@ def place_by_mounts(
     common = () if is_single else claims_of(mounts_of(template), slot_values(revision.service_name))
     shared_keys = {claim.key for claim in common}
     open_slots: set[int | str] = set()
+    host_data = None if service is None or tasks[0].node_id else HostDataLocations(snapshot, service.id, service.spec)
     for task in tasks:
         placed: tuple[Task, str, str] | None = None
         slot = task.slot or task.node_id
@@ -181,6 +191,8 @@ def place_by_mounts(
             placed = _place_with_data(snapshot, task, revision, destination, table, affinity_filter, now)
             if placed is None and holds:
                 placed = task, "", holds[0].wait_reason  # any node might be one of those that are held
+        if placed is None and host_data is not None and (data := host_data.of(task.slot)) is not None:
+            placed = _place_with_host_data(snapshot, task, revision, data, table, affinity_filter, now)
         if placed is None:
             open_slots.add(slot)
         else:
@@ -303,11 +315,15 @@ def _arrived_volume_nodes(
     return arrived
 
 
-def volume_remedy(snapshot: Snapshot, volume_node: VolumeNode) -> str:
-    """Return the command that brings a volume from a node that does not take its task to another node."""
-    if is_lost(snapshot.node(volume_node.node_id)):
-        return f"pyswarm volume restore {volume_node.volume}"
+def move_command(volume_node: VolumeNode) -> str:
     return f"pyswarm volume move {volume_node.volume} --to NODE"
+
+
+def _ways_out(snapshot: Snapshot, volume_node: VolumeNode, service_name: str) -> str:
+    """A task's message is not rewritten when a backup or a copy changes, so it leaves their order to `why`."""
+    if is_lost(snapshot.node(volume_node.node_id)):
+        return f"`pyswarm why {service_name}` lists the ways to continue, safest first"
+    return f"to keep them, run `{move_command(volume_node)}`; {EMPTY_POLICY_HINT}"
 
 
 def follows_other_services(spec: ServiceSpec) -> bool:
@@ -341,7 +357,7 @@ def _place_with_data(
     if destination.split and waits:
         stranded = next((each for each in volume_nodes if is_lost(snapshot.node(each.node_id))), volume_nodes[0])
         problem = f"no node has all of its volumes ({locations_text(destination.split)})"
-        return task, "", f"{problem}; {EMPTY_POLICY_HINT}; to keep them, run `{volume_remedy(snapshot, stranded)}`"
+        return task, "", f"{problem}; {_ways_out(snapshot, stranded, revision.service_name)}"
     reasons = [
         _why_not(snapshot, task, volume_node, table.infos.get(volume_node.node_id), revision, table, affinity_filter)
         for volume_node in volume_nodes
@@ -369,10 +385,31 @@ def _place_with_data(
         and (refused := affinity_filter.mount_refusal(first))
     ):
         return task, "", f"waits for node {name}, which has its volumes: {refused}"
-    message = f"waits for node {name}, which has its volumes and {reasons[0]}; {EMPTY_POLICY_HINT}"
+    message = f"waits for node {name}, which has its volumes and {reasons[0]}"
     if reasons[0] != _STILL_STOPPING:
-        message += f"; to keep them, run `{volume_remedy(snapshot, volume_nodes[0])}`"
+        message += f"; {_ways_out(snapshot, volume_nodes[0], revision.service_name)}"
     return task, "", message
+
+
+def _place_with_host_data(
+    snapshot: Snapshot,
+    task: Task,
+    revision: Revision,
+    data: HostData,
+    table: NodeTable,
+    affinity_filter: RevisionAffinityFilter | None,
+    now: float,
+) -> tuple[Task, str, str] | None:
+    """Book the task on the node that has its host paths. Return None if that node does not take it."""
+    volume_node = _volume_node(snapshot, "", data.node_id, "", data.last)
+    info = table.infos.get(volume_node.node_id)
+    # For example, the path no longer exists there. A task that only crashes would crash elsewhere too.
+    if info is None or (info.has_failed_start(revision.id, now) and info.is_failing(revision.id, now)):
+        return None
+    if info.node.status.state is NodeState.UNKNOWN and info.node.spec.availability is Availability.ACTIVE:
+        return task, "", f"waits for node {volume_node.name}, which has its host paths and has yet to reconnect"
+    destination = Destination((volume_node,), is_required=False)
+    return _place_with_data(snapshot, task, revision, destination, table, affinity_filter, now)
 
 
 def waits_for_writer(node: Node | None, holder: Writer, claim: Claim) -> str:

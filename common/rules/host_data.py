@@ -1,0 +1,54 @@
+"""Which host paths hold a service's data, as opposed to files that every node has (pure)."""
+
+import posixpath
+from typing import Final
+
+from pyswarm.common.rules.mount_claims import Scope, claims_of
+from pyswarm.common.specs.volume_options import is_node_local_volume
+from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
+from pyswarm.proto.model.states import VolumePolicy
+
+_SYSTEM_DIRECTORIES: Final = (
+    "/dev/",
+    "/lib/modules/",
+    "/proc/",
+    "/run/",
+    "/sys/",
+    "/tmp/",
+    "/usr/bin/",
+    "/usr/share/zoneinfo/",
+    "/var/lib/docker/",
+    "/var/run/",
+)
+_SYSTEM_PATHS: Final = frozenset(
+    {"/", "/etc", "/var/log"}
+    | {f"/etc/{name}" for name in ("group", "hostname", "hosts", "localtime", "machine-id", "passwd", "timezone")}
+    | {"/etc/os-release", "/etc/resolv.conf", "/etc/ssl/certs"}
+)
+_NAMED_PIPES: Final = "/\\\\.\\pipe\\"
+_OF_ONE_TASK: Final = (".Task.ID", ".Task.Name")
+
+
+def host_data_paths(template: TaskSpec) -> frozenset[str]:
+    """Return the host paths that tasks write and that may hold data, with their placeholders."""
+    if not (mounts := mounts_of(template)):
+        return frozenset()
+    paths = (claim.key.removeprefix("path ") for claim in claims_of(mounts, {}) if claim.scope is Scope.HOST_PATH)
+    return frozenset(filter(_may_hold_data, paths))
+
+
+def preferred_host_paths(spec: ServiceSpec) -> frozenset[str]:
+    """Return the host paths to whose node a replica returns. Jobs and global services have no replicas."""
+    if spec.mode.is_per_node or spec.mode.is_job or spec.volume_policy is VolumePolicy.EMPTY:
+        return frozenset()
+    return host_data_paths(spec.task_template)
+
+
+def movable_host_paths(spec: ServiceSpec) -> frozenset[str]:
+    """Return the host paths that a replica leaves behind if its node does not take it. With a volume it would wait."""
+    return frozenset() if any(map(is_node_local_volume, mounts_of(spec.task_template))) else preferred_host_paths(spec)
+
+
+def _may_hold_data(path: str) -> bool:
+    is_of_system = path in _SYSTEM_PATHS or posixpath.join(path, "").startswith((*_SYSTEM_DIRECTORIES, _NAMED_PIPES))
+    return not is_of_system and not path.endswith(".sock") and not any(each in path for each in _OF_ONE_TASK)

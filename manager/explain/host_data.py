@@ -1,0 +1,72 @@
+"""Say when a replica leaves the data in its host paths behind: before an update, and afterwards in `why` (pure)."""
+
+from collections.abc import Iterator
+from functools import cached_property
+
+from pyswarm.common.rules.host_data import movable_host_paths
+from pyswarm.manager.explain.volume_waits import TASKS_MAX
+from pyswarm.manager.scheduler.filters import READY, refusal
+from pyswarm.manager.scheduler.host_data import HostData, HostDataLocations
+from pyswarm.manager.scheduler.node_info import holds_resources
+from pyswarm.manager.scheduler.node_table import NodeTable
+from pyswarm.manager.scheduler.volume_placement import name_list, unready_state
+from pyswarm.manager.scheduler.volume_relocation import data_node
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.volumes.copies import name_of_node
+from pyswarm.proto.model.objects import Revision, Service
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.states import UpdateOrder
+
+
+class HostPathWarnings:
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+
+    def of(self, spec: ServiceSpec) -> Iterator[str]:
+        """Yield a warning for each node that has data of the service, and would not take its next task."""
+        if not movable_host_paths(spec):
+            return
+        deployed = self._snapshot.service_by_name(spec.name)
+        service_id, ports = ("", ()) if deployed is None else (deployed.id, deployed.ports)
+        locations = HostDataLocations(self._snapshot, service_id, spec)
+        revision = Revision("", service_id=service_id, task_template=spec.task_template, ports=ports)
+        slots = sorted(locations.of_last_tasks) or range(1, (spec.replicas_max or 1) + 1)
+        for data in filter(None, map(locations.of, slots[:TASKS_MAX])):
+            if state := self._obstacle(spec, revision, data):
+                yield (
+                    f"service {spec.name}: host path {name_list(data.paths)} was written on node "
+                    f"{name_of_node(self._snapshot, data.node_id)}, which {state}. The next task starts on another "
+                    "node, with the files that are there. Copy the data first, unless the nodes share that path."
+                )
+
+    def _obstacle(self, spec: ServiceSpec, revision: Revision, data: HostData) -> str:
+        if (node := data_node(self._snapshot, data.node_id)) is None:
+            return "was removed"
+        table, last = self._table, data.last
+        stops_first = spec.update_config.order is not UpdateOrder.START_FIRST
+        old = self._snapshot.revision_of(last) if last is not None and holds_resources(last) and stops_first else None
+        if last is None or old is None or last.node_id != node.id:
+            why_not = refusal(table.infos[node.id], revision, is_tied=True)
+        else:
+            table.lift(last, old)
+            why_not = refusal(table.infos[node.id], revision, is_tied=True)
+            table.put_back(last, old)
+        return unready_state(node) if why_not == READY[0] else why_not and f"does not take it ({why_not})"
+
+    @cached_property
+    def _table(self) -> NodeTable:
+        table = NodeTable(self._snapshot)
+        table.read_cluster_images(self._snapshot)
+        return table
+
+
+def host_path_facts(snapshot: Snapshot, service: Service) -> list[str]:
+    """Name the replicas that have changed nodes, for as long as the task history shows it."""
+    locations = HostDataLocations(snapshot, service.id, service.spec)
+    writes = locations.writes() if locations.paths else ()
+    left = {slot: data for slot, data in writes if data.node_id != locations.of_last_tasks[slot].node_id}
+    return [
+        f"slot {slot} has moved to node {name_of_node(snapshot, locations.of_last_tasks[slot].node_id)}; what it "
+        f"wrote to host path {name_list(data.paths)} before is on node {name_of_node(snapshot, data.node_id)}"
+        for slot, data in sorted(left.items())[:TASKS_MAX]
+    ]
