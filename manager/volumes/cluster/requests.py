@@ -6,8 +6,10 @@ from typing import Any, Final
 
 from pyswarm.common.specs.cluster_volumes import SET_OPTIONS
 from pyswarm.common.values.volume_name import check_volume_name
+from pyswarm.manager.ownership.cluster_volumes import users_of_cluster_volume
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
+from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes import lookup
@@ -33,9 +35,10 @@ from pyswarm.manager.volumes.cluster.state import (
 from pyswarm.manager.volumes.copies import name_of_node
 from pyswarm.manager.volumes.data_sources import SourceKind, data_sources, newer_sources, recovery_steps
 from pyswarm.manager.volumes.records import starting
-from pyswarm.manager.volumes.sets import nodes_with_volume, services_using, tasks_using
+from pyswarm.manager.volumes.sets import nodes_with_volume
 from pyswarm.manager.volumes.transitions import plan_takeover
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
+from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeSnapshot
 
 _LABEL: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:-]{0,63}")
@@ -109,16 +112,19 @@ def remove(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
     name = volume.name
     if cluster_of(volume).is_removing:
         return Plan()
-    if services := services_using(snapshot, [name], volume.node_id):
+    users = users_of_cluster_volume(snapshot, volume)
+    if services := [each.spec.name for each in users if isinstance(each, Service)]:
         raise FailedPrecondition(
-            f"volume {name} is in use by service {', '.join(service.spec.name for service in services)}",
-            remedy="Remove the service or its mount first.",
+            f"volume {name} is in use by service {', '.join(services)}", remedy="Remove the service or its mount first."
         )
-    if not is_lost(snapshot.node(volume.node_id)) and (tasks := tasks_using(snapshot, [name], volume.node_id)):
+    if users and isinstance(users[0], Task):
         raise FailedPrecondition(
-            f"volume {name} is in use by task {tasks[0].id}", remedy="Try again when the task has stopped."
+            f"volume {name} is in use by task {users[0].id}", remedy="Try again when the task has stopped."
         )
     lookup.check_idle(snapshot, name, volume.node_id)
+    if users:
+        user = f"{KIND_OF[type(users[0])].name} {users[0].id}"
+        raise FailedPrecondition(f"volume {name} is in use by {user}", remedy="Try again when that has ended.")
     marked = marked_for_removal(volume)
     change = Update(marked) if cluster_of(marked).pending_jobs else Delete("volume", volume.id, volume.version)
     return Plan((change,), why=f"the removal of volume {name} was requested")
