@@ -217,7 +217,7 @@ def list_volumes(
     stored = snapshot.found_by(ManagedVolume, "volume", request.name) if request.name else snapshot.all(ManagedVolume)
     unrecorded = unrecorded_volumes(snapshot) if request.with_unrecorded else []
     stored = (*stored, *(volume for volume in unrecorded if request.name in ("", volume.name)))
-    volumes = [volume for volume in stored if rights.scope is None or rights.scope.has_name(volume.name)]
+    volumes = [volume for volume in stored if rights.scope is None or rights.scope.has_volume(snapshot, volume.name)]
     for volume in map(rights.redact, sorted(volumes, key=lambda each: (each.name, each.node_name, each.id))):
         response.volumes.append(to_message(volume, pb.ManagedVolume))
         if not request.with_backups:
