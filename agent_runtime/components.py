@@ -49,6 +49,7 @@ from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.apparmor import HostAppArmor
 from pyswarm.common.node.data_root import prepare_data_root
+from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.procfs import machine_identity
 from pyswarm.common.specs.volume_options import LOCAL
@@ -112,7 +113,7 @@ async def assemble(
         syscalls.unmount(point)
     paths.logs.mkdir(parents=True, exist_ok=True)
     inventory = Inventory(SYSTEM_CLOCK)
-    volumes = Volumes(paths.volumes, SYSTEM_CLOCK.now, _volume_event_emitter(inventory.events))
+    volumes = Volumes(paths.volumes, SYSTEM_CLOCK.now, _volume_event_emitter(inventory.events), RequiredVolumes(paths))
     volumes.prepare()
     removals = BackgroundEraser(tasks)
 

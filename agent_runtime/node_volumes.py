@@ -14,12 +14,15 @@ from pyswarm.agent_runtime.container.mounts.anonymous_volumes import (
 from pyswarm.agent_runtime.volume import ANONYMOUS_LABEL
 from pyswarm.agent_runtime.volume.origin import origin_of
 from pyswarm.agent_runtime.volume.plugins import Plugins, is_plugin_installed
-from pyswarm.agent_runtime.volume.volumes import Volume, Volumes
+from pyswarm.agent_runtime.volume.volumes import Volume, Volumes, read_volume
+from pyswarm.common.log import get_logger
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.specs.volume_options import volume_problems
 from pyswarm.common.validation.problems import raise_if_any
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
+
+log = get_logger(__name__)
 
 
 class NodeVolumes:
@@ -85,14 +88,28 @@ class NodeVolumes:
             )
         # Before the first await: a container that is created meanwhile would lose what it writes.
         origin = self._volumes.origin_of(name)
-        removed = self._volumes.unlink(name)
+        try:
+            removed = self._volumes.unlink(name)
+        except NotFound:
+            self._record_removal(name)  # a volume that was lost is given up too
+            raise
+        is_named = (volume := read_volume(removed)) is None or ANONYMOUS_LABEL not in volume.labels
         await asyncio.to_thread(self._volumes.erase, removed)
+        if is_named:
+            self._record_removal(name)
         if origin.driver:
             try:
                 await asyncio.to_thread(self._plugins.remove, name, origin.driver)
             except SwarmError:
                 await asyncio.to_thread(self._volumes.create, name, {}, origin)  # so that it can be tried again
                 raise
+
+    def _record_removal(self, name: str) -> None:
+        try:
+            if self._volumes.required is not None:
+                self._volumes.required.record_removal(name)
+        except OSError as error:
+            log.warning("failed to record a volume's removal; a new service may wait for it", volume=name, error=error)
 
 
 def _message(volume: AnonymousVolume) -> pb.Volume:

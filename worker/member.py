@@ -14,6 +14,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.node.node_record import NodeRecord
+from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.networks import DataPath
@@ -105,11 +106,13 @@ class NativeMember:
         )
         if settings.volumes_pool or (paths.runtime / POOL_FILE).exists():
             self._volume_jobs.start_pool_reports()
+        required_volumes = RequiredVolumes(paths)
         self._agent: Agent = Agent(
             runtime=runtime,
             network=network,
             secrets=SecretFiles(paths.run / "secrets"),
-            volumes=KeptVolumes(paths.kept_volumes_file),
+            volumes=KeptVolumes(paths.kept_volumes_file, required_volumes),
+            lost_to=required_volumes.lost_to,
             task_volumes=TaskVolumes(paths.task_volumes),
             journal=self._journal,
             reporter=self._reporter,

@@ -36,6 +36,7 @@ from pyswarm.agent_runtime.volume.populate import (
     populate_mounted,
 )
 from pyswarm.common.atomic_file import Sync, open_atomic
+from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.stored_paths import list_matching, path_exists
 from pyswarm.common.values.volume_name import check_volume_name
@@ -64,8 +65,13 @@ class Volumes:
     """`on_event` is called, from any thread, with "create" or "destroy", the volume's name and its driver."""
 
     def __init__(
-        self, root: Path, now: Callable[[], float], on_event: Callable[[str, str, str], object] = lambda *_: None
+        self,
+        root: Path,
+        now: Callable[[], float],
+        on_event: Callable[[str, str, str], object] = lambda *_: None,
+        required: RequiredVolumes | None = None,
     ) -> None:
+        self.required = required
         self._on_event = on_event
         self.root = root
         self._now = now
@@ -131,11 +137,21 @@ class Volumes:
     def check_mountable(self, name: str, *, must_exist: bool) -> None:
         """Raise FailedPrecondition if a container must not be given the volume."""
         self.check_unsealed(name)
+        self.check_not_lost(name)
         if must_exist and not path_exists(self.root / name):
             raise FailedPrecondition(
                 f"volume {name} is no longer on this node",
                 remedy=f"`pyswarm volume history {name}` shows whether it was moved. To start with an empty volume, "
                 f"run `pyswarm volume create {name}`.",
+            )
+
+    def check_not_lost(self, name: str) -> None:
+        """Raise FailedPrecondition if a container would get an empty volume in the place of a service's data."""
+        if self.required is not None and (service := self.required.lost_to(name)):
+            raise FailedPrecondition(
+                f"volume {name} had data of service {service}, and is no longer on this node",
+                remedy=f"On a manager, `pyswarm why {service}` lists the ways to get the data back. To start with an "
+                f"empty volume, run `pyswarm volume create {name}` here.",
             )
 
     def mount_points(self) -> dict[str, Path]:

@@ -9,7 +9,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.node.required_volumes import RequiredVolume
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
+from pyswarm.manager.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.dispatcher.volume_jobs import arriving_images, encoded_jobs_on, relocated_volumes_on
 from pyswarm.manager.operations.registry_logins import logins_for
 from pyswarm.manager.orchestrator.in_place import effective_template
@@ -44,8 +46,9 @@ class AssignedTask(Struct, frozen=True):
 class Dependency(Struct, frozen=True):
     """Something that tasks need on their node besides their assignment. It is sent once for all of them.
 
-    `held` is a secret or config; for a volume, the name of the service whose data it holds, if any; for an image or a
-    volume job, its message. Registry logins have the image's reference as their id.
+    `held` is a secret or config; for a volume, the name of the service whose data it holds, if any, or the
+    requirement to have it; for an image or a volume job, its message. Registry logins have the image's
+    reference as their id.
 
     It is sent again when its version changes. Secrets and configs have no version because they are immutable.
     Logins, volumes and volume jobs are compared by content.
@@ -54,7 +57,7 @@ class Dependency(Struct, frozen=True):
     kind: str
     """The field of `Assignment` in dispatcher.proto that carries it."""
     id: str
-    held: Secret | Config | str | bytes | tuple[Login, ...]
+    held: Secret | Config | str | RequiredVolume | bytes | tuple[Login, ...]
     version: int = 0
 
 
@@ -138,6 +141,8 @@ def assignments_of(
         needs["volume", volume] = Dependency("volume", volume, "")
     for volume, service in service_volumes_on(snapshot, node_id):
         needs["volume", volume] = Dependency("volume", volume, service)
+    for volume, required in required_volumes_on(snapshot, node_id).items():
+        needs["volume", volume] = Dependency("volume", volume, required)
     for logins in _logins_of(snapshot, node_id, assigned_tasks.values()):
         needs[logins.kind, logins.id] = logins
     return Assignments(assigned_tasks, needs)

@@ -60,6 +60,7 @@ class Agent:
         layers: ImagePeersPort | None = None,
         volume_jobs: DependencyStore | None = None,
         on_cluster_mount: Callable[[], None] = lambda: None,
+        lost_to: Callable[[str], str] = lambda _volume: "",
     ) -> None:
         """`volumes` records which volumes hold services' data. Without `layers`, images come only from registries."""
         self.images = Images(runtime, layers)
@@ -78,6 +79,7 @@ class Agent:
             node_id=node_id,
             node=node,
             acquire_mounts=self._writers.acquire,
+            lost_to=lost_to,
         )
         self._resource_kinds = resource_kinds(self._context)
         self._stores: dict[str, DependencyStore] = {"payload": secrets, "logins": self.images.logins}

@@ -1,6 +1,7 @@
-"""Record which of this node's volumes hold services' data, as sent by the managers, so that pruning spares them.
+"""Record which of this node's volumes hold services' data, as sent by the managers.
 
-`pyswarm volume prune` reads the file (`common/node/kept_volumes.py`), even while neither agent nor managers run.
+Pruning spares them (`common/node/kept_volumes.py`), and those that are required are not created again empty
+(`common/node/required_volumes.py`). Both files are also read while neither agent nor managers run.
 """
 
 from collections.abc import Iterable, Mapping
@@ -8,33 +9,42 @@ from pathlib import Path
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.kept_volumes import read_kept_volumes, write_kept_volumes
+from pyswarm.common.node.required_volumes import RequiredVolume, RequiredVolumes
 
 log = get_logger(__name__)
 
+HeldVolume = str | RequiredVolume
+"""The service whose data is in a volume that is only kept, or else the requirement."""
+
 
 class KeptVolumes:
-    """By name, with the service whose data is in each."""
+    """By name."""
 
-    def __init__(self, file: Path) -> None:
+    def __init__(self, file: Path, required: RequiredVolumes | None = None) -> None:
         self._file = file
-        self._kept = read_kept_volumes(file)
+        self._required = required
+        self._kept: dict[str, HeldVolume] = {**read_kept_volumes(file), **(required.read() if required else {})}
 
-    def take(self, volumes: Mapping[str, str]) -> None:
+    def take(self, volumes: Mapping[str, HeldVolume]) -> None:
         self._store({**self._kept, **volumes})
 
-    def keep_only(self, volumes: Mapping[str, str]) -> None:
+    def keep_only(self, volumes: Mapping[str, HeldVolume]) -> None:
         self._store(dict(volumes))
 
     def forget(self, names: Iterable[str]) -> None:
         gone = set(names)
-        self._store({name: service for name, service in self._kept.items() if name not in gone})
+        self._store({name: held for name, held in self._kept.items() if name not in gone})
 
-    def _store(self, kept: dict[str, str]) -> None:
+    def _store(self, kept: dict[str, HeldVolume]) -> None:
         if kept == self._kept:
             return
         self._kept = kept
+        required = {name: held for name, held in kept.items() if isinstance(held, RequiredVolume)}
+        services = {name: held if isinstance(held, str) else held.service for name, held in kept.items()}
         try:
-            write_kept_volumes(self._file, kept)
+            if self._required is not None and required != self._required.read():
+                self._required.write(required)
+            write_kept_volumes(self._file, services)
         except OSError as error:
-            # It is written with the next change, and after a restart of the agent.
+            # They are written with the next change, and after a restart of the agent.
             log.warning("failed to write the list of volumes that hold service data", file=self._file, reason=error)

@@ -68,6 +68,7 @@ class PersistentVolumes:
     def _make(self, record: ContainerRecord) -> None:
         for mount in _volumes_of(record):
             if self._volumes.find(mount.source) is None:
+                self._volumes.check_not_lost(mount.source)
                 mark = {ANONYMOUS_LABEL: ""} if mount.source in record.created.anonymous else {}
                 self._volumes.create(mount.source, {**mount.volume.labels, **mark}, origin_of(mount.volume))
                 if not record.config.volatile:

@@ -17,6 +17,7 @@ from pyswarm.manager.dispatcher.assignments import affects_assignments, changes_
 from pyswarm.manager.dispatcher.network_table import changes_data_path_roles
 from pyswarm.manager.dispatcher.placement_pressure import PlacementPressure
 from pyswarm.manager.dispatcher.reports import withdrawal_reports
+from pyswarm.manager.dispatcher.required_volumes import nodes_with_changed_requirements
 from pyswarm.manager.dispatcher.serving.image_watch import ImageWatch
 from pyswarm.manager.dispatcher.serving.messages import EncodedSpecs
 from pyswarm.manager.dispatcher.serving.network_watch import NetworkWatch, WakeReason
@@ -162,6 +163,8 @@ class Dispatcher:
             self._wake(node_id)
         if isinstance(event.object, Service):
             self.images.recheck_holders()
+            for node_id in nodes_with_changed_requirements(event, snapshot):
+                self._wake(node_id)
             if replaces_in_place(event) or changes_logins(event):
                 for task in snapshot.tasks_of_service(event.object.id):
                     self._wake(task.node_id)

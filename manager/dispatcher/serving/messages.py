@@ -10,6 +10,7 @@ from typing import Any, Final
 from google.protobuf.message import Message
 from msgspec import Struct
 
+from pyswarm.common.node.required_volumes import RequiredVolume
 from pyswarm.common.template.placeholders import with_newer_field_checks
 from pyswarm.manager.dispatcher.assignments import AssignedTask, AssignmentDiff
 from pyswarm.manager.dispatcher.sent_networks import NOTHING, PendingUpdate
@@ -85,7 +86,9 @@ def _payload(id: str, held: Secret | Config) -> pb.Payload:
     return pb.Payload(id=id, data=held.spec.data)
 
 
-def _volume(id: str, held: str) -> pb.RetainedVolume:
+def _volume(id: str, held: str | RequiredVolume) -> pb.RetainedVolume:
+    if isinstance(held, RequiredVolume):
+        return pb.RetainedVolume(id=id, service=held.service, is_required=True, is_inherited=held.is_inherited)
     return pb.RetainedVolume(id=id, service=held)
 
 

@@ -29,7 +29,12 @@ class Node:
     """A running agent and its fake dependencies."""
 
     def __init__(
-        self, directory: Path, runtime: FakeRuntime, task_volumes: Any = None, network: FakeNetwork | None = None
+        self,
+        directory: Path,
+        runtime: FakeRuntime,
+        task_volumes: Any = None,
+        network: FakeNetwork | None = None,
+        **options: Any,
     ) -> None:
         self.runtime, self.network = runtime, network or FakeNetwork()
         self.secrets = SecretFiles(directory / "secrets")
@@ -45,6 +50,7 @@ class Node:
             clock=FakeClock(),
             node_id="n1",
             node=NodeDescription(hostname="host1"),
+            **options,
         )
 
     async def until(self, task_id: str, state: TaskState) -> None:
@@ -52,9 +58,9 @@ class Node:
 
 
 @asynccontextmanager
-async def running_agent(directory: Path, runtime: FakeRuntime | None = None) -> AsyncIterator[Node]:
+async def running_agent(directory: Path, runtime: FakeRuntime | None = None, **options: Any) -> AsyncIterator[Node]:
     """Pass `runtime` to reuse one whose containers have outlived a previous agent."""
-    node = Node(directory, runtime or FakeRuntime())
+    node = Node(directory, runtime or FakeRuntime(), **options)
     running = asyncio.create_task(node.agent.run())
     try:
         async with asyncio.timeout(TIMEOUT_SECONDS):

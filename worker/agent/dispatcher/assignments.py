@@ -14,6 +14,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.node.required_volumes import RequiredVolume
 from pyswarm.proto.codec.messages import check_understood, from_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.logins import Login
@@ -39,9 +40,13 @@ def _content(payload: pb.Payload) -> bytes:
     return Template(payload.data) if payload.is_template else payload.data
 
 
+def _held_volume(volume: pb.RetainedVolume) -> str | RequiredVolume:
+    return RequiredVolume(volume.service, volume.is_inherited) if volume.is_required else volume.service
+
+
 DEPENDENCY_PARSERS: Final[Mapping[str, Callable[[Any], object]]] = {
     "payload": _content,
-    "volume": lambda volume: volume.service,
+    "volume": _held_volume,
     "image": lambda sources: sources,
     "logins": lambda image: tuple([from_message(login, Login) for login in image.logins]),
     "volume_job": lambda job: job,

@@ -32,6 +32,8 @@ class TaskContext(Struct, frozen=True):
     """The reporters of all tasks that are waiting for something now."""
     acquire_mounts: Callable[[str, Callable[[], None]], str] = lambda _task_id, _wake: ""
     """`WriterGuard.acquire`: returns why a task may not start its container yet, or ""."""
+    lost_to: Callable[[str], str] = lambda _volume: ""
+    """`RequiredVolumes.lost_to`: returns the service whose data has vanished with a volume, or ""."""
 
     def template_values(self, task: Accepted) -> dict[str, str]:
         """Return the values of the placeholders of a task that has joined its networks, also under an earlier agent."""

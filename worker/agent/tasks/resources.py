@@ -10,15 +10,19 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
-from typing import Protocol
+from typing import Final, Protocol
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.rules.task_waits import lost_volume_reason
 from pyswarm.common.specs.privileges import denial_reason, privileges_of, remedy_for
+from pyswarm.common.specs.volume_options import is_node_local_volume
+from pyswarm.common.template.placeholders import render_placeholders
+from pyswarm.common.values.volume_name import is_volume_name
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError
-from pyswarm.proto.model.spec import Mount, map_containers
+from pyswarm.proto.model.spec import Mount, map_containers, mounts_of
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.tasks.container_config import container_config, expand_spec, template_values
@@ -32,6 +36,8 @@ from pyswarm.worker.network.port import Joined
 from pyswarm.worker.volumes.task_storage import add_task_storage, needs_directory
 
 log = get_logger(__name__)
+
+LOST_VOLUME_POLL_SECONDS: Final = 0.5
 
 
 class Prepared(Struct, frozen=True):
@@ -110,6 +116,30 @@ class NodePolicyCheck:
                     raise FailedPrecondition(
                         f"{refusal} on {node.hostname}", remedy=remedy_for(privileges, node, node.hostname)
                     )
+        return prepared
+
+    async def release(self, task_id: str) -> None:
+        """There is nothing to release."""
+
+
+class LostVolumeCheck:
+    """Holds a task while a volume in which a service had data is missing. Its container would get an empty one."""
+
+    is_cancellable = True
+    outlives_task = True
+
+    def __init__(self, context: TaskContext) -> None:
+        self._context = context
+
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+        context = self._context
+        if not (mounts := list(filter(is_node_local_volume, mounts_of(task.spec)))):
+            return prepared
+        values = template_values(task, context.node_id, context.node)
+        names = sorted(filter(is_volume_name, {render_placeholders(mount.source, values) for mount in mounts}))
+        while lost := list(filter(context.lost_to, names)):
+            prepared.report_wait(lost_volume_reason(lost, node=context.node.hostname, service=task.service_name))
+            await asyncio.sleep(LOST_VOLUME_POLL_SECONDS)
         return prepared
 
     async def release(self, task_id: str) -> None:
@@ -249,6 +279,7 @@ def resource_kinds(context: TaskContext) -> tuple[TaskResource, ...]:
     """Return the kinds of resources that a task holds, in the order in which they are prepared."""
     return (
         NodePolicyCheck(context),
+        LostVolumeCheck(context),
         ImageResource(context),
         # Released after the network: erasing them can take minutes, and an ended task's addresses are assigned again.
         TaskVolumesResource(context),

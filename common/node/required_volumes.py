@@ -1,0 +1,67 @@
+"""Tell a `local` volume that has vanished from one that is new, so that nothing creates it again empty by itself.
+
+The agent writes which volumes the managers require on this node. The runtime records which volumes were removed on
+request. Both then ask `lost_to`, also while no manager is reachable.
+"""
+
+import os
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from pyswarm.common.atomic_file import Sync, atomic_write
+from pyswarm.common.stored_paths import list_matching, path_exists
+from pyswarm.proto.paths import NodePaths
+
+REMOVALS_MAX: Final = 1000
+"""How many removals are remembered at least, the most recent ones."""
+
+
+class RequiredVolume(Struct, frozen=True, omit_defaults=True):
+    """`service` has written the volume on this node; or an earlier service of its name has, if it `is_inherited`."""
+
+    service: str
+    is_inherited: bool = False
+
+
+class RequiredVolumes:
+    """Names must have been validated."""
+
+    def __init__(self, paths: NodePaths) -> None:
+        self._file = paths.worker / "required-volumes.json"
+        self._volumes = paths.volumes
+        self._removals = paths.runtime / "removed-volumes"
+
+    def lost_to(self, name: str) -> str:
+        """Return the service whose data has vanished with this volume, or "".
+
+        Removing a service and its volume before the service is created again is the usual way to start afresh.
+        """
+        if path_exists(self._volumes / name) or (required := self.read().get(name)) is None:
+            return ""
+        return "" if required.is_inherited and path_exists(self._removals / name) else required.service
+
+    def read(self) -> dict[str, RequiredVolume]:
+        """A damaged or missing file counts as empty: the managers resend it."""
+        try:
+            return msgspec.json.decode(self._file.read_bytes(), type=dict[str, RequiredVolume])
+        except (FileNotFoundError, msgspec.DecodeError):
+            return {}
+
+    def write(self, volumes: Mapping[str, RequiredVolume]) -> None:
+        """Raises OSError."""
+        atomic_write(self._file, msgspec.json.encode(volumes), sync=Sync.CONTENT)
+        for removal in list_matching(self._removals, "*"):
+            if removal.name in volumes and path_exists(self._volumes / removal.name):
+                removal.unlink(missing_ok=True)  # it was of an earlier volume
+
+    def record_removal(self, name: str) -> None:
+        """Raises OSError."""
+        self._removals.mkdir(exist_ok=True)
+        (self._removals / name).touch()
+        if len(names := os.listdir(self._removals)) > 2 * REMOVALS_MAX:
+            removals = sorted((self._removals / each for each in names), key=os.path.getmtime)
+            for removal in removals[:-REMOVALS_MAX]:
+                removal.unlink(missing_ok=True)

@@ -1,0 +1,64 @@
+"""The `local` volumes that a node must have, because services have written them there (pure).
+
+The node checks them before it creates a volume for a container (`common/node/required_volumes.py`).
+"""
+
+from collections.abc import Iterator
+from itertools import count, takewhile
+
+from pyswarm.common.node.required_volumes import RequiredVolume
+from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL
+from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
+from pyswarm.manager.scheduler.volume_holds import name_on_node
+from pyswarm.manager.scheduler.volume_locations import volume_location_id
+from pyswarm.manager.scheduler.volume_placement import (
+    is_pinned_to_data,
+    keeps_data,
+    written_directories,
+)
+from pyswarm.manager.scheduler.volume_relocation import data_node, relocation_of
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.transition import Event
+from pyswarm.proto.model.objects import Node, Service, VolumeHome
+
+
+def required_volumes_on(snapshot: Snapshot, node_id: str) -> dict[str, RequiredVolume]:
+    """Return them by name."""
+    node, required = snapshot.node(node_id), dict[str, RequiredVolume]()
+    for home in _homes_on(snapshot, node) if node is not None else ():
+        service_name, _, slot = home.id.rpartition(".")
+        service = snapshot.service_by_name(service_name) if home.written_volumes else None
+        if service is None or not is_pinned_to_data(snapshot, service):
+            continue
+        for source in sorted(written_directories(service.spec.task_template).intersection(home.written_volumes)):
+            name = name_on_node(expand_placeholders(source, slot_values(service_name, int(slot))), node)
+            has_left = relocation_of(snapshot, name, home.node_id, used_at=home.updated_at) is not None
+            if not has_placeholder(name) and not has_left and (name not in required or required[name].is_inherited):
+                required[name] = RequiredVolume(service_name, is_inherited=home.writer_id != service.id)
+    return required
+
+
+def nodes_with_changed_requirements(event: Event, snapshot: Snapshot) -> set[str]:
+    """Return the nodes that must learn of a service's event although none of their tasks may change."""
+    old, new = event.old if event.action == "update" else event.object, event.object
+    if not isinstance(old, Service) or not isinstance(new, Service) or not keeps_data(old.spec.task_template):
+        return set()
+    if event.action == "update" and _needs(old) == _needs(new):
+        return set()
+    homes = (snapshot.find(VolumeHome, volume_location_id(old.spec.name, slot)) for slot in count(1))
+    node_ids = {home.node_id for home in takewhile(bool, homes) if home is not None}
+    node_ids.update(task.node_id for task in snapshot.tasks_of_service(old.id))
+    return {node.id for id in node_ids if id and (node := data_node(snapshot, id)) is not None}
+
+
+def _needs(service: Service) -> tuple[object, ...]:
+    return service.spec.volume_policy, written_directories(service.spec.task_template)
+
+
+def _homes_on(snapshot: Snapshot, node: Node) -> Iterator[VolumeHome]:
+    """Include those of the removed nodes whose volumes it is labelled as having: the label may be a mistake."""
+    yield from snapshot.found_by(VolumeHome, "node", node.id)
+    for label in node.spec.labels:
+        if label.startswith(VOLUMES_OF_LABEL) and snapshot.node(id := label.removeprefix(VOLUMES_OF_LABEL)) is None:
+            yield from snapshot.found_by(VolumeHome, "node", id)
