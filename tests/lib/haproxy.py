@@ -130,6 +130,22 @@ class LoopbackProxy:
         with self.handshake(host) as stream:
             return ssl.DER_cert_to_PEM_cert(stream.getpeercert(binary_form=True) or b"")
 
+    def listen(self, port: int) -> socket.socket:
+        """Return a listener on 127.0.0.1, for a backend of the test's own."""
+        listener = socket_in(Path(f"/proc/{self._pid}/ns/net"), "127.0.0.1")
+        listener.settimeout(TIMEOUT_SECONDS)
+        listener.bind(("127.0.0.1", port))
+        listener.listen()
+        return listener
+
+    def curl(self, host: str, *options: str) -> subprocess.CompletedProcess[str]:
+        """Request https://HOST/. The output has the response's headers and body."""
+        enter = ("nsenter", f"--net=/proc/{self._pid}/ns/net")
+        command = (*enter, "curl", "-sSik", "--noproxy", "*", "--resolve", f"{host}:443:127.0.0.1", *options)
+        return subprocess.run(
+            (*command, f"https://{host}/"), capture_output=True, text=True, check=False, timeout=TIMEOUT_SECONDS
+        )
+
     def _connect(self, port: int) -> socket.socket:
         with socket_in(Path(f"/proc/{self._pid}/ns/net"), "127.0.0.1") as stream:
             stream.settimeout(TIMEOUT_SECONDS)

@@ -28,6 +28,17 @@ REUSE_MILLISECONDS: Final = 500
 ROUTE_BYTES_MAX: Final = 500_000
 """The limit on the sum of `route_bytes`. Each file then fits into a config, and all of them into one Raft entry."""
 
+_BUFFER_BYTES: Final = 72 * 1024
+"""Holds 64 KiB of headers, 8 bytes of HAProxy's own for each, and the headers that the proxy adds."""
+
+_HEADERS_MAX: Final = 1024
+
+_REPORTS_TRUNCATION: Final = (
+    "version_atleast(3.2) || version_atleast(3.0.9) && version_before(3.1)"
+    " || version_atleast(2.8.15) && version_before(2.9)"
+)
+"""Other versions end a truncated chunked response over HTTP/2 as if it were complete, and no setting changes that."""
+
 _NOT_FOUND: Final = "none"
 _REDIRECT: Final = "redirect"
 _UNAVAILABLE: Final = "unavailable"
@@ -132,6 +143,7 @@ def _configuration(thumbprint: str, *, generation: str) -> str:
     period = f"date(0,ms),div({REUSE_MILLISECONDS})"
     # Without pool-low-conn, expired connections fill the pool until they are purged, and new ones are not kept.
     server = "server virtual-ip 0.0.0.0:0 pool-low-conn 4096 pool-purge-delay 250ms"
+    bind_https = f"bind :443 ssl crt-list {FILES_DIRECTORY}/certificates.list strict-sni"
     return f"""\
 global
     log stderr format short daemon warning
@@ -142,6 +154,8 @@ global
     mworker-max-reloads 100
     # The cache is for long lists of patterns; the maps are trees and do not use it.
     tune.pattern.cache-size 0
+    tune.bufsize {_BUFFER_BYTES}
+    tune.http.maxhdr {_HEADERS_MAX}
     crt-base {FILES_DIRECTORY}
     ssl-load-extra-files none
     ssl-default-bind-options ssl-min-ver TLSv1.2
@@ -171,7 +185,11 @@ frontend http
 {_routing_rules("http", 80)}
 
 frontend https
-    bind :443 ssl crt-list {FILES_DIRECTORY}/certificates.list strict-sni alpn h2,http/1.1
+.if {_REPORTS_TRUNCATION}
+    {bind_https} alpn h2,http/1.1
+.else
+    {bind_https} alpn http/1.1
+.endif
 {_routing_rules("https", 443)}
 
 backend {_REDIRECT}
@@ -184,6 +202,9 @@ backend {_UNAVAILABLE}
     http-request return status 503 content-type text/plain string "The service has no address yet.\\n"
 
 backend services
+    # Log only the requests that get no valid response from their service.
+    http-request set-log-level err
+    http-response set-log-level silent
     http-request set-dst var(txn.target),field(1,:)
     http-request set-dst-port var(txn.target),field(2,:)
     # The kernel balances connections, not requests. The pool's key includes the time, so that a task which has left
@@ -213,6 +234,9 @@ def _routing_rules(protocol: str, port: int) -> str:
     lookup = f"concat(,txn.path,/?),map_beg({FILES_DIRECTORY}/{protocol}.map)"
     is_found = "{ var(txn.target) -m found }"
     return f"""\
+    log stderr format short daemon err
+    log-format "request failed: status=%ST termination_state=%ts target=%[var(txn.target)] \
+host=%[var(txn.host),json(ascii)]"
     http-request set-var(txn.host) req.fhdr(host),field(1,:),rtrim(.),lower
     http-request set-var(txn.path) path
     # Either could reach a path of a service that has no route.

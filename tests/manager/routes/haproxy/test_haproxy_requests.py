@@ -2,7 +2,9 @@
 
 import asyncio
 import random
+import re
 import ssl
+import subprocess
 from collections.abc import Iterator
 from itertools import count, product
 from pathlib import Path
@@ -101,9 +103,12 @@ def test_a_certificate_serves_only_the_host_of_its_route(proxy: LoopbackProxy):
             proxy.certificate(host)
 
 
-def test_http2_is_negotiated(proxy: LoopbackProxy):
+def test_http2_is_negotiated_where_haproxy_reports_truncated_responses(proxy: LoopbackProxy):
+    banner = subprocess.check_output(("haproxy", "-v"), text=True)
+    version = tuple(map(int, re.findall(r"\d+", banner)[:3]))
+    is_fixed = version >= (3, 2) or (3, 0, 9) <= version < (3, 1) or (2, 8, 15) <= version < (2, 9)
     with proxy.handshake("shop.test", "h2") as stream:
-        assert stream.selected_alpn_protocol() == "h2"
+        assert stream.selected_alpn_protocol() == ("h2" if is_fixed else None)
 
 
 async def test_a_backend_connection_is_reused_but_not_for_ever(proxy: LoopbackProxy):
