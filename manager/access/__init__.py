@@ -13,4 +13,5 @@ The gRPC gate (proto/rpc) has already checked the lowest role of each method. ma
     requests.py     early checks of a scoped user's request, so that a decider's errors reveal nothing
     view.py         the snapshot and the events that a scoped user sees
     redaction.py    the fields that a role may not read, and other stacks' names in messages
+    values.py       the values of variables in commands, which viewers may not read either
 """

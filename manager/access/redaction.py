@@ -15,6 +15,7 @@ from pyswarm.common.specs.differences import hide_values
 from pyswarm.common.specs.log_settings import SECRET_OPTIONS
 from pyswarm.common.specs.volume_options import LOCAL, is_cluster_mount
 from pyswarm.manager.access.scope import Scope
+from pyswarm.manager.access.values import without_substituted_values
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import (
     STACK_LABEL,
@@ -121,6 +122,7 @@ def _template_without_values(template: TaskSpec) -> TaskSpec:
 
 
 def _container_without_values(container: ContainerSpec) -> ContainerSpec:
+    container = without_substituted_values(container, HIDDEN)
     return replace(hide_values(container, HIDDEN), mounts=tuple(map(_mount_without_values, container.mounts)))
 
 

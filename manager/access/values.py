@@ -1,0 +1,83 @@
+"""Hide the values of a container's variables where they occur in its commands, and the headers of its hook (pure).
+
+A manifest's `$(NAME)` and a stack file's `${NAME}` are substituted before the spec is stored, and nothing marks the
+result. So the values are searched for, which also covers the specs that earlier releases stored.
+"""
+
+import re
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.template.placeholders import LITERAL_BRACES
+from pyswarm.proto.model.spec import ContainerSpec, HealthConfig
+
+SHORT_VALUE_CHARACTERS: Final = 3
+"""A value such as `1` occurs everywhere by chance, so it counts only where it stands alone."""
+
+SEARCH_STEPS_MAX: Final = 2_000_000
+"""Values times characters. Beyond that, the commands are hidden without a search."""
+
+_HEADER: Final = re.compile(r"""--header '([^:']*+):(?:[^']++|'"'"')*+'""")
+"""As a manifest's `preStop.httpGet` is translated (common/kubernetes/pod/lifecycle.py), quoted by `shlex`."""
+
+_TOKEN: Final = re.compile(r"\S+")
+_OPTION_NAME: Final = re.compile(r"[\w.-]++=")
+_WORD_CHARACTER: Final = re.compile(r"[\w.]")
+
+
+def without_substituted_values(container: ContainerSpec, placeholder: str) -> ContainerSpec:
+    """Return the container with `placeholder` in its command, arguments, probes, hook and subpaths. `env` stays."""
+    written = {entry.partition("=")[2] for entry in container.env}
+    # Nodes fill placeholders into variables but not into commands, so only the former have their braces escaped.
+    values = (written | {value.replace(LITERAL_BRACES, "{{") for value in written}) - {""}
+    hook = tuple(_HEADER.sub(lambda m: f"--header '{m[1]}: {placeholder}'", word) for word in container.pre_stop)
+    texts = (*container.command, *container.args, *container.healthcheck.test, *container.readiness.test, *hook)
+    characters = sum(len(text) + 1 for text in (*texts, *(mount.subpath for mount in container.mounts)))
+    is_searchable = len(values) * characters <= SEARCH_STEPS_MAX
+
+    def hidden(*words: str) -> tuple[str, ...]:
+        return tuple(_hidden(word, values, placeholder) if is_searchable else word and placeholder for word in words)
+
+    def hidden_probe(probe: HealthConfig) -> HealthConfig:
+        is_command = probe.test[:1] in (("CMD",), ("CMD-SHELL",))
+        return replace(probe, test=(probe.test[0], *hidden(*probe.test[1:]))) if is_command else probe
+
+    return replace(
+        container,
+        command=hidden(*container.command),
+        args=hidden(*container.args),
+        pre_stop=hidden(*hook),
+        healthcheck=hidden_probe(container.healthcheck),
+        readiness=hidden_probe(container.readiness),
+        mounts=tuple(replace(mount, subpath=hidden(mount.subpath)[0]) for mount in container.mounts),
+    )
+
+
+def _hidden(word: str, values: Collection[str], placeholder: str) -> str:
+    """Replace all up to the spaces around each value, except a `NAME=` before it: `--(hidden)-port` would be a hint."""
+    spans = [span for value in values if value in word for span in _occurrences(word, value)]
+    if not spans:
+        return word
+    is_hidden = bytearray(len(word))
+    for start, end in spans:
+        is_hidden[start:end] = b"\1" * (end - start)
+    for token in _TOKEN.finditer(word):
+        if (first := is_hidden.find(1, token.start(), token.end())) >= 0:
+            name = _OPTION_NAME.match(word, token.start(), first)
+            start = token.start() if name is None else name.end()
+            is_hidden[start : token.end()] = b"\1" * (token.end() - start)
+    runs = re.finditer(b"\0+|\1+", is_hidden)
+    return "".join(placeholder if is_hidden[run.start()] else word[run.start() : run.end()] for run in runs)
+
+
+def _occurrences(word: str, value: str) -> Iterator[tuple[int, int]]:
+    start = word.find(value)
+    while start >= 0:
+        end = start + len(value)
+        neighbours = word[max(0, start - 1) : start] + word[end : end + 1]
+        counts = len(value) > SHORT_VALUE_CHARACTERS or not _WORD_CHARACTER.search(neighbours)
+        if counts:
+            yield start, end
+        start = word.find(value, end if counts else start + 1)
