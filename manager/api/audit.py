@@ -13,7 +13,7 @@ from pyswarm.common.clock import Clock
 from pyswarm.manager.audit.auditor import Auditor, can_replicate_records
 from pyswarm.manager.audit.interceptor import AuditInterceptor
 from pyswarm.manager.audit.merge import select_spans
-from pyswarm.manager.audit.operations import name_of_node, shorten
+from pyswarm.manager.audit.operations import ENGINE_PREFIX, name_of_node, shorten
 from pyswarm.manager.audit.query import AuditQuery, LogSource
 from pyswarm.manager.audit.recorder import OpenChannel, Recorder
 from pyswarm.manager.raft.port import Consensus
@@ -28,7 +28,6 @@ from pyswarm.proto.v1 import audit_pb2_grpc
 FOLLOW_SECONDS: Final = 1.0
 """The pause between two passes of a query that follows."""
 
-_ENGINE_PREFIX: Final = "docker."
 _RECORD_ENGINE_REQUEST: Final = "/pyswarm.v1.Audit/RecordEngineRequest"
 
 
@@ -126,8 +125,8 @@ class AuditServicer(audit_pb2_grpc.AuditServicer):
     async def RecordEngineRequest(
         self, request: pb.RecordEngineRequestRequest, context: Any
     ) -> pb.CommitAuditRecordResponse:
-        if not request.action.startswith(_ENGINE_PREFIX):
-            raise InvalidArgument(f"the action of a Docker API request must start with {_ENGINE_PREFIX!r}")
+        if not request.action.startswith(ENGINE_PREFIX):
+            raise InvalidArgument(f"the action of a Docker API request must start with {ENGINE_PREFIX!r}")
         action, object = shorten(request.action), shorten(request.object)
         if request.refusal:
             operation = Operation(action, object)

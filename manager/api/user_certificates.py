@@ -16,6 +16,7 @@ from pyswarm.common.pki.roles import USER_OU
 from pyswarm.common.validation.users import key_label
 from pyswarm.manager.api.ca import manager_addresses
 from pyswarm.manager.api.cluster import require_cluster
+from pyswarm.manager.audit.auditor import note_key
 from pyswarm.manager.ca.issue import public_key_of
 from pyswarm.manager.ca.profile import Profile
 from pyswarm.manager.ca.root import certificate_to_pem
@@ -61,6 +62,7 @@ class UserBootstrapServicer(users_pb2_grpc.UserBootstrapServicer):
     async def CertifyUser(self, request: pb.CertifyUserRequest, context: Any) -> pb.CertifyUserResponse:
         now = self._clock.now()
         key = requested_key(request.key, now=now)
+        note_key(key.id)
         invitation = parse_invitation(request.invitation) if request.invitation else None
         await self._consensus.read_barrier()
         try:

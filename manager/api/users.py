@@ -112,7 +112,9 @@ class UsersServicer(users_pb2_grpc.UsersServicer):
         )
 
     async def RemoveUser(self, request: pb.RemoveUserRequest, context: Any) -> pb.RemoveUserResponse:
-        await self._writer.update(lambda snapshot: decide.remove_user(decide.find_user(snapshot, request.user)))
+        await self._writer.update(
+            lambda snapshot: decide.remove_user(snapshot, decide.find_user(snapshot, request.user))
+        )
         log.info("user removed", user=request.user)
         return pb.RemoveUserResponse()
 

@@ -20,6 +20,7 @@ from pyswarm.manager.api import secrets_and_configs as payloads
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.registry_logins import logins_in
 from pyswarm.manager.api.selection import one_service
+from pyswarm.manager.audit.auditor import note_request
 from pyswarm.manager.operations import services
 from pyswarm.manager.operations.registry_logins import with_service_logins
 from pyswarm.manager.routes.writes import as_requested
@@ -54,7 +55,7 @@ class WriteMethods:
         """Respond to each request in order. If this manager cannot commit one, the stream ends with the error."""
         async for request in requests:
             check_caller()
-            yield pb.WriteResponse(results=await self._write_each(request.writes))
+            yield pb.WriteResponse(results=await self._write_each(list(request.writes)))
 
     async def _write_each(self, writes: Sequence[pb.ClusterWrite]) -> list[pb.WriteResult]:
         async with self._serialized_if(any(map(_depends_on_others, writes))):
@@ -65,15 +66,17 @@ class WriteMethods:
             )
             results: list[pb.WriteResult] = []
             while len(results) < len(decisions):
-                rest = decisions[len(results) :]
-                written = await self._write_batched(rest)
-                results += written or [await self._write_alone(rest[0])]
+                rest = slice(len(results), None)
+                written = await self._write_batched(writes[rest], decisions[rest])
+                results += written or [await self._write_alone(writes[rest.start], decisions[rest.start])]
             return results
 
     def _serialized_if(self, depends_on_others: bool) -> AbstractAsyncContextManager[None]:
         return self._writer.serialized() if depends_on_others else nullcontext()
 
-    async def _write_batched(self, decisions: Sequence[Decide]) -> list[pb.WriteResult]:
+    async def _write_batched(
+        self, writes: Sequence[pb.ClusterWrite], decisions: Sequence[Decide]
+    ) -> list[pb.WriteResult]:
         """Commit a prefix of `decisions` as one entry and return its results; empty if the first must be
         written alone.
         """
@@ -86,10 +89,11 @@ class WriteMethods:
             return []
         except PermissionDenied:
             # Each gets its own answer. Gathering the rest again after each one would take quadratic time.
-            return [await self._write_alone(decide) for decide in decisions[: len(gathered.plans)]]
+            return [await self._write_alone(writes[at], decisions[at]) for at in range(len(gathered.plans))]
         return [pb.WriteResult(id=_written_id(plan), version=version) for plan in gathered.plans]
 
-    async def _write_alone(self, decide: Decide) -> pb.WriteResult:
+    async def _write_alone(self, write: pb.ClusterWrite, decide: Decide) -> pb.WriteResult:
+        note_request(write)
         try:
             with caller_rights().masking_errors():
                 version, plan = await self._writer.update(decide)

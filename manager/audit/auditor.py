@@ -26,6 +26,7 @@ from pyswarm.manager.store.formats import AUDIT_FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.owners import RemovedUser
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.users import User
 from pyswarm.proto.rpc.access import rule_of
@@ -53,9 +54,25 @@ class Call:
     metadata: Sequence[tuple[str, str | bytes]]
     has_write_record: bool = False
     recorded_refusal: SwarmError | None = None
+    request: object = None
+    """The message of a stream that is being served."""
+    key_id: str = ""
+    """The key that a caller without a certificate has signed its request with."""
 
 
 current_call: Final[ContextVar[Call | None]] = ContextVar("audited_call", default=None)
+
+
+def note_request(request: object) -> None:
+    """Say which message of a stream is being served, so that a refusal can name its action and object."""
+    if (call := current_call.get()) is not None:
+        call.request = request
+
+
+def note_key(key_id: str) -> None:
+    """Say which key a caller without a certificate holds, so that a refusal can name its user."""
+    if (call := current_call.get()) is not None:
+        call.key_id = key_id
 
 
 def can_replicate_records(snapshot: Snapshot) -> bool:
@@ -91,19 +108,30 @@ class Auditor:
         return self._payload(self._actor(current_caller(), call.method if call else ""), operations, OK)
 
     def on_write_refused(self, snapshot: Snapshot, changes: Sequence[Change], error: SwarmError) -> None:
-        if (call := current_call.get()) is not None:
+        """A refusal without changes is left to the gate, which has the request. In a stream, it never gets there."""
+        call = current_call.get()
+        if call is not None and changes:
             self.on_operation_refused(describe_write(snapshot, changes, _write_action(call.method)), error)
+        elif call is not None and call.method == _WRITE_STREAM:
+            self.on_operation_refused(_described(snapshot, call.method, call.request), error)
 
     def on_operation_refused(self, operation: Operation, error: SwarmError) -> None:
         if (call := current_call.get()) is not None:
             call.recorded_refusal = error
             self.record_refusal(current_caller(), call.method, operation, error.message)
 
-    def on_refused(self, caller: Caller | None, method: str, error: SwarmError) -> None:
+    def on_refused(self, caller: Caller | None, method: str, error: SwarmError, request: object) -> None:
         """The gate's hook."""
-        call = current_call.get()
-        if call is None or call.recorded_refusal is not error:
-            self.record_refusal(caller or Caller(), method, Operation(action_of(method)), error.message)
+        call, snapshot = current_call.get(), self._store.view
+        if call is not None and call.recorded_refusal is error:
+            return
+        caller, operation = caller or Caller(), Operation(action_of(method))
+        if caller.user_id or caller.node_id or caller.is_local:
+            operation = _described(snapshot, method, call.request if call and request is None else request)
+        elif call is not None and (user_id := _holder_of(snapshot, call.key_id)):
+            caller = Caller(peer=_anonymous_source(snapshot, caller), user_id=user_id, key_id=call.key_id)
+            operation = Operation(operation.action, _name_of_user(snapshot, user_id), user_id)
+        self.record_refusal(caller, method, operation, error.message)
 
     def record_refusal(self, caller: Caller, method: str, operation: Operation, reason: str) -> None:
         """Record a refusal on this manager, or only count it if the caller has had too many."""
@@ -141,9 +169,7 @@ class Auditor:
     def _actor(self, caller: Caller, method: str) -> Actor:
         snapshot = self._store.view
         if caller.user_id:
-            user = snapshot.find(User, caller.user_id)
-            name = user.spec.name if user is not None else f"user:{caller.user_id}"
-            return Actor(name, _address(caller.peer), caller.user_id, caller.key_id)
+            return Actor(_name_of_user(snapshot, caller.user_id), _address(caller.peer), caller.user_id, caller.key_id)
         if caller.is_local:
             node_id = caller.via_node_id or self._node_id
             return Actor(ROOT, name_of_node(snapshot, node_id), node_id=node_id)
@@ -153,6 +179,24 @@ class Auditor:
         is_root = caller.role is Role.MANAGER and rule_of(method).local
         name = ROOT if is_root else f"node:{name_of_node(snapshot, caller.node_id)}"
         return Actor(name, _address(caller.peer), node_id=caller.node_id)
+
+
+def _described(snapshot: Snapshot, method: str, request: object) -> Operation:
+    from pyswarm.manager.audit.requests import describe_request  # most clusters refuse nothing
+
+    return describe_request(snapshot, method, request)
+
+
+def _holder_of(snapshot: Snapshot, key_id: str) -> str:
+    """Return the id of the user who has this key, or had it when removed; "" if there is none."""
+    return min(snapshot.ids_by(User, "digest", key_id) or snapshot.ids_by(RemovedUser, "digest", key_id), default="")
+
+
+def _name_of_user(snapshot: Snapshot, user_id: str) -> str:
+    if (user := snapshot.find(User, user_id)) is not None:
+        return user.spec.name
+    removed = snapshot.find(RemovedUser, user_id)
+    return f"user:{user_id}" if removed is None else removed.name
 
 
 def _write_action(method: str) -> str:

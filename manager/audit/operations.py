@@ -17,12 +17,15 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.store.changes import Change, Create, Delete, Expect, Update
 from pyswarm.manager.store.kinds import KINDS
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Network, Task
+from pyswarm.proto.model.objects import Network, Object, Task
 
 ALSO_MAX: Final = 200
 """Further objects that one record lists."""
 
 TEXT_CHARACTERS_MAX: Final = 300
+
+ENGINE_PREFIX: Final = "docker."
+"""Starts the actions of Docker's API."""
 
 _ACTIONS: Final[Mapping[str, str]] = {
     "ApplyStack": "stack.deploy",
@@ -50,7 +53,7 @@ _WORD: Final = re.compile(r"[A-Z][a-z]+|[A-Z]+(?![a-z])")
 _OF_ANY_KIND: Final = frozenset({"", "payload"})
 """Nouns that the written object's kind replaces."""
 
-_DERIVED_KINDS: Final = frozenset({"revision", "task", "home", "scale"})
+_DERIVED_KINDS: Final = frozenset({"revision", "task", "home", "scale", "owner", "removed_user"})
 """Objects that follow from the others in the same write."""
 
 _UNLISTED_FIELDS: Final = frozenset(
@@ -104,6 +107,10 @@ def describe_write(snapshot: Snapshot, changes: Sequence[Change], action: str) -
         action = f"{kind}.{verb or own_verb}"
     others = [each for each in operations if each is not subject]
     return replace(subject, action=action, also=tuple(others[:ALSO_MAX]), omitted=max(0, len(others) - ALSO_MAX))
+
+
+def name_of(subject: Object) -> str:
+    return _NAME_OF[_KIND_OF[type(subject)]](subject)
 
 
 def name_of_node(snapshot: Snapshot, node_id: str) -> str:

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.validation.users import validate_user_spec
-from pyswarm.manager.store.changes import Create, Delete, Plan, Update
+from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import (
@@ -21,9 +21,12 @@ from pyswarm.proto.errors import (
     Reason,
     ResourceExhausted,
 )
+from pyswarm.proto.model.owners import RemovedUser
 from pyswarm.proto.model.users import Invitation, User, UserKey, UserSpec
 
 USERS_MAX: Final = 1000
+REMOVED_MAX: Final = 1000
+"""Removed users whose names the audit log still knows."""
 KEYS_MAX: Final = 10
 INVITATION_SECONDS: Final = 24 * 3600.0
 
@@ -123,8 +126,14 @@ def revoke_keys(user: User, reference: str) -> Plan:
     return Plan() if changed == user else Plan((Update(changed),), why="keys are revoked")
 
 
-def remove_user(user: User) -> Plan:
-    return Plan((Delete("user", user.id, user.version),), why="a user is removed")
+def remove_user(snapshot: Snapshot, user: User) -> Plan:
+    changes: list[Change] = [Delete("user", user.id, user.version)]
+    if can_store(snapshot, RemovedUser.__name__):
+        changes.append(Create(RemovedUser(user.id, name=user.spec.name, key_ids=tuple(key.id for key in user.keys))))
+        if (excess := snapshot.count("removed_user") + 1 - REMOVED_MAX) > 0:
+            oldest = sorted(snapshot.all(RemovedUser), key=lambda each: each.created_at)[:excess]
+            changes += (Delete("removed_user", each.id) for each in oldest)
+    return Plan(tuple(changes), why="a user is removed")
 
 
 def _granted(snapshot: Snapshot, user: User, grant: Grant) -> User:

@@ -55,6 +55,11 @@ def rule_of_request(request: pb.RelayRequest) -> OperationRule:
     return _RULES[operation]
 
 
+def audit_action_of(request: pb.RelayRequest) -> str:
+    """Return the action of a request that may be invalid; "" if it has none."""
+    return _RULES.get(request.WhichOneof("operation") or "", OperationRule()).audit_action
+
+
 def check_permitted(rights: Rights, snapshot: Snapshot, task: Task, request: pb.RelayRequest) -> None:
     """Raise PermissionDenied unless the caller may make this request of a visible task. `snapshot` is the whole one."""
     action = rule_of_request(request).audit_action

@@ -13,6 +13,7 @@ import grpc
 
 from pyswarm.common.entropy import Entropy
 from pyswarm.manager.api.logs import LogBroker
+from pyswarm.manager.audit.auditor import note_request
 from pyswarm.manager.audit.recorder import Recorder
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
@@ -104,6 +105,7 @@ class RelayServicer:
 
     async def _ask_leader(self, context: Any, stream_id: str, request: pb.RelayRequest) -> pb.RelayedTask:
         """The agent gets the request from this manager, and only after this succeeds: a failure has started nothing."""
+        note_request(request)
         encoded = pb.AuthorizeRelayRequest(stream_id=stream_id, request=request).SerializeToString()
         try:
             response = await self._forwarder.call_leader(_AUTHORIZE, self._authorize_handler, encoded, context)

@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 Handler = grpc.RpcMethodHandler
 Before = Callable[[Any], Awaitable[tuple[Check, bool]]]
-Failed = Callable[[Any, Exception], Awaitable[None]]
+Failed = Callable[[Any, Any, Exception], Awaitable[None]]
 
 RECHECK_SECONDS: Final = 0.25
 """How often a user's waiting call is checked. A poll, because expiry and the loss of the leader are not writes."""
@@ -38,11 +38,11 @@ def encode_response(handler: Any, response: Any) -> bytes:
 
 
 def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed: Failed) -> Any:
-    """Return `handler` with `before(context)` ahead of its behaviour and `failed(context, error)` for what it raises.
+    """Return `handler` with `before(context)` ahead of its behaviour and `failed` for what either raises.
 
-    `failed` ends the call by aborting its context. `before` returns a check, which is run again before each message of
-    a stream, and whether to run it periodically too while the call waits. A cancelled call reaches neither
-    `succeeded` nor `failed`.
+    `failed(request, context, error)` ends the call by aborting its context. `before` returns a check, which is run
+    again before each message of a stream, and whether to run it periodically too while the call waits. A cancelled call
+    reaches neither `succeeded` nor `failed`.
     """
     serializers = {
         "request_deserializer": handler.request_deserializer,
@@ -65,7 +65,7 @@ def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed:
                             yield response
                 succeeded()
             except Exception as error:  # noqa: BLE001 - handed on, never swallowed
-                await failed(context, error)
+                await failed(request, context, error)
 
         make = (
             grpc.stream_stream_rpc_method_handler if handler.request_streaming else grpc.unary_stream_rpc_method_handler
@@ -82,7 +82,7 @@ def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed:
             succeeded()
             return response
         except Exception as error:  # noqa: BLE001 - handed on, never swallowed
-            return await failed(context, error)
+            return await failed(request, context, error)
 
     make = grpc.stream_unary_rpc_method_handler if handler.request_streaming else grpc.unary_unary_rpc_method_handler
     return make(unary, **serializers)

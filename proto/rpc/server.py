@@ -6,12 +6,13 @@ gate derives the caller's identity from the connection, checks it against the me
 exceptions to a status. A user is also looked up in the cluster's state (user_gate.py).
 """
 
+import asyncio
 import enum
 import errno
 import os
 import socket
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -21,6 +22,7 @@ from urllib.parse import unquote
 import grpc
 import grpc.aio
 import msgspec
+from google.protobuf.message import DecodeError
 
 from pyswarm.common.clock import SYSTEM_CLOCK, Clock
 from pyswarm.common.legacy_imports import serve_old_names
@@ -85,8 +87,22 @@ class ListenerKind(enum.Enum):
     LOCAL = "local"
 
 
-OnRefused = Callable[[Caller | None, str, PermissionDenied], None]
-"""Is told the caller as far as it is known, the method and the error of each refusal that this daemon decides."""
+OnRefused = Callable[[Caller | None, str, PermissionDenied, object], None]
+"""Is told the caller as far as it is known, the method, the error and the request of each refusal that this daemon
+decides. The request may be serialized. Of a stream it is the first message, or None.
+"""
+
+FIRST_MESSAGE_SECONDS = 0.5
+"""How long the gate waits for a refused user's stream to say what it was for."""
+
+
+class _NotAdmitted(Exception):
+    """Carries the gate's own refusal to where the request is at hand."""
+
+    def __init__(self, caller: Caller, error: PermissionDenied) -> None:
+        super().__init__(error.message)
+        self.caller = caller
+        self.error = error
 
 
 class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
@@ -132,11 +148,14 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         return wrapped
 
     def _behind_gate(self, method: str, handler: Any) -> Any:
-        async def failed(context: Any, error: Exception) -> None:
-            if isinstance(error, ReportedRefusal):
+        async def failed(request: Any, context: Any, error: Exception) -> None:
+            if isinstance(error, _NotAdmitted):
+                await self._report_not_admitted(error, method, request)
+                error = error.error
+            elif isinstance(error, ReportedRefusal):
                 error = error.error
             elif isinstance(error, PermissionDenied) and self._on_refused is not None:
-                self._on_refused(current_caller(), method, error)
+                self._on_refused(current_caller(), method, error, None if handler.request_streaming else request)
             code, details, metadata = _status_of(method, error, is_local=self._listener is ListenerKind.LOCAL)
             self._statuses[code] += 1
             await context.abort(STATUS_CODES[code], details, metadata)
@@ -162,9 +181,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
                 raise _not_open_to(caller, method, rule)
         except PermissionDenied as error:
             log.warning("call refused", method=method, peer=peer, listener=self._listener.value, reason=error.message)
-            if self._on_refused is not None:
-                self._on_refused(caller or Caller(peer=peer), method, error)
-            raise ReportedRefusal(error) from error
+            raise _NotAdmitted(caller or Caller(peer=peer), error) from error
 
         def check() -> None:
             try:
@@ -177,6 +194,19 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
         set_caller(caller or Caller(peer=peer), check, find_user)
         return check, find_user is not None
+
+    async def _report_not_admitted(self, refusal: _NotAdmitted, method: str, request: Any) -> None:
+        if self._on_refused is None:
+            return
+        first = None if isinstance(request, AsyncIterable) else request
+        try:
+            if first is None and refusal.caller.user_id:
+                with suppress(TimeoutError, DecodeError):
+                    async with asyncio.timeout(FIRST_MESSAGE_SECONDS):
+                        first = await anext(aiter(request), None)
+        finally:
+            # Also if the caller cancels the call meanwhile.
+            self._on_refused(refusal.caller, method, refusal.error, first)
 
     def _peer_identity(self, context: Any, peer: str) -> tuple[Caller | None, bytes]:
         """Return who is at the other end of the connection, and its certificate if it has one."""

@@ -235,7 +235,7 @@ async def test_a_removed_managers_refusal_is_not_attributed_to_whom_it_claims_to
             world.certificates("m1", Role.MANAGER),
             world.greeter,
             is_blacklisted=lambda node_id: node_id == "m2",
-            on_refused=lambda caller, _method, _error: refused.append(caller.node_id),
+            on_refused=lambda caller, _method, _error, _request: refused.append(caller.node_id),
         ) as address,
         connect(address, world.certificates("m2", Role.MANAGER)) as channel,
     ):
