@@ -31,6 +31,7 @@ from pyswarm.manager.operations.stacks import apply_stack, remove_stack, rollbac
 from pyswarm.manager.orchestrator.node_departures import remove_if_dead, request_drain, tasks_left_on
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.volume_records import REMOVED_MAX
+from pyswarm.manager.ownership.volume_owners import record_owners
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
@@ -378,6 +379,12 @@ def _(size: int) -> Work:
     requested = [shop_spec(n) for n in range(count)]
     plan, _ = with_new_ids(apply_stack, snapshot, "shop", requested, prune=False)()
     return lambda: (check_request(SCOPED_RIGHTS, snapshot, requested), authorize(SCOPED_RIGHTS, snapshot, plan.changes))
+
+
+@shape(record_owners, "of many services that share a volume and have one each")
+def _(size: int) -> Work:
+    many = [a_service(f"s{n}", spec=shop_spec(n)) for n in range(size)]
+    return partial(record_owners, snapshot_of(many, map(a_revision, many)), many)
 
 
 @shape(authorize, "the removal of a stack with one service that has many secrets")
