@@ -47,11 +47,14 @@ def test_a_failover_states_the_whole_set_the_loss_and_that_the_node_must_be_off(
     assert "up to 9s before w1 failed will be lost" in notice
     assert "w1 is off" in notice
     assert "is off" not in failover_notice(MAIL.cluster_info, is_node_lost=False)
+    outdated = cluster_report("a", "lost", standby_node_name="w2", newer_than_standby="restore it").cluster_info
+    assert failover_notice(outdated).startswith("There is newer data than the standby's: restore it.")
     assert "unknown" in failover_notice(cluster_report("a", "lost", standby_node_name="w2").cluster_info)
 
 
 def test_a_failover_that_cannot_work_names_the_command_that_does():
-    for report, command in ((ORDERS, "volume move"), (cluster_report("a", "lost"), "volume restore")):
+    lost = cluster_report("a", "lost", problems=[{"kind": "lost", "remedy": "`pyswarm volume restore a 7c1e`"}])
+    for report, command in ((ORDERS, "volume move"), (lost, "volume restore a 7c1e")):
         with pytest.raises(FailedPrecondition) as refusal:
             failover_notice(report.cluster_info)
         assert command in refusal.value.remedy
