@@ -10,9 +10,11 @@ from msgspec.structs import replace
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.manager.access.rights import UNRESTRICTED
 from pyswarm.manager.api.volumes import list_volumes
+from pyswarm.manager.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.dispatcher.volume_jobs import encoded_jobs_on, nodes_with_changed_jobs
+from pyswarm.manager.orchestrator.volume_records import record_volume_locations
 from pyswarm.manager.scheduler.volume_holds import stopping_hold
-from pyswarm.manager.store.changes import Update
+from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.jobs import standby_jobs
 from pyswarm.manager.volumes.cluster.pools import PoolReports, PoolState
@@ -23,6 +25,7 @@ from pyswarm.manager.volumes.cluster.standbys import plan_standbys
 from pyswarm.manager.volumes.cluster.status import cluster_status
 from pyswarm.manager.volumes.sets import choose_destination
 from pyswarm.manager.volumes.transitions import advance, prune_operations
+from pyswarm.manager.volumes.unrecorded import unrecorded_volumes
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import ContainerSpec, Mount
 from pyswarm.proto.model.states import MountType
@@ -147,3 +150,22 @@ def _(size: int) -> Work:
 @shape(apply_report, "a pool has lost all its volumes")
 def _(size: int) -> Work:
     return partial(apply_report, *_replicated(size), PoolState({}, 0, "", NOW, 1, 1), now=NOW)
+
+
+def _written(size: int) -> Snapshot:
+    """Return a cluster in which each replica has written its volume, all on the first of many nodes."""
+    service, places = _database(), nodes_for(size)
+    snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places[:1]))
+    return snapshot.with_changes(record_volume_locations(snapshot, service), version=2)
+
+
+@shape(required_volumes_on, "one node has the volumes of all replicas")
+def _(size: int) -> Work:
+    return partial(required_volumes_on, _written(size), nodes(1)[0].id)
+
+
+@shape(unrecorded_volumes, "the node with all volumes was removed")
+def _(size: int) -> Work:
+    snapshot = _written(size).with_changes([Delete("node", nodes(1)[0].id)], version=3)
+    request = ListManagedVolumesRequest(with_unrecorded=True)
+    return partial(list_volumes, snapshot, UNRESTRICTED, request, NOW, PoolReports())
