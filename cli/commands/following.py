@@ -10,6 +10,7 @@ import click
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.run import run
+from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.failure import EXIT_FAILURE
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import follow
@@ -55,6 +56,6 @@ async def follow_unless_detached(
             await echo_acme_terms(client, routed)
     if goals and not detach:
         with continues_in_background():
-            await follow(client, goals, Reporter(sys.stdout, is_quiet=quiet), stack=stack)
+            echo_warnings(await follow(client, goals, Reporter(sys.stdout, is_quiet=quiet), stack=stack))
             if routed:
                 await echo_routes(client, routed, quiet=quiet)

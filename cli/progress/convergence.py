@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.view.table import natural
 from pyswarm.common.docker_api.cluster.task_json import task_error
+from pyswarm.common.rules.served_ports import PortProblem, lost_port_problem, port_problem
 from pyswarm.common.rules.task_waits import current_update_config, waits_for_volume_operation
 from pyswarm.proto.model.objects import Hold, Service, Task, UpdateStatus
 from pyswarm.proto.model.states import FailureAction, JobState, RestartCondition, StableSlots, TaskState, UpdateState
@@ -86,6 +87,8 @@ class ServiceProgress(Struct, frozen=True):
     remedy: str = ""
     target_state: str = "running"
     """The state that counts as done: running, updated, rolled back, or complete."""
+    warning: str = ""
+    """What is wrong although the service has converged, with the remedy on a second line."""
 
 
 class Verdict(Struct, frozen=True):
@@ -120,9 +123,10 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     )
     message = service.update_status.message
     if update is UpdateState.ROLLBACK_COMPLETED:
-        message = _last_failure(observation, goal)
-    why = _update_failure(update, message, goal) or _task_failure(service, observation, goal, slots)
-    if why:
+        message = _last_failure(service, observation, goal)
+    if why := _update_failure(update, message, goal):
+        return _failed(progress, why, _update_remedy(service, observation, goal))
+    if why := _task_failure(service, observation, goal, slots):
         return _failed(progress, why, _remedy(goal.name))
     if (unplaced := _unplaced(observation)) is not None:
         return _wait_for_a_node(progress, unplaced, timers, now, goal)
@@ -143,6 +147,8 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
         # If no task had to be replaced, running tasks may violate the new spec.
         _, also, broken = message.partition("no task had to be replaced; ") if is_updated else ("", "", "")
         note = f"Service {goal.name} converged{'; ' if also else ''}{broken}"
+        if problem := port_problem(service, observation.tasks):
+            progress = replace(progress, warning=f"service {goal.name}: {problem.text}")
         return Verdict(_with(progress, note, Convergence.CONVERGED), Timers(since))
     left = f"{max(1, round(period - (now - since)))}"
     note = f"Waiting {left} second{'s' * (left != '1')} to verify that tasks are stable..."
@@ -317,10 +323,28 @@ def _update_failure(update: UpdateState, message: str, goal: Goal) -> str:
     return ""
 
 
-def _last_failure(observation: Observation, goal: Goal) -> str:
+def _update_remedy(service: Service, observation: Observation, goal: Goal) -> str:
+    problem = _lost_port(service, observation, goal)
+    if problem is None:
+        return _remedy(goal.name)
+    if service.update_status.state is not UpdateState.PAUSED:
+        return problem.remedy
+    return f"{problem.remedy} To return to the previous version: `pyswarm service rollback {goal.name}`."
+
+
+def _lost_port(service: Service, observation: Observation, goal: Goal) -> PortProblem | None:
+    """Return the problem of a task that the failed update created. Tasks that crashed are explained by their errors."""
+    version = service.spec_version - (service.update_status.state is UpdateState.ROLLBACK_COMPLETED)
+    tasks = (task for task in observation.tasks if task.spec_version == version and task.id not in goal.dead_before)
+    return next(filter(None, (lost_port_problem(service, task) for task in tasks if not task_error(task))), None)
+
+
+def _last_failure(service: Service, observation: Observation, goal: Goal) -> str:
     """Return the error of the newest task that failed since the request. A rollback may finish before we see it."""
     broken = [task for task in observation.tasks if task.id not in goal.dead_before and task_error(task)]
-    return task_error(max(broken, key=lambda t: (t.status.timestamp, t.id))) if broken else ""
+    if broken:
+        return task_error(max(broken, key=lambda t: (t.status.timestamp, t.id)))
+    return problem.cause if (problem := _lost_port(service, observation, goal)) else ""
 
 
 def _task_failure(service: Service, observation: Observation, goal: Goal, slots: Sequence[Slot]) -> str:

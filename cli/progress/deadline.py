@@ -15,7 +15,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Convergence, Observation, ServiceProgress, Verdict, is_stopping, slot_name
+from pyswarm.common.rules.served_ports import is_awaiting_ports
 from pyswarm.common.rules.task_waits import (
+    PORT_STALL_SECONDS_MIN,
     current_update_config,
     pulled_bytes,
     stall_limit_seconds,
@@ -45,6 +47,7 @@ class SlotClock(Struct, frozen=True):
     furthest: tuple[int, int, int] = (0, 0, 0)
     task_state: tuple[str, TaskState] | None = None
     task_state_since: float = 0.0
+    awaits_ports: bool = False
 
 
 class Clocks(Struct, frozen=True):
@@ -121,6 +124,11 @@ def _advance(
         awaits_volume = waits_for_volume_operation(task) and now - clock.started_at < VOLUME_WAIT_SECONDS_MAX
         if awaits_volume or is_behind_siblings or (TaskState.RUNNING in states and _may_run_long(service, tasks)):
             clock = replace(clock, progressed_at=now)
+        if (awaits_ports := is_awaiting_ports(service, task)) != clock.awaits_ports:
+            has_ended_well = not awaits_ports and task.state is TaskState.RUNNING
+            clock = replace(
+                clock, awaits_ports=awaits_ports, progressed_at=now if has_ended_well else clock.progressed_at
+            )
         updated[key] = clock
     progressed_at = max([clocks.progressed_at, *(clock.progressed_at for clock in updated.values())])
     surplus = _surplus(service, progress)
@@ -190,6 +198,8 @@ def _due_times(
         has_run = clock.furthest[0] == TaskState.RUNNING and not is_job
         due[slot.name] = clock.progressed_at + limit + (config.monitor_seconds if has_run else 0.0)
     if _is_updating(service):
+        if any(is_awaiting_ports(service, tasks[-1]) for tasks in slots.values()):
+            deadline = max(deadline, PORT_STALL_SECONDS_MIN)
         pauses = config.delay_seconds + config.monitor_seconds
         slack = 0.0 if config.failure_action is FailureAction.RETRY else UPDATE_SLACK_SECONDS
         return {"": max([clocks.progressed_at + deadline + pauses, *due.values()]) + slack}

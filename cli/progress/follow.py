@@ -31,16 +31,17 @@ async def goal_before(client: ControlClient, service_id: str, name: str, *, is_r
     return Goal(service_id, name, row.service.update_status, dead, is_rollback)
 
 
-async def follow(client: ControlClient, goals: Sequence[Goal], reporter: Reporter, *, stack: str = "") -> None:
-    """Return when every goal is reached. Raises FailedPrecondition with the reason of the first that cannot be.
+async def follow(client: ControlClient, goals: Sequence[Goal], reporter: Reporter, *, stack: str = "") -> list[str]:
+    """Wait until every goal is reached, and return the warnings about the services.
 
-    `stack` narrows what wakes us when there are several goals.
+    Raises FailedPrecondition with the reason of the first goal that cannot be reached. `stack` narrows what wakes us
+    when there are several goals.
     """
     follower = _Follower(client, goals, reporter, stack)
     while True:
         try:
             await follower.run()
-            return
+            return follower.warnings
         except Unavailable as error:
             await follower.pause_after(error)
 
@@ -54,6 +55,7 @@ class _Follower:
         self._timers = {goal.service_id: Timers() for goal in goals}
         self._clocks: dict[str, Clocks | None] = dict.fromkeys(self._timers)
         self._retry = ReconnectPolicy()
+        self.warnings: list[str] = []
 
     async def run(self) -> None:
         """Follow over one connection. Raises Unavailable when it is lost."""
@@ -78,6 +80,7 @@ class _Follower:
             self._reporter.show(progresses)
             _raise_first_failure(progresses)
             if all(progress.outcome is Convergence.CONVERGED for progress in progresses):
+                self.warnings = [progress.warning for progress in progresses if progress.warning]
                 return
             await asyncio.sleep(READ_GAP_SECONDS)
 

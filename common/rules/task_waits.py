@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final
 
+from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, is_awaiting_ports, lost_port_problem
 from pyswarm.proto.model.objects import Service, Task, TaskStatus
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import TaskState, UpdateState
@@ -31,8 +32,13 @@ RETRY_WAIT: Final = "waiting for a new task to run"
 VOLUME_WAIT: Final = "waits for the operation on volume "
 """How the scheduler's message starts while a move or a restore keeps a task from starting."""
 
+_LOST_VOLUME_WAIT: Final = "waits for lost volume "
+
 UNPACK_SECONDS_MAX: Final = 300.0
 """Unpacking reports no bytes, so it counts as progress for this long whatever the progress deadline is."""
+
+PORT_STALL_SECONDS_MIN: Final = 2 * PORT_WAIT_SECONDS
+"""The shortest progress deadline while a port of a task is awaited: a short one must not end that wait early."""
 
 _MISSED_REPORTS_MAX: Final = 3
 _UNITS: Final = {"MB": 1_000_000, "kB": 1000}
@@ -72,6 +78,22 @@ def waits_for_volume_operation(task: Task) -> bool:
     return task.state is TaskState.PENDING and task.status.err.startswith(VOLUME_WAIT)
 
 
+def lost_volume_reason(names: Sequence[str], *, node: str, service: str) -> str:
+    """Return the wait of a task whose node no longer has volumes that its service has written."""
+    return (
+        f"{_LOST_VOLUME_WAIT}{','.join(names)}: node {node} no longer has the data; "
+        f"`pyswarm why {service}` lists the ways to continue, safest first"
+    )
+
+
+def lost_volumes(task: Task) -> list[str]:
+    """Return the names of the lost volumes that a task waits for."""
+    reason = reported_wait(task) if task.state is TaskState.PREPARING and task.is_live else ""
+    if not reason.startswith(_LOST_VOLUME_WAIT):
+        return []
+    return reason.removeprefix(_LOST_VOLUME_WAIT).partition(":")[0].split(",")
+
+
 def check_output(task: Task) -> str:
     """Return the output of the health or readiness check that the task fails; "" if its agent has reported none."""
     text = task.status.err or task.status.message
@@ -95,6 +117,9 @@ def update_wait_reason(service: Service, tasks: Sequence[Task]) -> str:
     new = [task for task in live if task.spec_version == service.spec_version]
     if not new or any(task.state is not TaskState.RUNNING for task in new):
         return ""
+    for task in new:
+        if is_awaiting_ports(service, task) and (problem := lost_port_problem(service, task)):
+            return f"waiting for a new task to listen: {problem.cause}"
     monitoring = f"monitoring the new tasks for {config.monitor_seconds:g} s"
     if len(new) == len(live):
         return monitoring
@@ -137,7 +162,7 @@ def progress_due_at(task: Task, deadline_seconds: float, *, since: float) -> flo
     Without an error, a preparing task's message changes only when it gets further, so its last change is progress.
     """
     status = task.status
-    if task.state is TaskState.PREPARING and not status.err:
+    if (task.state is TaskState.PREPARING and not status.err) or _is_held_for_ports(status):
         limit = stall_limit_seconds(status, deadline_seconds, waited_seconds=task.updated_at - status.timestamp)
         return max(since, task.updated_at) + limit
     return max(since, status.timestamp if task.state >= TaskState.READY else 0.0) + deadline_seconds
@@ -145,8 +170,15 @@ def progress_due_at(task: Task, deadline_seconds: float, *, since: float) -> flo
 
 def stall_limit_seconds(status: TaskStatus, deadline_seconds: float, *, waited_seconds: float) -> float:
     """Return how long a status may stay the same: the progress deadline, unless a pull's reports are rarer."""
+    if _is_held_for_ports(status):
+        return max(deadline_seconds, PORT_STALL_SECONDS_MIN)
     if status.err or not (pulled_bytes(status.message) or unpacking_layer(status.message)):
         return deadline_seconds
     if unpacking_layer(status.message):
         return max(deadline_seconds, UNPACK_SECONDS_MAX)
     return max(deadline_seconds, _MISSED_REPORTS_MAX * report_interval_seconds(waited_seconds))
+
+
+def _is_held_for_ports(status: TaskStatus) -> bool:
+    """An agent reports the listeners of a task that is not running yet only once its checks have passed."""
+    return status.state is TaskState.STARTING and status.listeners is not None and not status.err

@@ -12,13 +12,14 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.served_ports import LISTENERS_MAX
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.manager.dispatcher.data_paths import knows_networks
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.transitions import Actor, may_change
-from pyswarm.proto.model.objects import Task, TaskStatus
+from pyswarm.proto.model.objects import Listeners, Task, TaskStatus
 from pyswarm.proto.model.states import TaskState
 
 TEXT_MAX: Final = 2_000
@@ -61,6 +62,8 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
             status = replace(status, node_condition=status.node_condition[:ID_MAX] if is_kept else "")
         if status.host_ports:
             status = replace(status, host_ports=_valid_host_ports(snapshot, task, status.host_ports))
+        if status.listeners is not None and not _can_store_listeners(snapshot, status.listeners):
+            status = replace(status, listeners=None)
         if not may_change(task.state, status.state, Actor.AGENT):
             continue
         if status.state == task.state and _same(status, task.status):
@@ -83,6 +86,12 @@ def _valid_host_ports(snapshot: Snapshot, task: Task, numbers: tuple[int, ...]) 
     revision = snapshot.revision_of(task)
     expected = sum(map(is_chosen_by_node, revision.ports)) if revision is not None else 0
     return numbers if len(numbers) == expected and all(0 < number <= 65535 for number in numbers) else ()
+
+
+def _can_store_listeners(snapshot: Snapshot, listeners: Listeners) -> bool:
+    ports = (*listeners.ports, *listeners.loopback_ports)
+    is_valid = len(ports) <= LISTENERS_MAX and all(0 < port <= 65535 for port in ports)
+    return is_valid and can_store(snapshot, "TaskStatus.listeners")
 
 
 def _truncated(status: TaskStatus) -> TaskStatus:

@@ -9,6 +9,7 @@ compares `is_steady` with the full decision in every round.
 from collections.abc import Sequence
 from typing import Final
 
+from pyswarm.common.rules.host_data import preferred_host_paths
 from pyswarm.manager.orchestrator.replica_count import desired_replicas
 from pyswarm.manager.scheduler.volume_placement import follows_volumes
 from pyswarm.manager.store.snapshot import Snapshot
@@ -55,7 +56,14 @@ def stays_steady(snapshot: Snapshot, old: Task, new: Task) -> bool:
 
 def _fills_slot(task: Task, spec_version: int) -> bool:
     is_current = task.spec_version == spec_version and task.desired_state is _RUNNING and task.move is None
+    if task.port_wait is not None and not task.port_wait.is_over and not _serves(task, task.port_wait.ports):
+        return False
     return is_current and _PENDING <= task.status.state <= _RUNNING
+
+
+def _serves(task: Task, ports: Sequence[int]) -> bool:
+    listeners = task.status.listeners
+    return task.status.state is _RUNNING and (listeners is None or set(ports).issubset(listeners.ports))
 
 
 def _needs_node(task: Task) -> bool:
@@ -75,6 +83,7 @@ def _has_other_decisions(service: Service) -> bool:
         or spec.schedule is not None
         or spec.move_config.rebalances
         or follows_volumes(spec.task_template)
+        or bool(preferred_host_paths(spec))
         or service.hold is not None
         or service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
     )

@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import has_exclusive_mount
+from pyswarm.common.rules.served_ports import lost_port_problem
 from pyswarm.common.rules.task_waits import RETRY_WAIT
 from pyswarm.manager.allocator.network_usage import networks_of
 from pyswarm.manager.allocator.ports import allocate_ports
@@ -278,7 +279,8 @@ def _on_failure(
 
 
 def _cause(service: Service, task: Task, config: UpdateConfig, now: float) -> str:
-    message = task.status.err or task.status.message
+    problem = lost_port_problem(service, task) if task.is_live else None
+    message = problem.cause if problem else task.status.err or task.status.message
     if is_overdue(service, task, config, now):
         return f"did not run within {config.progress_deadline_seconds:g} s: {message or task.state.name.lower()}"
     return message

@@ -9,6 +9,8 @@ A slot that was given up, or has completed and is not restarted, does not block 
 A task that its node failed to start is not broken: its slot stays unsettled until a retry runs, or until the update as
 a whole has made no progress for the progress deadline. A global task that waits for its node to recover has lapsed.
 
+A slot whose new task lacks a port of its predecessor is unsettled, and in the end may be broken (port_waits.py).
+
 With the failure action `retry` (update_retry.py), a slot is settled only once it is proven, and broken only once the
 restart policy has given it up.
 """
@@ -18,6 +20,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from pyswarm.common.rules.task_waits import progress_due_at, waits_for_volume_operation
+from pyswarm.manager.orchestrator.port_waits import port_deadline
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.orchestrator.update_retry import awaits_restart, given_up_task, last_exited_task
@@ -78,6 +81,12 @@ def progress_of(
         running_at = max(
             (past_timestamp(t.status.timestamp, now=now) for t in fresh if t.state is TaskState.RUNNING), default=None
         )
+        for task in fresh:
+            if task.port_wait is not None and (deadline := port_deadline(service, task)) is not None:
+                running_at = None
+                if deadline.fails:
+                    recheck_times.append(deadline.at)
+                    culprit = culprit or (task if deadline.at <= now else None)
         if culprit is not None:
             broken.append(culprit)
             settled += 1

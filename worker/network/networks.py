@@ -15,6 +15,7 @@ from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Unavailable
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import HOST, PROXY_NETWORK_ID, DataPath, NetworkTrouble
+from pyswarm.proto.model.objects import Listeners
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.dns.controller import DnsController
 from pyswarm.worker.network.connected import ManualConnections
@@ -33,12 +34,12 @@ from pyswarm.worker.network.firewall.ruleset_monitor import repair_on_table_dele
 from pyswarm.worker.network.health import network_conditions
 from pyswarm.worker.network.host_network import Joining, NodeNetwork, Ports
 from pyswarm.worker.network.hostname_ports import redirect_ports_to
-from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.kernel import dumps, namespaces
 from pyswarm.worker.network.overlay.layout import with_ipv6
 from pyswarm.worker.network.overlay.overlay import Overlay
 from pyswarm.worker.network.port import LOOPBACK, Joined
 from pyswarm.worker.network.port_map import exempt_from_port_maps, map_ports
-from pyswarm.worker.network.socket_tables import has_connection, has_listener
+from pyswarm.worker.network.socket_tables import has_connection, has_listener, listeners_of, read_listeners
 from pyswarm.worker.network.standalone.containers import StandaloneSandboxes
 from pyswarm.worker.network.standalone.sandbox import join_update, shadowing
 from pyswarm.worker.network.updates import NetworkUpdate
@@ -285,6 +286,13 @@ class Networks:
 
     async def is_listening(self, _task_id: str, ports: Collection[int], /, *, pid: int) -> bool:
         return has_listener(pid, ports)
+
+    async def listeners(self, task_id: str, /, *, pid: int) -> Listeners | None:
+        namespace = self._machine.namespace_of(task_id)
+        try:
+            return listeners_of(await asyncio.to_thread(namespaces.visit, namespace, dumps.listening_tcp_sockets))
+        except OSError:  # a kernel without tcp_diag, or the task has just ended
+            return await asyncio.to_thread(read_listeners, pid)
 
     async def has_connection(self, address: str, pid: int, /) -> bool:
         return await asyncio.to_thread(has_connection, pid, address)

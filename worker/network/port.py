@@ -10,6 +10,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from pyswarm.proto.model.objects import Listeners
 from pyswarm.worker.network.container_links import NetworkRequest, Ports
 from pyswarm.worker.network.updates import NetworkUpdate
 
@@ -82,6 +83,9 @@ class NetworkPort(Protocol):
 
         `pid` is the first process of its container. The agent polls this for a few seconds after the start.
         """
+
+    async def listeners(self, task_id: str, /, *, pid: int) -> Listeners | None:
+        """Return what a task that is not on the host's network listens on; None if that cannot be found out."""
 
     async def has_connection(self, address: str, pid: int, /) -> bool:
         """Return whether the task with this process has a TCP connection at its address on an overlay network."""

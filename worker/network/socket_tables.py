@@ -2,8 +2,11 @@
 
 import socket
 import struct
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
+from ipaddress import IPv6Address, ip_address
 from pathlib import Path
+
+from pyswarm.proto.model.objects import Listeners
 
 _TCP_LISTEN = "0A"
 """TCP_LISTEN, as proc_net_tcp prints it."""
@@ -14,9 +17,28 @@ _TCP_SENDING = ("01", "04")
 def has_listener(pid: int, ports: Collection[int]) -> bool:
     """Return whether the network namespace of `pid` has a listener on one of these ports; True if `pid` has ended."""
     try:
-        return not _listening_ports(Path(f"/proc/{pid}/net")).isdisjoint(ports)
+        return any(port in ports for _, port in _listening_sockets(Path(f"/proc/{pid}/net")))
     except (FileNotFoundError, ProcessLookupError):
         return True
+
+
+def read_listeners(pid: int) -> Listeners | None:
+    """Return what listens in the network namespace of `pid`; None if that is unknown. Blocks for milliseconds."""
+    try:
+        return listeners_of(_listening_sockets(Path(f"/proc/{pid}/net")))
+    except OSError:  # `pid` has ended, or the agent is out of file descriptors: no reason to fail a task
+        return None
+
+
+def listeners_of(sockets: Iterable[tuple[bytes, int]]) -> Listeners:
+    """Sort listening sockets, each a packed address and a port, by who can reach them."""
+    reachable: set[int] = set()
+    on_loopback: set[int] = set()
+    for packed, port in sockets:
+        address = ip_address(packed)
+        mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None  # how Java binds 127.0.0.1
+        (on_loopback if (mapped or address).is_loopback else reachable).add(port)
+    return Listeners(tuple(sorted(reachable)), tuple(sorted(on_loopback - reachable)))
 
 
 def has_connection(pid: int, address: str) -> bool:
@@ -36,18 +58,18 @@ def _has_connection(path: Path, address: bytes) -> bool:
         return False
 
 
-def _listening_ports(tables: Path) -> set[int]:
-    ports: set[int] = set()
+def _listening_sockets(tables: Path) -> Iterator[tuple[bytes, int]]:
     for suffix in ("", "6"):
         # Counting costs nothing; to list the sockets, the kernel goes through the buckets of the whole machine.
         counts = tables / f"sockstat{suffix}"
         if (suffix and not counts.exists()) or f"TCP{suffix}: inuse 0" in counts.read_text():
             continue
         with (tables / f"tcp{suffix}").open() as table:
-            next(table)
+            table.readline()
             for line in table:
                 _, local, _, state = line.split()[:4]
                 if state != _TCP_LISTEN:
                     break  # listeners come first
-                ports.add(int(local.rpartition(":")[2], 16))
-    return ports
+                address, _, port = local.partition(":")
+                words = struct.iter_unpack("!I", bytes.fromhex(address))  # each printed as the machine reads it
+                yield b"".join(struct.pack("=I", word) for (word,) in words), int(port, 16)

@@ -9,6 +9,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.manager.dispatcher.data_paths import knows_networks
 from pyswarm.manager.dispatcher.reports import Report, fold
 from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import SwarmError, Unavailable
@@ -42,8 +43,11 @@ class ReportWriter:
         self._in_flight: list[Call] = []
         self._has_work = asyncio.Event()
         self._drained = asyncio.Event()
-        self._shut: dict[str, Report] = {}
-        """By task: its last report, if that marks it as shut and not all managers can read that field yet."""
+        self._deferred: dict[str, Report] = {}
+        """By task: its last report, if that has a field which not all managers can read yet."""
+        self._due: dict[str, Report] = {}
+        """The deferred reports that are written again, a part with each write, because the format has been raised."""
+        self._format = 0
 
     async def write(self, reports: list[Report]) -> None:
         """Write reports and return once they are committed. Reports that arrive during a write go into the next one.
@@ -61,7 +65,7 @@ class ReportWriter:
 
     def recheck_format(self) -> None:
         """The cluster's format may have been raised."""
-        if self._shut:
+        if self._deferred:
             self._has_work.set()
 
     async def run(self) -> None:
@@ -101,10 +105,9 @@ class ReportWriter:
     async def _write(self, reports: list[Report]) -> None:
         """Write the changes from the reports, in parts. Reports that conflict with other writes are folded again."""
         now = self._clock.now()
-        if not knows_networks(self._store.view):
-            self._remember_shut(reports)
-        elif self._shut:
-            reports, self._shut = [*self._shut.values(), *reports], {}
+        reports = [*self._take_due(reports), *reports]
+        if not can_store(self._store.view, "TaskStatus.listeners"):
+            self._defer(reports)
         if not reports:
             return
         for _ in range(ATTEMPTS):
@@ -120,15 +123,29 @@ class ReportWriter:
             reports = [report for report in reports if report.task_id in overtaken]
         raise outcome.overtaken[0].conflict
 
-    def _remember_shut(self, reports: list[Report]) -> None:
+    def _take_due(self, newer: list[Report]) -> list[Report]:
+        cluster = self._store.view.cluster
+        if cluster is not None and cluster.format != self._format:
+            self._format, self._due, self._deferred = cluster.format, self._due | self._deferred, {}
+        if not self._due:
+            return []
+        for report in newer:
+            if (due := self._due.get(report.task_id)) is not None and due.node_id == report.node_id:
+                del self._due[report.task_id]
+        if len(self._due) > REPORTS_PER_WRITE:
+            self._has_work.set()
+        return [self._due.popitem()[1] for _ in range(min(len(self._due), REPORTS_PER_WRITE))]
+
+    def _defer(self, reports: list[Report]) -> None:
         for report in reports:
             task = self._store.view.task(report.task_id)
             if task is None or task.node_id != report.node_id:
                 continue
-            if report.status.is_shut and not report.status.state.is_terminal:
-                self._shut[task.id] = report
+            is_shut = report.status.is_shut and not knows_networks(self._store.view)
+            if (is_shut or report.status.listeners is not None) and not report.status.state.is_terminal:
+                self._deferred[task.id] = report
             else:
-                self._shut.pop(task.id, None)
+                self._deferred.pop(task.id, None)
 
 
 def _answer(done: asyncio.Future[None], failure: SwarmError | None) -> None:

@@ -5,6 +5,7 @@ import os
 import socket
 from collections.abc import Collection, Mapping
 
+from pyswarm.proto.model.objects import Listeners
 from pyswarm.worker.network.container_links import NetworkRequest, Ports
 from pyswarm.worker.network.port import Joined
 from pyswarm.worker.network.socket_tables import has_connection, has_listener
@@ -24,6 +25,9 @@ class FakeNetwork:
         self.is_in_force.set()
         self.forwarded: set[tuple[str, int]] = set()
         self.connection_checks = 0
+        self.listening: Listeners | None = None
+        """What every task listens on."""
+        self.listener_reads = 0
 
     async def start(self, expected: Mapping[NetworkRequest, Ports]) -> None:
         """There is nothing to set up."""
@@ -55,6 +59,10 @@ class FakeNetwork:
 
     async def is_listening(self, task_id: str, ports: Collection[int], *, pid: int) -> bool:
         return has_listener(pid, ports)
+
+    async def listeners(self, _task_id: str, /, *, pid: int) -> Listeners | None:
+        self.listener_reads += 1
+        return self.listening
 
     async def has_connection(self, address: str, _pid: int, /) -> bool:
         self.connection_checks += 1

@@ -5,8 +5,8 @@ from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, 
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.reconcile import reconcile
-from pyswarm.proto.model.objects import Node, Service, TaskStatus, UpdateStatus
-from pyswarm.proto.model.spec import UpdateConfig
+from pyswarm.proto.model.objects import Listeners, Node, PortWait, Service, TaskStatus, UpdateStatus
+from pyswarm.proto.model.spec import PortConfig, UpdateConfig
 from pyswarm.proto.model.states import (
     FailureAction,
     TaskState,
@@ -36,6 +36,21 @@ def _(size: int) -> Work:
     places = nodes_for(size)
     old, new = replicas(before, size, places), replicas(after, size, places, since=NOW - 2)
     return reconciled(after, [a_revision(before)], places, old[size // 2 :], new[: size // 2])
+
+
+@shape(reconcile, "half of the new tasks are held for a port, and the others are created")
+def _(size: int) -> Work:
+    config = UpdateConfig(parallelism=0, order=UpdateOrder.START_FIRST)
+    ports = (PortConfig(target_port=80, published_port=80),)
+    before, after = (replace(each, ports=ports) for each in updated(size, config, state=UpdateState.UPDATING))
+    places = nodes_for(size)
+    old = [
+        replace(task, status=replace(task.status, listeners=Listeners((80,) if task.slot >= size // 2 else ())))
+        for task in replicas(before, size, places)
+    ]
+    status, wait = TaskStatus(TaskState.STARTING, NOW - 2, listeners=Listeners()), PortWait((80,), is_held=True)
+    held = [replace(task, status=status, port_wait=wait) for task in replicas(after, size, places)[: size // 2]]
+    return reconciled(after, [a_revision(before)], places, old, held)
 
 
 @shape(reconcile, "a canary is half way")

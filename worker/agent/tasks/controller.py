@@ -29,7 +29,7 @@ from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.file_updates import FileUpdater
 from pyswarm.worker.agent.tasks.host_ports import choose_host_ports
 from pyswarm.worker.agent.tasks.journal import Accepted
-from pyswarm.worker.agent.tasks.listening import until_listening
+from pyswarm.worker.agent.tasks.listening import ListenerWatch, until_listening
 from pyswarm.worker.agent.tasks.members import members_of
 from pyswarm.worker.agent.tasks.network_request import drain_delay_seconds, expected_ports, published_ports
 from pyswarm.worker.agent.tasks.record import TaskRecord, accepts_connections, boot_identity
@@ -65,6 +65,7 @@ class TaskController:
         )
         self._main = members_of(accepted)[-1]
         self._health = HealthWatch(context, self._record, self._container, self._woken.set, self._main)
+        self._listeners = ListenerWatch(context.network, self._record, self._container, self._woken.set)
         self._file_updater = FileUpdater(context)
         self._is_assigned = True
         self._remark = ""
@@ -173,9 +174,11 @@ class TaskController:
     async def _step(self, group: asyncio.TaskGroup) -> bool:
         """Do one step; return whether there may be another one at once."""
         checks = await self._health.update(group)
+        if self._record.state is TaskState.RUNNING and self._record.desired <= TaskState.COMPLETE:
+            await self._listeners.begin(group)  # for a task that an earlier agent started
         if self._companions is not None:
             return await self._step_with_companions(self._companions, checks, group)
-        return await self._perform(self._next_step(checks, is_ready=checks.is_ready), checks)
+        return await self._perform(self._next_step(checks, is_ready=checks.is_ready), checks, group)
 
     def _next_step(self, checks: Checks, *, is_ready: bool) -> Step:
         return next_step(
@@ -224,10 +227,10 @@ class TaskController:
             case Step.REBOOTED, _:
                 self._record_state(TaskState.FAILED, "failed", "the machine went down after the task was prepared")
             case _:
-                return await self._perform(step, checks)
+                return await self._perform(step, checks, group)
         return True
 
-    async def _perform(self, step: Step, checks: Checks) -> bool:
+    async def _perform(self, step: Step, checks: Checks, group: asyncio.TaskGroup) -> bool:
         match step:
             case Step.WAIT:
                 if self._record.state is TaskState.STARTING and checks.exist:
@@ -242,6 +245,10 @@ class TaskController:
                     return False
                 await self._start(checks)
             case Step.RUN:
+                await self._listeners.begin(group)
+                if reason := self._listeners.hold_reason():
+                    self._wait_to_start(reason, "")
+                    return False
                 await self._publish_ports()
                 self._record_state(TaskState.RUNNING, "started" + self._remark)
             case Step.OPEN:
@@ -406,6 +413,7 @@ class TaskController:
 
     def _end_checks(self) -> None:
         self._health.end()
+        self._listeners.end()
         if self._companions is not None:
             self._companions.end_supervision()
 

@@ -1,13 +1,30 @@
-"""Wait for a newly started program to listen before it is added to load balancing.
+"""Wait for a newly started program to listen before it is added to load balancing, and report what it listens on.
 
-Without a health check nothing signals readiness, and early clients would be refused.
+Without a health check nothing signals readiness, and early clients would be refused. Whether the reported listeners are
+the right ones is decided in `rules/served_ports.py`.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
+
+from pyswarm.common.rules.served_ports import describe_unserved, fixed_ports, published_tcp_ports
+from pyswarm.proto.model.objects import Listeners
+from pyswarm.proto.model.states import TaskState
+from pyswarm.worker.agent.tasks.container import TaskContainer
+from pyswarm.worker.agent.tasks.network_request import has_target_ports
+from pyswarm.worker.agent.tasks.record import TaskRecord
+from pyswarm.worker.network.port import NetworkPort
 
 WAIT_SECONDS_MAX = 3.0
 """After this, connections are let in anyway, since the program may never listen. A slower one needs a health check."""
+
+WATCH_SECONDS_MIN = 2.0
+WATCH_SECONDS_MAX = 30.0
+"""The bounds of the time between two looks at a task that serves all its ports. It grows while nothing changes."""
+
+UNSERVED_WATCH_SECONDS_MIN = 0.05
+UNSERVED_WATCH_SECONDS_MAX = 10.0
+"""The same for a task that does not."""
 
 _POLL_FIRST_SECONDS = 0.002
 _POLL_MAX_SECONDS = 0.1
@@ -20,3 +37,81 @@ async def until_listening(is_listening: Callable[[], Awaitable[bool]], *, should
     while should_wait() and now() < deadline and not await is_listening():
         await asyncio.sleep(pause)
         pause = min(2 * pause, _POLL_MAX_SECONDS)
+
+
+class ListenerWatch:
+    """Keeps the listeners in a task's status up to date, and calls `changed` when they have changed.
+
+    The first look is reported together with the state RUNNING, so a task that keeps listening costs no further write.
+    """
+
+    def __init__(
+        self, network: NetworkPort, record: TaskRecord, container: TaskContainer, changed: Callable[[], None]
+    ) -> None:
+        self._network = network
+        self._record = record
+        self._container = container
+        self._changed = changed
+        self._watcher: asyncio.Task[None] | None = None
+        self._may_begin = has_target_ports(record.accepted)
+
+    async def begin(self, group: asyncio.TaskGroup) -> None:
+        """Look now and from now on, unless that has begun or ended already."""
+        if self._may_begin and self._container.is_running:
+            self._may_begin = False
+            if await self._look() is not None:
+                self._watcher = group.create_task(self._watch())
+
+    def end(self) -> None:
+        self._may_begin = False
+        if self._watcher is not None:
+            self._watcher.cancel()
+
+    def hold_reason(self) -> str:
+        """Return why the task must not get connections yet, or ""."""
+        wait, listeners = self._record.accepted.task.port_wait, self._record.status.listeners
+        if wait is None or not wait.is_held or listeners is None or not (unserved := self._record.unserved_ports):
+            return ""
+        return f"waiting for it to listen: {describe_unserved(unserved, listeners)}"
+
+    async def _watch(self) -> None:
+        now = asyncio.get_running_loop().time
+        changed_at = now()
+        while True:
+            before = self._record.status.listeners
+            serves = before is not None and self._targets().issubset(before.ports)
+            await asyncio.sleep(watch_interval_seconds(now() - changed_at, serves=serves))
+            if await self._look() is not None and self._record.status.listeners is not before:
+                changed_at = now()
+                self._changed()
+
+    async def _look(self) -> Listeners | None:
+        container = self._container.latest
+        if container is None:
+            return None
+        listeners = await self._network.listeners(self._record.task_id, pid=container.pid)
+        # A program that is exiting has closed its ports, which is not worth a report.
+        is_alive = self._container.is_alive and self._record.state <= TaskState.RUNNING
+        if listeners is not None and is_alive and differ(self._record.status.listeners, listeners, self._targets()):
+            self._record.record_listeners(listeners)
+        return listeners
+
+    def _targets(self) -> frozenset[int]:
+        accepted = self._record.accepted
+        awaited = accepted.task.port_wait.ports if accepted.task.port_wait else ()
+        return published_tcp_ports(accepted.ports).union(self._network.routed_ports(accepted.task.service_id), awaited)
+
+
+def watch_interval_seconds(unchanged_seconds: float, *, serves: bool) -> float:
+    if serves:
+        return min(max(unchanged_seconds, WATCH_SECONDS_MIN), WATCH_SECONDS_MAX)
+    return min(max(unchanged_seconds / 10, UNSERVED_WATCH_SECONDS_MIN), UNSERVED_WATCH_SECONDS_MAX)
+
+
+def differ(reported: Listeners | None, current: Listeners, targets: Collection[int]) -> bool:
+    """Whether a change is worth a write. Ports that come and go, as for FTP's data connections, are not."""
+    if reported is None:
+        return True
+    reachable = set(reported.ports).symmetric_difference(current.ports)
+    on_loopback = set(reported.loopback_ports).symmetric_difference(current.loopback_ports)
+    return bool(fixed_ports(reachable)) or not (reachable | on_loopback).isdisjoint(targets)

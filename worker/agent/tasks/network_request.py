@@ -78,5 +78,11 @@ def expected_ports(accepted: Accepted, exposed: Collection[int], *, routed: Coll
     return frozenset(published + mapped) or frozenset(() if accepted.spec.container_spec.command else exposed)
 
 
+def has_target_ports(accepted: Accepted) -> bool:
+    """Whether a task may get connections to a published TCP port or from the proxy."""
+    is_routed = any(network.network_id == PROXY_NETWORK_ID for network in accepted.spec.networks)
+    return (is_routed or any(port.protocol == "tcp" for port in accepted.ports)) and _built_in(accepted) != HOST
+
+
 def _built_in(accepted: Accepted) -> str:
     return next((network.network_id for network in accepted.spec.networks if network.network_id in BUILT_IN), "")

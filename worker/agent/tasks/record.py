@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.procfs import machine_identity, read_stat
-from pyswarm.proto.model.objects import ContainerStatus, TaskStatus
+from pyswarm.proto.model.objects import ContainerStatus, Listeners, TaskStatus
 from pyswarm.proto.model.spec import ContainerSpec, TaskSpec, configs_of, named_containers, secrets_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -40,6 +40,12 @@ class TaskRecord:
     def desired(self) -> TaskState:
         return self.accepted.task.desired_state
 
+    @property
+    def unserved_ports(self) -> frozenset[int]:
+        """The ports that an update awaits and on which the task was not listening when it was last looked at."""
+        wait, listeners = self.accepted.task.port_wait, self.status.listeners
+        return frozenset(wait.ports).difference(listeners.ports) if wait and listeners else frozenset()
+
     def update_assignment(self, assignment: Accepted) -> None:
         """Take a new version of the assignment; a desired state never goes back (swarm mistake 1).
 
@@ -50,6 +56,9 @@ class TaskRecord:
             self.accepted = replace(self.accepted, task=assignment.task)
         elif before.task.drain_connections_until and not assignment.task.drain_connections_until:
             self.end_connection_draining()
+        if assignment.task.port_wait != self.accepted.task.port_wait:
+            task = replace(self.accepted.task, port_wait=assignment.task.port_wait)
+            self.accepted = replace(self.accepted, task=task)
         if replaced := _with_files(before.spec, assignment.spec):
             self.accepted = replace(self.accepted, spec=replaced)
         if self.accepted != before:
@@ -80,6 +89,8 @@ class TaskRecord:
             is_shut=self.accepted.is_shut and state is TaskState.RUNNING,
             node_condition=node_condition,
             host_ports=self.status.host_ports,
+            # Those of an ended task are kept only where they explain why its update failed.
+            listeners=self.status.listeners if state <= TaskState.RUNNING or self.unserved_ports else None,
         )
         if state <= TaskState.STARTING:
             self._journal.write(replace(self.accepted, status=status))
@@ -103,6 +114,13 @@ class TaskRecord:
         accepted = replace(self.accepted, status=replace(self.status, host_ports=host_ports))
         self._journal.write(accepted)
         self.accepted = accepted
+
+    def record_listeners(self, listeners: Listeners) -> None:
+        """Record what the task listens on. Before it runs, that is reported with its next status or wait reason."""
+        self.accepted = replace(self.accepted, status=replace(self.status, listeners=listeners))
+        if self.state is TaskState.RUNNING:
+            self._persist()
+            self._report(self.task_id, self.status)
 
     def record_boot(self, boot: str) -> None:
         """Journal in which boot of the machine the task was prepared. Raises OSError."""

@@ -10,6 +10,7 @@ from collections.abc import Collection, Mapping
 
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.networks import HOST, NONE, NetworkTrouble
+from pyswarm.proto.model.objects import Listeners
 from pyswarm.proto.model.spec import HOST_GATEWAY
 from pyswarm.worker.docker.network.addresses import AddressLookup, TaskAddresses
 from pyswarm.worker.docker.network.relay import IngressRelay, bind_port, open_connection
@@ -120,6 +121,9 @@ class EngineNetwork:
 
     async def has_connection(self, _address: str, _pid: int, /) -> bool:
         return False  # its tasks are on no overlay network
+
+    async def listeners(self, _task_id: str, /, *, pid: int) -> Listeners | None:  # noqa: ARG002
+        return None  # the Engine shows no socket tables
 
     async def is_listening(self, task_id: str, ports: Collection[int], *, pid: int) -> bool:  # noqa: ARG002
         """The Engine shows no socket tables, so the task sees one connection that sends nothing."""

@@ -23,7 +23,7 @@ _TABLE_FLAGS, _TABLE_HANDLE = 2, 4
 
 _SOCKETS, _GET_SOCKETS = 4, 20
 _SOCKETS_WANTED = struct.Struct("=BBxxI48x")
-_SOCKET_PORT = struct.Struct("!4xH")
+_SOCKET_SOURCE = struct.Struct("!4xH2x16s")
 _LISTENING = 1 << 10
 
 
@@ -69,13 +69,19 @@ class RuleCounts:
 
 def listening_tcp_ports() -> set[int]:
     """Return them for IPv4 and IPv6. Raises OSError on a kernel without `tcp_diag`."""
-    ports: set[int] = set()
+    return {port for _, port in listening_tcp_sockets()}
+
+
+def listening_tcp_sockets() -> list[tuple[bytes, int]]:
+    """Return the packed IPv4 or IPv6 address and the port of each. Raises OSError on a kernel without `tcp_diag`."""
+    sockets: list[tuple[bytes, int]] = []
     with netfilter.new_socket(_SOCKETS) as sock:
-        for family in (socket.AF_INET, socket.AF_INET6):
+        for family, address_bytes in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
             wanted = _SOCKETS_WANTED.pack(family, socket.IPPROTO_TCP, _LISTENING)
             request = netlink.message(_GET_SOCKETS, netlink.REQUEST | netlink.DUMP, 1, wanted)
-            ports.update(_SOCKET_PORT.unpack_from(body)[0] for body in netfilter.dump(sock, request, of="sockets"))
-    return ports
+            sources = map(_SOCKET_SOURCE.unpack_from, netfilter.dump(sock, request, of="sockets"))
+            sockets += [(address[:address_bytes], port) for port, address in sources]
+    return sockets
 
 
 class _Chain(NamedTuple):

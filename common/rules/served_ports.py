@@ -1,0 +1,153 @@
+"""Decide whether a task serves its ports (pure): the one answer that updates, routes, `why` and the dashboard use.
+
+An agent reports only what a task listens on. That is compared here with the targets of the service's routes and
+published TCP ports. A task without a report counts as serving. How long an update waits for a port, and when it fails,
+is in manager/orchestrator/port_waits.py.
+"""
+
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from msgspec import Struct
+
+from pyswarm.proto.model.objects import Listeners, Service, Task
+from pyswarm.proto.model.spec import PortConfig
+from pyswarm.proto.model.states import TaskState, UpdateState
+
+PORT_WAIT_SECONDS: Final = 60.0
+"""How long an update waits for a new task to open a port."""
+
+LISTENERS_MAX: Final = 256
+"""What a task with more listening ports listens on is not stored."""
+
+_EPHEMERAL_PORT_MIN: Final = 32768
+"""Where the default range begins from which Linux chooses a port for a program that binds port 0."""
+
+_PORTS_SHOWN_MAX: Final = 5
+
+UNFINISHED_UPDATES: Final = (
+    UpdateState.UPDATING,
+    UpdateState.PAUSED,
+    UpdateState.ROLLBACK_STARTED,
+    UpdateState.ROLLBACK_PAUSED,
+)
+
+
+class PortProblem(Struct, frozen=True):
+    """`unserving` of a service's `running` tasks do not serve a port. `cause` and `remedy` describe the first."""
+
+    cause: str
+    remedy: str
+    unserving: int = 1
+    running: int = 1
+
+    @property
+    def message(self) -> str:
+        return self.cause if self.running == 1 else f"{self.cause} ({self.unserving} of {self.running} tasks)"
+
+    @property
+    def text(self) -> str:
+        """The message, and the remedy on a second line."""
+        return f"{self.message}\n{self.remedy}"
+
+
+def port_problem(service: Service, tasks: Iterable[Task], *, only_port: int = 0) -> PortProblem | None:
+    """Return what keeps connections from reaching a service's running tasks; None if nothing is known to.
+
+    Many programs open some of their published ports only on demand. So a published port on which nothing listens is a
+    problem only if the task serves no port at all, or if the task that it replaced served this one.
+    """
+    routed, published = routed_ports(service), published_tcp_ports(service.ports)
+    if service.spec.mode.is_job or not (routed or published):
+        return None
+    serves_udp = any(port.protocol != "tcp" for port in service.ports)
+    is_updating = service.update_status.state in UNFINISHED_UPDATES
+    targets = routed | published
+    running = unserving = 0
+    first: tuple[frozenset[int], Listeners] | None = None
+    for task in tasks:
+        if task.status.state is not TaskState.RUNNING or not task.is_wanted:
+            continue
+        running += 1
+        listeners = task.status.listeners
+        if listeners is None or task.status.is_shut or not (unserved := targets.difference(listeners.ports)):
+            continue
+        if is_updating and task.spec_version != service.spec_version:
+            unserved &= routed  # it still has the published ports of its own revision
+        elif serves_udp or unserved != targets:
+            unserved &= routed.union(listeners.loopback_ports, task.port_wait.ports if task.port_wait else ())
+        if only_port:
+            unserved &= {only_port}
+        if unserved:
+            unserving += 1
+            first = first or (unserved, listeners)
+    return first and PortProblem(describe_unserved(*first), _remedy(*first), unserving, running)
+
+
+def lost_ports(service: Service, task: Task) -> frozenset[int]:
+    """Return the ports that the service still uses, that the replaced task served, and that this task does not."""
+    wait, listeners = task.port_wait, task.status.listeners
+    if wait is None or listeners is None or not (unserved := frozenset(wait.ports).difference(listeners.ports)):
+        return frozenset()
+    return unserved & (routed_ports(service) | published_tcp_ports(service.ports))
+
+
+def lost_port_problem(service: Service, task: Task) -> PortProblem | None:
+    """Describe `lost_ports`, also of a task that is held or was stopped."""
+    lost, listeners = lost_ports(service, task), task.status.listeners
+    if not lost or listeners is None:
+        return None
+    cause = f"{describe_unserved(lost, listeners)}; the task that it replaces served {_port_list(lost)}"
+    return PortProblem(cause, _remedy(lost, listeners))
+
+
+def is_awaiting_ports(service: Service, task: Task) -> bool:
+    """Whether an update waits for this task to open a port, or has failed because it did not."""
+    return (
+        task.port_wait is not None and not task.port_wait.is_over and task.is_live and bool(lost_ports(service, task))
+    )
+
+
+def routed_ports(service: Service) -> frozenset[int]:
+    return frozenset(route.target_port for route in service.spec.endpoint_spec.routes)
+
+
+def published_tcp_ports(ports: Iterable[PortConfig]) -> frozenset[int]:
+    return frozenset(port.target_port for port in ports if port.protocol == "tcp")
+
+
+def fixed_ports(ports: Iterable[int]) -> frozenset[int]:
+    """Leave out the ports that the kernel has probably chosen, which differ between tasks and over time."""
+    return frozenset(port for port in ports if port < _EPHEMERAL_PORT_MIN)
+
+
+def describe_unserved(unserved: Collection[int], listeners: Listeners) -> str:
+    """Return a text such as `nothing listens on 8000; the task listens on 80`."""
+    on_loopback = set(unserved).intersection(listeners.loopback_ports)
+    parts = [f"the task listens on {_port_list(on_loopback)} only on loopback"] if on_loopback else []
+    if silent := set(unserved) - on_loopback:
+        parts.append(f"nothing listens on {_port_list(silent)}")
+        if listeners.ports:
+            parts.append(f"the task listens on {_port_list(listeners.ports)}")
+        elif not listeners.loopback_ports:
+            parts.append("the task has no TCP port open")
+        elif not on_loopback:
+            parts.append(f"the task listens on {_port_list(listeners.loopback_ports)} only on loopback")
+    return "; ".join(parts)
+
+
+def _remedy(unserved: Collection[int], listeners: Listeners) -> str:
+    if on_loopback := set(unserved).intersection(listeners.loopback_ports):
+        return (
+            f"Make the program listen on 0.0.0.0:{min(on_loopback)} instead of localhost, "
+            "or remove the route or published port if it is meant to be private."
+        )
+    return (
+        f"Unless the program is still starting, make it listen on 0.0.0.0:{min(unserved)}, "
+        "or correct the target port of the route or published port."
+    )
+
+
+def _port_list(ports: Collection[int]) -> str:
+    shown = ", ".join(map(str, sorted(ports)[:_PORTS_SHOWN_MAX]))
+    return shown if len(ports) <= _PORTS_SHOWN_MAX else f"{shown} and {len(ports) - _PORTS_SHOWN_MAX} more"
