@@ -58,4 +58,5 @@ def _proxy_info(info: pb.ProxyInfo) -> ProxyInfo:
 
 def _report(status: pb.RouteStatus) -> RouteReport:
     certificate = from_message(status.certificate, CertificateStatus) if status.HasField("certificate") else None
-    return RouteReport(from_message(status.route, Route), status.service_id, status.service_name, certificate)
+    route = from_message(status.route, Route)
+    return RouteReport(route, status.service_id, status.service_name, certificate, status.port_problem)

@@ -52,6 +52,9 @@ class TaskCounts(Struct, frozen=True):
     reserved_memory_bytes: int = 0
     up_to_date: int = 0
     """The running tasks of a service that have its current spec version."""
+    not_serving: int = 0
+    port_problem: str = ""
+    """How many running tasks of a service do not serve a port, and why."""
 
 
 class Result(Struct, Generic[T], frozen=True):

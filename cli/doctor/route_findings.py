@@ -1,9 +1,15 @@
-"""Turn the state of routes into findings (pure). None is an error: the node itself works."""
+"""Turn the state of routes and published ports into findings (pure). None is an error: the node itself works."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from pyswarm.cli.doctor.facts import Finding
 from pyswarm.cli.view.routes import RouteOverview, certificate_problems, certificate_remedy, certificate_summary
+
+
+def port_findings(problems: Iterable[tuple[str, str]]) -> Iterator[Finding]:
+    for service_name, problem in problems:
+        message, _, remedy = problem.partition("\n")
+        yield Finding("service ports", "warning", f"service {service_name}: {message}", remedy)
 
 
 def route_findings(overview: RouteOverview, now: float) -> Iterator[Finding]:

@@ -29,12 +29,13 @@ ROUTE_COLUMNS: Final = (
 
 
 class RouteReport(Struct, frozen=True):
-    """A plain HTTP route has no certificate."""
+    """A plain HTTP route has no certificate. `port_problem` has its remedy on a second line."""
 
     route: Route
     service_id: str
     service_name: str
     certificate: CertificateStatus | None = None
+    port_problem: str = ""
 
 
 class RouteOverview(Struct, frozen=True):
@@ -105,6 +106,13 @@ def remedy_lines(reports: Iterable[RouteReport], now: float) -> list[str]:
     return [escape_line(f"{host}: {remedy}") for host, remedy in remedies if remedy]
 
 
+def port_warnings(reports: Iterable[RouteReport]) -> list[str]:
+    """Return one warning for each service and target port that is not served."""
+    return list(
+        dict.fromkeys(f"service {each.service_name}: {each.port_problem}" for each in reports if each.port_problem)
+    )
+
+
 def filter_routes(reports: Iterable[RouteReport], filters: Filters, now: float) -> list[RouteReport]:
     return [
         report
@@ -134,6 +142,7 @@ def route_row(report: RouteReport, now: float) -> Row:
         "NextAttemptAt": rfc3339(certificate.next_attempt_at) if certificate.next_attempt_at else "",
         "Error": certificate.error,
         "Remedy": certificate_remedy(report, now),
+        "PortProblem": report.port_problem.partition("\n")[0],
     }
 
 

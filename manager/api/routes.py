@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.pki.pem_files import certificate_to_pem, parse_certificates
+from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.raft.port import Consensus
@@ -62,13 +63,18 @@ def _route_list(snapshot: Snapshot, rights: Rights, now: float) -> pb.ListRoutes
 
     routes = [each for each in all_routes(snapshot) if rights.shows(each.service)]
     response = pb.ListRoutesResponse(proxy_problem=rights.mask(proxy_problem(snapshot)) if routes else "")
+    problems: dict[tuple[str, int], str] = {}
     for route, service in routes:
+        if (key := (service.id, route.target_port)) not in problems:
+            problem = port_problem(service, snapshot.tasks_of_service(service.id), only_port=route.target_port)
+            problems[key] = problem.text if problem else ""
         status = certificate_status(snapshot, route, now=now)
         response.routes.add(
             route=to_message(route, types_pb2.Route),
             service_id=service.id,
             service_name=service.spec.name,
             certificate=None if status is None else to_message(status, pb.CertificateStatus),
+            port_problem=problems[key],
         )
     return response
 

@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from pyswarm.common.rules.image_retention import IMAGE_REMARK
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.common.rules.task_waits import RETRY_WAIT, update_wait_reason, wait_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.cron import next_run_time
@@ -18,12 +19,14 @@ from pyswarm.manager.allocator.addresses import lacks_address
 from pyswarm.manager.explain.autoscaling import autoscaling_of_service
 from pyswarm.manager.explain.conditions import conditions_of_node, conditions_of_tasks
 from pyswarm.manager.explain.history import Commits, HistoryStep, histories_of, history_of
+from pyswarm.manager.explain.host_data import host_path_facts
 from pyswarm.manager.explain.networks import networks_of_node, networks_of_service, networks_of_task
 from pyswarm.manager.explain.restarts import EmptySlot, empty_slots, restart_limit_fact, utc_time
 from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, remedies, verdicts_on
 from pyswarm.manager.explain.volume_waits import (
     awaited_volume_nodes,
     data_remedies,
+    lost_volume_remedies,
     operation_remedies,
     volume_node_groups,
 )
@@ -105,7 +108,7 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
             advice += (slot.remedy,) if slot.remedy else ()
     conditions = conditions_of_tasks(snapshot, (task,))
     facts += conditions.facts
-    advice = tuple(dict.fromkeys((*advice, *conditions.remedies)))
+    advice = tuple(dict.fromkeys((*lost_volume_remedies(snapshot, (task,)), *advice, *conditions.remedies)))
     networks = networks_of_task(snapshot, task)
     return Explanation(
         kind="task",
@@ -149,7 +152,8 @@ def explain_service(
         for remark, count in _most_common_reasons(filter(None, remarks))
     ]
     groups: tuple[NodeGroup, ...] = ()
-    advice: list[str] = []
+    facts += host_path_facts(snapshot, service)
+    advice = list(lost_volume_remedies(snapshot, tasks))
     if service.spec.stable_slots:
         scaling = decide_scaling(snapshot, service, slots_of(service, tasks), counts.desired)
         if scaling.wait:
@@ -203,11 +207,12 @@ def explain_service(
         name = task_name(snapshot, task)
         steps += [HistoryStep(s.index, s.at, f"{name} {s.what}", s.cause) for s in stories[task.id]]
     steps.sort(key=lambda step: (step.index, step.at))
+    unserved = f", but a port is not served by {ports.unserving}" if (ports := port_problem(service, tasks)) else ""
     return Explanation(
         kind="service",
         id=service.id,
         name=service.spec.name,
-        state=f"{counts.running} of {counts.desired} tasks run",
+        state=f"{counts.running} of {counts.desired} tasks run{unserved}",
         facts=tuple(facts),
         groups=groups,
         steps=tuple(steps[-STEPS_MAX:]),

@@ -1,7 +1,7 @@
 """The network-related facts and remedies in the explanation of a task, a service or a node (pure).
 
-This covers addresses, full networks, and the network problems that nodes report. Whether a node supports a network is a
-filter's verdict (verdicts.py).
+This covers addresses, full networks, ports that are not served, and the network problems that nodes report. Whether a
+node supports a network is a filter's verdict (verdicts.py).
 """
 
 from collections.abc import Iterable, Sequence
@@ -10,6 +10,7 @@ from typing import Final
 from msgspec import Struct
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.served_ports import lost_port_problem, port_problem
 from pyswarm.common.values.network_address import derive_ipv6
 from pyswarm.manager.allocator.hosts import NETWORK_FULL_REMEDY, no_address_message
 from pyswarm.manager.allocator.network_usage import networks_of, tasks_on
@@ -19,7 +20,7 @@ from pyswarm.manager.tasks.network_support import NetworkRequirement, stored_ids
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.objects import Attachment, Network, Node, Service, Task
 from pyswarm.proto.model.spec import TaskSpec
-from pyswarm.proto.model.states import PublishMode, TaskState
+from pyswarm.proto.model.states import PublishMode, TaskState, UpdateState
 
 PROBLEMS_MAX: Final = 10
 """How many problems are shown: a port that a firewall blocks is a problem on every node."""
@@ -54,6 +55,7 @@ def networks_of_task(snapshot: Snapshot, task: Task) -> Findings:
     node = snapshot.node(task.node_id) if is_concerned else None
     return (
         Findings(tuple(facts))
+        + _unserved_ports(snapshot.service(task.service_id), (task,))
         + _full(snapshot, template, (task,))
         + _network_problems([node] if node is not None else [])
     )
@@ -74,7 +76,10 @@ def networks_of_service(snapshot: Snapshot, service: Service, tasks: Sequence[Ta
     elif stored_ids(template.networks):
         nodes = map(snapshot.node, sorted({task.node_id for task in tasks if task.is_live}))
     return (
-        Findings(tuple(facts)) + _full(snapshot, template, tasks) + _network_problems(n for n in nodes if n is not None)
+        _unserved_ports(service, tasks)
+        + Findings(tuple(facts))
+        + _full(snapshot, template, tasks)
+        + _network_problems(n for n in nodes if n is not None)
     )
 
 
@@ -83,6 +88,22 @@ def networks_of_node(node: Node) -> Findings:
     has_reported = node.description.data_path is not None or node.description.runtime
     lacks = why_unsupported(node, NetworkRequirement.OVERLAY) if has_reported else ""
     return Findings((f"takes no tasks with networks: {lacks}",) if lacks else ()) + _network_problems([node])
+
+
+def _unserved_ports(service: Service | None, tasks: Sequence[Task]) -> Findings:
+    """Return why running tasks do not serve their ports; else why a new task was held, even if it was rolled back."""
+    if service is None:
+        return Findings()
+    if problem := port_problem(service, tasks):
+        return Findings((problem.message,), (problem.remedy,))
+    for task in reversed(tasks):
+        was_rolled_back = service.update_status.state is UpdateState.ROLLBACK_COMPLETED and (
+            task.spec_version == service.spec_version - 1
+        )
+        if (task.is_live or was_rolled_back) and (problem := lost_port_problem(service, task)):
+            what = "was rolled back" if was_rolled_back else "gets no connections"
+            return Findings((f"task {task.id} {what}: {problem.cause}",), (problem.remedy,))
+    return Findings()
 
 
 def _at(snapshot: Snapshot, network_id: str, address: str, word: str) -> str:

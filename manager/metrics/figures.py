@@ -9,6 +9,7 @@ from itertools import islice
 from operator import attrgetter
 from typing import Final
 
+from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.metrics.outcomes import Outcomes
 from pyswarm.manager.operations.services import service_counts
@@ -77,6 +78,8 @@ def _service_row(
     snapshot: Snapshot, service: Service, tasks_by_state: Mapping[str, int], outcomes: Outcomes
 ) -> pb.ServiceMetrics:
     counts, autoscale = service_counts(snapshot, service), service.spec.autoscale
+    has_ports = service.ports or service.spec.endpoint_spec.routes
+    problem = port_problem(service, snapshot.tasks_of_service(service.id)) if has_ports else None
     return pb.ServiceMetrics(
         id=service.id,
         name=service.spec.name,
@@ -89,4 +92,6 @@ def _service_row(
         is_update_paused=service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED),
         is_autoscale_at_max=None if autoscale is None else counts.desired >= autoscale.max_replicas,
         job_succeeded_at=outcomes.succeeded_at(service),
+        tasks_not_serving=problem.unserving if problem else 0,
+        port_problem=problem.text if problem else "",
     )

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from pyswarm.common.docker_api.cluster.task_json import task_error
+from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.scheduler.node_info import holds_resources
 from pyswarm.manager.store.snapshot import Snapshot
@@ -34,6 +35,8 @@ class TaskCounter:
         counts = self._count(service.id, tasks)
         outdated = [task for task in tasks if task.spec_version != service.spec_version]
         counts.up_to_date = counts.running - self._count(service.id, outdated).running
+        if problem := port_problem(service, tasks):
+            counts.not_serving, counts.port_problem = problem.unserving, problem.message
         return counts
 
     def of_node(self, node_id: str) -> pb.TaskCounts:

@@ -22,6 +22,7 @@ from pyswarm.cli.view.routes import (
     ROUTE_COLUMNS,
     RouteOverview,
     filter_routes,
+    port_warnings,
     remedy_lines,
     route_row,
 )
@@ -54,5 +55,4 @@ def list_routes(settings: Settings, filters: Sequence[str], format_: str, quiet:
     echo_list([route_row(report, now) for report in reports], ROUTE_COLUMNS, format_=format_, quiet=quiet, id_key="URL")
     if not (quiet or format_) and (remedies := remedy_lines(reports, now)):
         echo_stderr("\n".join(("", *remedies)))
-    if overview.proxy_problem:
-        echo_warnings([overview.proxy_problem])
+    echo_warnings(filter(None, (*port_warnings(reports), overview.proxy_problem)))

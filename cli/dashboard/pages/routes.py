@@ -91,7 +91,7 @@ def _routes(view: ClusterView, request: Request, overview: RouteOverview) -> h.N
         report
         for report in routes_of_stack(view, overview, request.stack)
         if ui.matches(request.query, route_url(report.route), report.service_name)
-        and (request.show != "problems" or route_status(report, view.now).is_problem)
+        and (request.show != "problems" or report.port_problem or route_status(report, view.now).is_problem)
     ]
     if not reports:
         return ui.no_matches(request, "routes")
@@ -103,11 +103,14 @@ def _row(report: RouteReport, now: float) -> h.Node:
     route, status = report.route, route_status(report, now)
     cells: list[h.Node] = [
         [route_link(route), h.span(".muted")[" exact"] if route.is_exact_path else None],
-        h.a(href=service_url(report.service_name))[f"{report.service_name}:{route.target_port}"],
+        [
+            h.a(href=service_url(report.service_name))[f"{report.service_name}:{route.target_port}"],
+            [" ", ui.badge(Status("bad", "Not serving"))] if report.port_problem else None,
+        ],
         ui.badge(status),
         _expiry(report.certificate, now),
         certificate_source(report),
-        ui.with_code(status.detail),
+        ui.with_code(" ".join(filter(None, (report.port_problem.replace("\n", ". "), status.detail)))),
     ]
     return ui.table_row(_COLUMNS, f"{route_url(route)} {route.is_exact_path}", cells)
 

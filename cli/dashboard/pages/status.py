@@ -41,6 +41,8 @@ def service_status(row: ServiceRow, tasks: TaskCounts) -> Status:
     shortage: Tone = "bad" if row.running == 0 < row.desired else "warn"
     if update.state in _PAUSES:
         return Status(shortage, _PAUSES[update.state], update.message)
+    if tasks.port_problem and update.state not in _UPDATES:
+        return Status("bad" if tasks.not_serving >= row.running else "warn", "Not serving", tasks.port_problem)
     if row.running < row.desired and tasks.problem:
         label = _UPDATES.get(update.state) or ("Degraded" if row.running else "Down")
         return Status(shortage, label, tasks.problem)
