@@ -58,10 +58,11 @@ class RoutesServicer:
 
 
 def _route_list(snapshot: Snapshot, rights: Rights, now: float) -> pb.ListRoutesResponse:
+    from pyswarm.manager.routes.certificates.sources import with_shared_certificates
     from pyswarm.manager.routes.certificates.status import certificate_status
     from pyswarm.manager.routes.status import proxy_problem
 
-    routes = [each for each in all_routes(snapshot) if rights.shows(each.service)]
+    routes = with_shared_certificates(snapshot, [each for each in all_routes(snapshot) if rights.shows(each.service)])
     response = pb.ListRoutesResponse(proxy_problem=rights.mask(proxy_problem(snapshot)) if routes else "")
     problems: dict[tuple[str, int], str] = {}
     for route, service in routes:
