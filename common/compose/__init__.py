@@ -1,4 +1,4 @@
-"""Parse Compose files (version 3, with `deploy:`) into service specs. Pure: text in, specs or a located error out.
+"""Parse Compose files into service specs. Pure: text in, specs or a located error out.
 
     document.py       a tree with source positions; loader/ builds it from YAML or JSON text
     interpolation.py  $VARIABLES; dot_env.py parses files with their values

@@ -10,11 +10,13 @@ from graphlib import CycleError, TopologicalSorter
 from msgspec.structs import replace
 
 from pyswarm.common.compose import document
+from pyswarm.common.compose.deploy import has_restart_setting
 from pyswarm.common.compose.document import Node, Scalar, Table
 from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import DEPENDENCY
 from pyswarm.common.compose.reader import Section, did_you_mean
-from pyswarm.proto.model.spec import Dependency, ServiceSpec
+from pyswarm.common.values.object_name import stack_service_name
+from pyswarm.proto.model.spec import Dependency, RestartPolicy, ServiceSpec
 from pyswarm.proto.model.states import RestartCondition, StartCondition
 
 KEY = "depends_on"
@@ -48,8 +50,7 @@ def dependencies_of(
 def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: Warnings) -> list[ServiceSpec]:
     """Return the specs without cyclic dependencies, which would keep the cycle from starting, and warn of them.
 
-    Also warns when a service is awaited until it completes but always restarts. `specs` are in the order of the
-    entries.
+    `specs` are in the order of the entries.
     """
     names = {spec.name: name for name, spec in zip(services.table.entries, specs, strict=True)}
     of_name = {spec.name: spec for spec in specs}
@@ -60,12 +61,25 @@ def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: Wa
         for name in cycle:
             others = tuple(each for each in of_name[name].depends_on if each.service not in cycle)
             of_name[name] = replace(of_name[name], depends_on=others)
-    for spec in of_name.values():
-        for each in spec.depends_on:
-            if each.condition is StartCondition.COMPLETED and _restarts_after_completion(of_name.get(each.service)):
-                awaited = services.section(names[each.service])
-                warnings.add(awaited.location, awaited.path, _RESTARTED)
     return [of_name[spec.name] for spec in specs]
+
+
+def with_awaited_running_once(services: Section, specs: Sequence[ServiceSpec], warnings: Warnings) -> list[ServiceSpec]:
+    """Give the services whose completion is awaited Compose's default, `restart: "no"`, in place of Swarm's.
+
+    Warns if the file itself asks to restart such a service. `specs` are in the order of the entries.
+    """
+    awaited = {each.service for spec in specs for each in spec.depends_on if each.condition is StartCondition.COMPLETED}
+    result = []
+    for key, spec in zip(services.table.entries, specs, strict=True):
+        service, task = services.section(key), spec.task_template
+        if spec.name in awaited and not spec.mode.is_job and task.restart_policy.condition is RestartCondition.ANY:
+            if has_restart_setting(service):
+                warnings.add(service.location, service.path, _RESTARTED)
+            else:
+                task = replace(task, restart_policy=RestartPolicy(condition=RestartCondition.NONE))
+        result.append(replace(spec, task_template=task))
+    return result
 
 
 def _find_cycle(specs: Iterable[ServiceSpec]) -> list[str]:
@@ -124,10 +138,6 @@ def _dependency(
         guess = did_you_mean(name, services)
         warnings.ignore(entry.location, entry.path, f"no such service: {name}. {guess}".rstrip())
         return None
-    return Dependency(f"{stack}_{name}", entry.choice("condition", _CONDITIONS, StartCondition.STARTED), is_optional)
-
-
-def _restarts_after_completion(spec: ServiceSpec | None) -> bool:
-    if spec is None or spec.mode.is_job:
-        return False
-    return spec.task_template.restart_policy.condition is RestartCondition.ANY
+    return Dependency(
+        stack_service_name(stack, name), entry.choice("condition", _CONDITIONS, StartCondition.STARTED), is_optional
+    )

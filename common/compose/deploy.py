@@ -1,10 +1,9 @@
 """The `deploy:` section of a service: mode, resources, restart, placement, update and rollback."""
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
+from pyswarm.common.compose.containers.limits import with_container_limits
 from pyswarm.common.compose.document import Scalar, Table, failure
 from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import (
@@ -23,6 +22,7 @@ from pyswarm.common.compose.known_keys import (
     UPDATE_CONFIG,
 )
 from pyswarm.common.compose.reader import Section
+from pyswarm.common.rules.platforms import parse_platforms
 from pyswarm.common.specs.autoscale import with_setting
 from pyswarm.common.specs.constraint import label_preferences, preference_warnings
 from pyswarm.common.values.units import whole_number
@@ -51,8 +51,6 @@ from pyswarm.proto.model.states import (
     UpdateOrder,
     VolumePolicy,
 )
-
-T = TypeVar("T")
 
 _MODES = {name: name for name in MODES}
 _CONDITIONS = {
@@ -103,11 +101,11 @@ def deployment_of(service: Section, warnings: Warnings) -> Deployment:
     deploy = service.section("deploy")
     deploy.check_keys(DEPLOY, warnings)
     return Deployment(
-        mode=_mode(deploy),
-        resources=resources_of(deploy, warnings),
+        mode=_mode(service, deploy),
+        resources=resources_of(deploy, service, warnings),
         restart_policy=_restart_policy(service, deploy, warnings),
-        endpoint_mode=_word(deploy, "endpoint_mode", {"vip": "vip", "dnsrr": "dnsrr"}, "vip"),
-        placement=_placement(deploy, warnings),
+        endpoint_mode=deploy.choice("endpoint_mode", {"vip": "vip", "dnsrr": "dnsrr"}, "vip"),
+        placement=_placement(service, deploy, warnings),
         update_config=_update_config(deploy, "update_config", warnings),
         rollback_config=_update_config(deploy, "rollback_config", warnings),
         move_config=_move_config(deploy, warnings),
@@ -118,21 +116,16 @@ def deployment_of(service: Section, warnings: Warnings) -> Deployment:
     )
 
 
-def _word(section: Section, key: str, choices: Mapping[str, T], default: T) -> T:
-    """Like `Section.choice`, for keys where Docker treats an empty text (an unset `${MODE}`) as the default."""
-    node = section.get(key)
-    return default if isinstance(node, Scalar) and not node.text else section.choice(key, choices, default)
-
-
-def _mode(deploy: Section) -> ServiceMode:
+def _mode(service: Section, deploy: Section) -> ServiceMode:
     # What runs by a schedule is a job.
-    mode = _word(deploy, "mode", _MODES, "replicated" if deploy.get("schedule") is None else "replicated-job")
-    replicas = deploy.get("replicas")
+    mode = deploy.choice("mode", _MODES, "replicated" if deploy.get("schedule") is None else "replicated-job")
+    owner, key = _replicas_key(service, deploy)
+    replicas = owner.get(key)
     if mode in ("global", "global-job") and replicas is not None:
         raise failure(
             replicas.location,
-            f"{deploy.name('replicas')} requires mode: replicated or replicated-job",
-            "A global service runs once on every node: remove replicas.",
+            f"{owner.name(key)} requires mode: replicated or replicated-job",
+            f"A global service runs once on every node: remove {key}.",
         )
     if mode != "replicated-job" and (concurrent := deploy.get("max_concurrent")) is not None:
         raise failure(
@@ -144,11 +137,21 @@ def _mode(deploy: Section) -> ServiceMode:
         return ServiceMode(global_mode=GlobalMode())
     if mode == "global-job":
         return ServiceMode(global_job=GlobalJob())
-    count = deploy.integer("replicas", 1)
+    count = owner.integer(key, 1)
     if mode == "replicated-job":
         at_once = deploy.integer("max_concurrent", count)
         return ServiceMode(replicated_job=ReplicatedJob(max_concurrent=at_once, total_completions=count))
     return ServiceMode(replicated=ReplicatedMode(replicas=count))
+
+
+def _replicas_key(service: Section, deploy: Section) -> tuple[Section, str]:
+    """Return where the number of replicas is written: in `deploy.replicas`, or in Compose's `scale`."""
+    if service.get("scale") is None:
+        return deploy, "replicas"
+    if deploy.integer("replicas", scale := service.integer("scale")) != scale:
+        message = f"{service.name('scale')} contradicts {deploy.name('replicas')}"
+        raise failure(service.table.keys["scale"], message, "Remove one of the two.")
+    return service, "scale"
 
 
 def _autoscale(deploy: Section, warnings: Warnings) -> Autoscale | None:
@@ -163,15 +166,16 @@ def _autoscale(deploy: Section, warnings: Warnings) -> Autoscale | None:
     return autoscale
 
 
-def resources_of(parent: Section, warnings: Warnings) -> ResourceRequirements:
-    """Parse the `resources` of `deploy` or of a companion. Raises InvalidStackFile."""
+def resources_of(parent: Section, container: Section, warnings: Warnings) -> ResourceRequirements:
+    """Parse the `resources` of `deploy` or of a companion, and the limits of `container`. Raises InvalidStackFile."""
     resources = parent.section("resources")
     resources.check_keys(RESOURCES, warnings)
     limits, reservations = resources.section("limits"), resources.section("reservations")
     limits.check_keys(LIMITS, warnings)
     reservations.check_keys(RESERVATIONS, warnings)
+    own_limits = Resources(limits.cpus("cpus"), limits.size("memory"), _pids_limit(limits))
     return ResourceRequirements(
-        limits=Resources(limits.cpus("cpus"), limits.size("memory"), _pids_limit(limits)),
+        limits=with_container_limits(own_limits, container, limits.path),
         reservations=Resources(
             reservations.cpus("cpus"),
             reservations.size("memory"),
@@ -182,7 +186,10 @@ def resources_of(parent: Section, warnings: Warnings) -> ResourceRequirements:
 
 
 def _pids_limit(limits: Section) -> int:
-    return limits.integer("pids") or (PIDS_MAX if limits.get("pids") is not None else 0)
+    """0 and -1 both mean no limit."""
+    if limits.get("pids") is None:
+        return 0
+    return max(limits.integer("pids", least=-1), 0) or PIDS_MAX
 
 
 def _generic_resources(reservations: Section, warnings: Warnings) -> tuple[GenericResource, ...]:
@@ -200,6 +207,10 @@ def _generic_resources(reservations: Section, warnings: Warnings) -> tuple[Gener
     return tuple(resources)
 
 
+def has_restart_setting(service: Section) -> bool:
+    return not service.is_blank("restart") or service.section("deploy").get("restart_policy") is not None
+
+
 def _restart_policy(service: Section, deploy: Section, warnings: Warnings) -> RestartPolicy:
     if deploy.get("restart_policy") is None:
         return _restart(service)
@@ -209,7 +220,7 @@ def _restart_policy(service: Section, deploy: Section, warnings: Warnings) -> Re
     policy.check_keys(RESTART_POLICY, warnings)
     default = RestartPolicy()
     return RestartPolicy(
-        condition=_word(policy, "condition", _CONDITIONS, default.condition),
+        condition=policy.choice("condition", _CONDITIONS, default.condition),
         delay_seconds=policy.duration("delay", default.delay_seconds),
         max_attempts=policy.integer("max_attempts", default.max_attempts),
         window_seconds=policy.duration("window", default.window_seconds),
@@ -219,9 +230,9 @@ def _restart_policy(service: Section, deploy: Section, warnings: Warnings) -> Re
 
 def _restart(service: Section) -> RestartPolicy:
     """Parse `restart`: `no`, `always`, `unless-stopped`, `on-failure` or `on-failure:3`."""
-    node = service.get("restart")
-    if node is None:
+    if service.is_blank("restart"):
         return RestartPolicy()
+    node = service.table.entries["restart"]
     text = node.text if isinstance(node, Scalar) else ""
     name, colon, count = text.partition(":")
     attempts = whole_number(count, most=MAX_ATTEMPTS) if colon else 0
@@ -230,7 +241,7 @@ def _restart(service: Section) -> RestartPolicy:
     return RestartPolicy(condition=_RESTARTS[name], max_attempts=attempts)
 
 
-def _placement(deploy: Section, warnings: Warnings) -> Placement:
+def _placement(service: Section, deploy: Section, warnings: Warnings) -> Placement:
     placement = deploy.section("placement")
     placement.check_keys(PLACEMENT, warnings)
     preferences = []
@@ -243,7 +254,7 @@ def _placement(deploy: Section, warnings: Warnings) -> Placement:
         for warning in preference_warnings(preferences[-1:]):
             warnings.add(preference.location, "", warning)
     return Placement(
-        constraints=placement.texts("constraints"),
+        constraints=(*placement.texts("constraints"), *_platform_constraints(service)),
         preferences=label_preferences(preferences),
         max_replicas=placement.integer("max_replicas_per_node"),
         affinities=placement.texts("affinities"),
@@ -252,11 +263,21 @@ def _placement(deploy: Section, warnings: Warnings) -> Placement:
     )
 
 
+def _platform_constraints(service: Section) -> tuple[str, ...]:
+    """Compose emulates another `platform` if it can. In a cluster, the service runs on the nodes that have it."""
+    if service.is_blank("platform"):
+        return ()
+    platforms = parse_platforms([service.text("platform")])
+    if not platforms:
+        raise service.type_error("platform", service.table.entries["platform"], "OS/ARCHITECTURE, such as linux/amd64")
+    return f"node.platform.os=={platforms[0].os}", f"node.platform.arch=={platforms[0].architecture}"
+
+
 def _update_config(deploy: Section, key: str, warnings: Warnings) -> UpdateConfig:
     config = deploy.section(key)
     config.check_keys(UPDATE_CONFIG, warnings)
     default = UpdateConfig()
-    action = _word(config, "failure_action", _ACTIONS, default.failure_action)
+    action = config.choice("failure_action", _ACTIONS, default.failure_action)
     if key == "rollback_config" and action is FailureAction.ROLLBACK:
         action = FailureAction.PAUSE
         predicate = "rollback is treated as pause, as in Docker: a rollback is never rolled back"

@@ -1,5 +1,9 @@
 """Parse a service's `ports`, in short and long syntax. The routes among them are in routes.py."""
 
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
 from pyswarm.common.compose.document import Node, Table, failure
 from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import PORT
@@ -11,6 +15,7 @@ from pyswarm.common.values.ports import (
     PORT_MAX,
     check_protocol,
     parse_short_port,
+    port_range,
     without_address,
 )
 from pyswarm.proto.errors import InvalidArgument
@@ -24,12 +29,14 @@ def ports_of(service: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
     """Return the service's published ports. Raises InvalidStackFile."""
     nodes = [node for node in service.items("ports") if not is_route(node)]
     entries = [(node, port) for node in nodes for port in _ports(service, node, warnings)]
-    return latest(entries, lambda p: (p.published_port, p.protocol) if p.published_port else None)
+    ports = latest(entries, lambda p: (p.published_port, p.protocol) if p.published_port else None)
+    # Files list a port twice for IPv4 and IPv6. Each entry without a published number gets a port of its own.
+    return tuple({port if port.published_port else index: port for index, port in enumerate(ports)}.values())
 
 
 def _ports(service: Section, node: Node, warnings: Warnings) -> tuple[PortConfig, ...]:
     if isinstance(node, Table):
-        return (_long_port(Section(node, service.name("ports")), warnings),)
+        return _long_ports(Section(node, service.name("ports")), warnings)
     address, text = without_address(service.text_of("ports", node))
     _check_address(node, service.name("ports"), address)
     try:
@@ -48,21 +55,29 @@ def _check_address(node: Node, path: str, address: str) -> None:
         )
 
 
-def _long_port(port: Section, warnings: Warnings) -> PortConfig:
+def _long_ports(port: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
     port.check_keys(PORT, warnings)
     try:
-        protocol = check_protocol(port.text("protocol", "tcp"))
+        protocol = check_protocol(port.text("protocol") or "tcp")
     except InvalidArgument as error:
         raise failure(port.location, f"{port.name('protocol')}: {error.message}", error.remedy) from error
     if (host_ip := port.get("host_ip")) is not None:
         _check_address(host_ip, port.path, port.text("host_ip"))
-    return PortConfig(
+    config = PortConfig(
         name=port.text("name"),
         protocol=protocol,
         target_port=_port_number(port, "target", least=1),
-        published_port=_port_number(port, "published", least=0),
         publish_mode=port.choice("mode", _PUBLISH_MODES, PublishMode.INGRESS),
     )
+    return tuple(replace(config, published_port=number) for number in _published_numbers(port))
+
+
+def _published_numbers(port: Section) -> Iterable[int]:
+    if port.is_blank("published"):
+        return (0,)
+    if "-" in port.text("published")[1:]:
+        return port.parsed("published", lambda text: port_range(text, text), range(0))
+    return (_port_number(port, "published", least=0),)
 
 
 def _port_number(port: Section, key: str, *, least: int) -> int:

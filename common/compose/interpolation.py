@@ -4,7 +4,7 @@
     ${NAME:-text}      text when unset or empty        ${NAME-text}   text when unset
     ${NAME:?why}       refused when unset or empty     ${NAME?why}    refused when unset
     ${NAME:+text}      text when set and not empty     ${NAME+text}   text when set; else nothing
-    $$                 a dollar sign
+    $$                 a dollar sign; so is one that begins no variable, as in `^a$` or `$(date)`
 
 Defaults may hold variables themselves. One with a dollar sign that begins no variable is meant as it is, as Docker
 takes it: `${HASH:-$2y$05$abc}`. Keys are left alone, as Docker leaves them.
@@ -60,6 +60,7 @@ class Interpolation:
         self._defaulted: list[tuple[str, FilePosition, str]] = []
         self._missing: list[InvalidStackFile] = []
         self._added_characters = 0
+        self._plain_dollars = 0
 
     def warn(self, unread: UnreadVariables, warnings: Warnings) -> None:
         """Add the warnings about the variables that were replaced so far."""
@@ -81,7 +82,12 @@ class Interpolation:
         if isinstance(node, Scalar):
             if "$" not in node.text:
                 return node
+            plain_dollars = self._plain_dollars
             parts, gaps = self._parts(node.text, node.location)
+            if gaps and self._plain_dollars > plain_dollars:
+                # Compose would cut `$abc` off a password hash such as `$2y$05$abc`.
+                message = f"invalid interpolation: a literal dollar sign beside the unset variable {self.unset[-1][0]}"
+                raise failure(node.location, message, _REMEDY)
             # A substituted value is text; the reader of the key converts it if it needs a number.
             return replace(node, text="".join(parts), is_plain=False, gaps=gaps)
         if isinstance(node, Sequence):
@@ -129,7 +135,8 @@ class Interpolation:
             return self._braced(text[start + 1 : end], location, depth), end + 1
         match = _NAME.match(text, start)
         if match is None:
-            raise failure(location, f"invalid interpolation: ${text[start : start + 10]}", _REMEDY)
+            self._plain_dollars += 1
+            return "$", start
         return self._value_or_warning(match[0], location), match.end()
 
     def _braced(self, expression: str, location: FilePosition, depth: int) -> str:

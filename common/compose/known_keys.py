@@ -1,4 +1,4 @@
-"""Every key of Compose version 3, and whether it is supported, ignored with a warning, or rejected.
+"""Every key of the Compose specification, and whether it is supported, ignored with a warning, or rejected.
 
 Nothing is ignored silently. The warnings are for keys that Docker's `stack deploy` ignores too, and whose loss removes
 no protection. Any other key that pyswarm cannot apply is rejected, because the service would differ from what was
@@ -48,11 +48,13 @@ _OF_A_CONTAINER = frozenset(
     | {"cap_add", "cap_drop", "security_opt", "privileged", "devices", "device_cgroup_rules", "gpus"}
     | {"ipc", "pid", "uts", "cgroup", "cgroup_parent", "cpu_shares", "cpuset", "cpu_quota", "cpu_period"}
     | {"cpu_rt_runtime", "cpu_rt_period", "mem_reservation", "mem_swappiness", "oom_kill_disable", "blkio_config"}
+    | {"cpus", "mem_limit", "memswap_limit", "pids_limit"}
 )
 _OF_A_TASK = frozenset(
     {"hostname", "domainname", "dns", "dns_opt", "dns_search", "extra_hosts", "sysctls", "shm_size", "logging"}
     | {"networks", "network_mode", "links", "ports", "stop_grace_period", "drain_delay", "restart", "depends_on"}
     | {"deploy", "fs_group", "main_container", "pre_start", "sidecars", "isolation", "credential_spec"}
+    | {"platform", "scale"}
 )
 
 SERVICE = KnownKeys(
@@ -66,28 +68,22 @@ SERVICE = KnownKeys(
         "expose": "every port is open to the services on the same network",
         "external_links": "services of two stacks find each other on an external network that both are on",
         "mac_address": _CLUSTER,
+        "pull_refresh_after": "each deploy looks up the tag",
     },
     refused={
         "annotations": "Use labels.",
         "apparmor": "Use security_opt: [apparmor=NAME].",
         "cpu_count": "Use deploy.resources.limits.cpus.",
         "cpu_percent": "Use deploy.resources.limits.cpus.",
-        "cpus": "Use deploy.resources.limits.cpus.",
         "extends": "Use a YAML anchor (&name, <<: *name) or a second file (-c A -c B).",
         "label_file": "Write the labels into the file, under labels.",
-        "mem_limit": "Use deploy.resources.limits.memory.",
-        "memswap_limit": "Use deploy.resources.limits.memory.",
         "models": _MODELS,
         "no_new_privileges": "Use security_opt: [no-new-privileges:true].",
-        "pids_limit": "Use deploy.resources.limits.pids.",
-        "platform": "Use deploy.placement.constraints: node.platform.arch==…",
         "post_start": "Run it at the start of the service's command.",
         "profiles": "Put such services into a separate file: -c A -c B.",
         "provider": "Only container services are supported.",
-        "pull_policy": "An image is pulled when the node lacks it.",
-        "pull_refresh_after": "An image is pulled when the node lacks it.",
+        "pull_policy": "Remove it: a deploy looks up the tag, and a node pulls the image that it lacks.",
         "runtime": "There is only one runtime; request GPUs with gpus: 1.",
-        "scale": "Use deploy.replicas.",
         "seccomp": "Use security_opt: [seccomp=FILE].",
         "storage_opt": _NOT_IMPLEMENTED,
         "use_api_socket": "Bind-mount the socket on the nodes that have one.",
@@ -95,7 +91,14 @@ SERVICE = KnownKeys(
         "volume_driver": "Name the driver with the volume, at the top of the file: `volumes: {NAME: {driver: local}}`.",
         "volumes_from": "Mount the same volume in both services.",
     },
-    harmless={"userns_mode": ("host",)},
+    harmless={
+        "cpu_count": ("0",),
+        "cpu_percent": ("0",),
+        "pull_policy": ("always", "daily", "if_not_present", "missing", "weekly"),
+        "runtime": ("runc",),
+        "use_api_socket": ("false",),
+        "userns_mode": ("host",),
+    },
 )
 
 SIDECAR = KnownKeys(
@@ -240,6 +243,7 @@ NETWORK_USE = KnownKeys(
         "mac_address": "Remove it: networks are routed, so no other container sees the MAC address.",
         "priority": _BY_NAME,
     },
+    harmless={"gw_priority": ("0",), "priority": ("0",)},
 )
 """A service's options for one of its networks."""
 

@@ -10,11 +10,10 @@ from msgspec.structs import replace
 from pyswarm.common.compose.containers.companions import companion_entries, map_container_tables
 from pyswarm.common.compose.containers.mounts import MountSources
 from pyswarm.common.compose.containers.variables import ReadText, with_files_read
-from pyswarm.common.compose.dependencies import without_cycles
+from pyswarm.common.compose.dependencies import with_awaited_running_once, without_cycles
 from pyswarm.common.compose.document import (
     FilePosition,
     Node,
-    Scalar,
     Table,
     failure,
     raise_together,
@@ -36,7 +35,7 @@ from pyswarm.common.specs.affinity import with_stack_name
 from pyswarm.common.validation.companions import companion_problems
 from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.common.validation.specs import service_problems
-from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
+from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name, stack_service_name
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.spec import ServiceSpec
@@ -91,8 +90,6 @@ def parse_stack(
     warnings = Warnings()
     interpolation = Interpolation(environment)
     documents = _documents(files, interpolation)
-    for document in documents:
-        _check_version(document)
     top = Section(reduce(merge_tables, documents), "")
     interpolation.warn(unread, warnings)
     try:
@@ -122,6 +119,7 @@ def _stack_of(
     top.check_keys(TOP, warnings)
     if not entries:
         raise failure(services.location, "no services", "Write `services:` with at least one service.")
+    _check_names(services, stack)
     secrets = declared_payloads(top, "secrets", stack=stack, environment=environment, warnings=warnings)
     configs = declared_payloads(top, "configs", stack=stack, environment=environment, warnings=warnings)
     volumes = volumes_of(top, stack=stack, warnings=warnings)
@@ -130,9 +128,9 @@ def _stack_of(
     names = services.table.entries.keys()
     context = StackContext(stack, environment, unread, secrets, configs, sources, read_text, names, networks.of_service)
     specs = [_service(services, name, context, warnings) for name in names]
-    in_order = tuple(without_cycles(services, specs, warnings))
+    specs = with_awaited_running_once(services, without_cycles(services, specs, warnings), warnings)
     return StackFile(
-        in_order,
+        tuple(specs),
         warnings.lines(),
         secrets.to_create,
         configs.to_create,
@@ -140,7 +138,7 @@ def _stack_of(
         networks.external,
         networks.is_implied,
         top.table,
-        frozenset(f"{stack}_{name}" for name in networks.on_default),
+        frozenset(stack_service_name(stack, name) for name in networks.on_default),
         networks.expected,
     )
 
@@ -201,17 +199,13 @@ def _interpolated(document: Table, interpolation: Interpolation) -> Table:
     return Table(entries, document.keys, document.location)
 
 
-def _check_version(document: Table) -> None:
-    version = document.entries.get("version")
-    if version is None:
-        return
-    text = version.text if isinstance(version, Scalar) else ""
-    if text != "3" and not text.startswith("3."):
-        raise failure(
-            version.location,
-            f'version "{text}" of the Compose format is not supported',
-            "Write 3.8, or leave version out.",
-        )
+def _check_names(services: Section, stack: str) -> None:
+    keys_by_name: dict[str, str] = {}
+    for key, location in services.table.keys.items():
+        name = stack_service_name(stack, key)
+        if (other := keys_by_name.setdefault(name, key)) != key:
+            message = f"{services.name(key)} and {services.name(other)} would both be named {name}"
+            raise failure(location, message, "Rename one of them: a dot in a service's name becomes an underscore.")
 
 
 def _service(services: Section, name: str, context: StackContext, warnings: Warnings) -> ServiceSpec:

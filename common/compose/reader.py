@@ -4,6 +4,7 @@ A `Section` is a mapping with the path that led to it, so that errors read `web.
 must be a whole number, not "many"`.
 """
 
+import re
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from difflib import get_close_matches
 from typing import TypeVar
@@ -19,7 +20,8 @@ T = TypeVar("T")
 
 TRUE = frozenset({"true", "yes", "on", "y"})
 FALSE = frozenset({"false", "no", "off", "n"})
-_BOOLEANS = frozenset({"true", "false"})
+_BOOLEANS = frozenset({"true", "True", "TRUE", "false", "False", "FALSE"})
+_WEEKS_AND_DAYS = re.compile(r"(?:([0-9]{1,4})w)?(?:([0-9]{1,4})d)?")
 _DIGITS_MAX = 18
 
 
@@ -63,6 +65,11 @@ class Section:
         node = self.table.entries.get(key)
         return None if node is None or (isinstance(node, Scalar) and node.is_null) else node
 
+    def is_blank(self, key: str) -> bool:
+        """Whether a key is absent, null or an empty text."""
+        node = self.get(key)
+        return node is None or (isinstance(node, Scalar) and not node.text)
+
     def type_error(self, key: str, node: Node, expected: str, remedy: str = "") -> InvalidStackFile:
         message = f"{self.name(key)} must be {expected}, not {describe(node)}"
         return failure(node.location, message, remedy or f"Set {key.rpartition('.')[2]} to {expected}.")
@@ -95,15 +102,15 @@ class Section:
         """Return a scalar's text. Booleans are refused, since `yes` and `true` are not the same text."""
         if not isinstance(node, Scalar) or node.is_null:
             raise self.type_error(key, node, "a string")
-        if node.is_plain and node.text.lower() in _BOOLEANS:
+        if is_boolean(node):
             raise self.type_error(key, node, "a string", f'Quote it if it is meant as a string: "{node.text}".')
         return node.text
 
     def choice(self, key: str, choices: Mapping[str, T], default: T) -> T:
-        """Return what `choices` has for the text under `key`."""
-        node = self.get(key)
-        if node is None:
+        """Return what `choices` has for the text under `key`. An empty text, as from `${MODE}`, is the default."""
+        if self.is_blank(key):
             return default
+        node = self.table.entries[key]
         if not isinstance(node, Scalar) or node.text not in choices:
             known = ", ".join(choices)
             guess = did_you_mean(node.text, choices) if isinstance(node, Scalar) else ""
@@ -144,7 +151,7 @@ class Section:
         return value
 
     def duration(self, key: str, default: float = 0.0) -> float:
-        return self.parsed(key, parse_duration, default)
+        return self.parsed(key, _seconds, default)
 
     def size(self, key: str) -> int:
         return self.parsed(key, parse_bytes, 0)
@@ -199,6 +206,8 @@ class Section:
         pairs = []
         for item in node.items:
             name, equals, value = self.text_of(key, item).partition("=")
+            if not name and not equals:
+                continue  # what `${DEBUG:+LEVEL=debug}` leaves
             if not name:
                 raise self.type_error(key, item, "NAME=value")
             pairs.append((name, value if equals else None, item.location))
@@ -207,7 +216,14 @@ class Section:
     def _pair_value(self, key: str, name: str, value: Node) -> str | None:
         if isinstance(value, Scalar) and value.is_null:
             return None
+        if isinstance(value, Scalar) and is_boolean(value):
+            return value.text.lower()
         return self.text_of(f"{key}.{name}", value)
+
+
+def is_boolean(scalar: Scalar) -> bool:
+    """Whether YAML 1.2, which Compose reads, takes a value for a boolean."""
+    return scalar.is_plain and scalar.text in _BOOLEANS
 
 
 def describe(node: Node) -> str:
@@ -228,6 +244,15 @@ def did_you_mean(word: str, known: Iterable[str]) -> str:
     if near:
         return f"Did you mean {near[0]}?"
     return f"Valid here: {', '.join(candidates)}." if len(candidates) <= 30 else "Remove it, or check its spelling."
+
+
+def _seconds(duration: str) -> float:
+    """Compose also knows weeks and days, as in `1w2d12h`."""
+    match = _WEEKS_AND_DAYS.match(duration)
+    if match is None or not match[0]:
+        return parse_duration(duration)
+    days = 7 * int(match[1] or 0) + int(match[2] or 0)
+    return parse_duration(f"{24 * days}h{duration[match.end() :]}")
 
 
 def _has_effect(node: Node, harmless: Container[str]) -> bool:

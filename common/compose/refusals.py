@@ -9,6 +9,7 @@ from pyswarm.common.compose.document import FilePosition, Node, Scalar, Sequence
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.compose.routes import is_route
 from pyswarm.common.specs.refusals import Refusal, parse_refusal
+from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import PermissionDenied
 
 _KEYS: Final[Mapping[str, tuple[str, ...]]] = {
@@ -59,7 +60,8 @@ def _located(line: str, document: Table, stack: str) -> str:
         return line
     for key, entry in section.entries.items():
         name = _at(entry, "name")
-        if refusal.name == (name[1].text if name and isinstance(name[1], Scalar) else f"{stack}_{key}"):
+        default = stack_service_name(stack, key) if refusal.kind == "service" else f"{stack}_{key}"
+        if refusal.name == (name[1].text if name and isinstance(name[1], Scalar) else default):
             position = _companion_position(entry, refusal, stack) or _position(entry, refusal, stack)
             return f"{position or section.keys[key]}: {line}"
     return line

@@ -55,7 +55,7 @@ def declared_payloads(
         name = entry.text("name") or external_name or (key if external else f"{stack}_{key}")
         names[key] = name
         if external:
-            _refuse_sources(entry, "is external")
+            _ignore_sources(entry, warnings)
         else:
             data = _stack_data(entry, name, stack, environment)
             to_create.append(replace(data, template_driver=entry.text("template_driver")))
@@ -69,10 +69,11 @@ def _external(entry: Section) -> tuple[bool, str]:
     return entry.flag("external"), ""
 
 
-def _refuse_sources(entry: Section, why: str) -> None:
+def _ignore_sources(entry: Section, warnings: Warnings) -> None:
+    """A later file often makes a secret external that the first one reads from a file."""
     for key in (*_SOURCES, "template_driver"):
-        if (node := entry.get(key)) is not None:
-            raise failure(node.location, f"{entry.path} {why} and has a {key}", f"Remove either {key} or external.")
+        if entry.get(key) is not None:
+            entry.ignore(key, "an external one keeps its stored content", warnings)
 
 
 def _stack_data(entry: Section, name: str, stack: str, environment: Mapping[str, str]) -> StackData:
@@ -137,9 +138,9 @@ def _use(
     default = FileTarget()
     target = FileTarget(
         name=use.text("target") or key,
-        uid=use.text("uid", default.uid),
-        gid=use.text("gid", default.gid),
-        mode=mode_of(use, default.mode),
+        uid=use.text("uid") or default.uid,
+        gid=use.text("gid") or default.gid,
+        mode=mode_of(use, default.mode, is_text_octal=True),
         in_place=use.choice("propagation", {"rolling": False, "in-place": True}, default.in_place),
         signal=use.text("signal"),
     )
@@ -157,14 +158,20 @@ def declared_name(path: str, what: PayloadKind, node: Node, key: str, declared: 
     return declared.names[key]
 
 
-def mode_of(use: Section, default: int) -> int:
+def is_octal_text(mode: Node) -> bool:
+    """Whether a mode is a string of octal digits, as in `"440"`. Compose reads that of a secret or config as octal."""
+    return isinstance(mode, Scalar) and not mode.is_plain and mode.text != "" and not mode.text.strip("01234567")
+
+
+def mode_of(use: Section, default: int, *, is_text_octal: bool = False) -> int:
     """Return a file mode. As in YAML 1.1 a leading 0 means octal; Docker's files are written so."""
     node = use.get("mode")
     if node is None:
         return default
     text = node.text.strip() if isinstance(node, Scalar) else ""
+    is_octal = text.startswith("0") or (is_text_octal and is_octal_text(node))
     try:
-        mode = int(text.lower().removeprefix("0o"), 8) if text.startswith("0") else int(text)
+        mode = int(text.lower().removeprefix("0o"), 8) if is_octal else int(text)
     except ValueError:
         mode = -1
     if not 0 <= mode <= 0o7777:

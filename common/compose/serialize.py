@@ -11,7 +11,8 @@ import yaml
 from pyswarm.common.compose.dependencies import CONDITIONS_KEY, has_conditions, names_alone
 from pyswarm.common.compose.document import Node, Scalar, Sequence, Table
 from pyswarm.common.compose.loader.comments import COMMANDS
-from pyswarm.common.compose.reader import FALSE, TRUE
+from pyswarm.common.compose.reader import FALSE, TRUE, is_boolean
+from pyswarm.common.compose.secrets_configs import is_octal_text
 from pyswarm.common.values.units import parse_bytes
 from pyswarm.proto.errors import InvalidArgument
 
@@ -19,11 +20,12 @@ _MAP, _LIST, _TEXT = (f"tag:yaml.org,2002:{name}" for name in ("map", "seq", "st
 _RESOLVER = yaml.resolver.Resolver()
 
 _SERVICE = "services.*"
+_FILE_MODES = frozenset(f"{_SERVICE}.{key}.*.mode" for key in ("configs", "secrets"))
 _NUMBERS_AND_FLAGS = frozenset(
     {f"{what}.*.external" for what in ("networks", "volumes", "secrets", "configs")}
     | {f"networks.*.{key}" for key in ("attachable", "internal")}
     | {f"{_SERVICE}.{key}" for key in ("init", "oom_score_adj", "privileged", "read_only", "stdin_open", "tty")}
-    | {f"{_SERVICE}.{key}.*.mode" for key in ("configs", "secrets")}
+    | _FILE_MODES
     | {f"{_SERVICE}.healthcheck.{key}" for key in ("disable", "retries")}
     | {f"{_SERVICE}.ports.*.{key}" for key in ("target", "published", "exact_path")}
     | {f"{_SERVICE}.ulimits.*{key}" for key in ("", ".hard", ".soft")}
@@ -39,6 +41,7 @@ _NUMBERS_AND_FLAGS = frozenset(
         f"{_SERVICE}.deploy.{key}"
         for key in ("replicas", "max_concurrent", "restart_policy.max_attempts", "placement.max_replicas_per_node")
     }
+    | {f"{_SERVICE}.{key}" for key in ("pids_limit", "scale")}
     | {f"{_SERVICE}.{key}" for key in ("fs_group", "expand_variables", "run_as_non_root", "networks.*.port_map.*")}
     | {f"{_SERVICE}.{key}" for key in ("per_replica", "inherit", "sidecar")}
     | {f"{_SERVICE}.volumes.*.{key}" for key in ("volume.create_subpath", "task.memory")}
@@ -111,8 +114,12 @@ def _entries(table: Table, path: str) -> Iterator[tuple[str, Node, str]]:
 
 
 def _typed(scalar: Scalar, path: str) -> str:
+    if _is_boolean_text(scalar, path):
+        return scalar.text.lower()
     if path not in _NUMBERS_AND_FLAGS or scalar.is_null:
         return scalar.text
+    if path in _FILE_MODES and is_octal_text(scalar):
+        return f"0{scalar.text.removeprefix('0')}"
     if path.endswith("tmpfs.size"):
         try:
             return str(parse_bytes(scalar.text))
@@ -122,11 +129,21 @@ def _typed(scalar: Scalar, path: str) -> str:
     return "true" if flag in TRUE else "false" if flag in FALSE else scalar.text
 
 
+def _is_boolean_text(scalar: Scalar, path: str) -> bool:
+    """Whether a variable, label or option is written as a boolean, which Compose takes for text and Docker refuses."""
+    return (
+        is_boolean(scalar)
+        and not path.startswith("x.")
+        and any(part in _OF_ANY_TYPE for part in path.split("."))
+        and path not in _NUMBERS_AND_FLAGS
+    )
+
+
 def _is_plain(scalar: Scalar, path: str) -> bool:
     if path in _NUMBERS_AND_FLAGS:
         return "$" not in scalar.text
     is_free = not path.startswith("services.") or any(part in _OF_ANY_TYPE for part in path.split("."))
-    return scalar.is_plain and (is_free or scalar.is_null)
+    return scalar.is_plain and (is_free or scalar.is_null) and not _is_boolean_text(scalar, path)
 
 
 def _scalar(text: str, *, is_plain: bool) -> yaml.ScalarNode:

@@ -14,11 +14,13 @@ from pyswarm.common.compose.document import failure
 from pyswarm.common.compose.endpoints import ports_of
 from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import CREDENTIAL_SPEC, LOGGING, SERVICE
+from pyswarm.common.compose.networks import texts_by_name
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.compose.routes import routes_of
 from pyswarm.common.rules.update_order import with_default_order
 from pyswarm.common.rules.windows import credential_spec_of, parse_isolation
 from pyswarm.common.specs.gpu_reservations import with_gpus_reserved
+from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.spec import ContainerSpec, EndpointSpec, LogDriver, ServiceSpec, TaskSpec
@@ -55,7 +57,7 @@ def service_of(service: Section, name: str, context: StackContext, warnings: War
         networks=context.networks[name],
     )
     spec = ServiceSpec(
-        name=f"{context.stack}_{name}",
+        name=stack_service_name(context.stack, name),
         labels=labels,
         task_template=with_gpus_reserved(with_labels_filled_in(task, labels, service, warnings)),
         mode=deployment.mode,
@@ -87,7 +89,7 @@ def _main_container(service: Section, context: StackContext, warnings: Warnings)
         drain_delay_seconds=service.duration("drain_delay"),
         dns_servers=one_or_many(service, "dns"),
         dns_search=one_or_many(service, "dns_search"),
-        dns_options=service.texts("dns_opt"),
+        dns_options=one_or_many(service, "dns_opt"),
         extra_hosts=hosts_of(service),
         sysctls=sysctls_of(service),
         isolation=parse_isolation(service.text("isolation")),
@@ -117,9 +119,4 @@ def _log_driver(service: Section, warnings: Warnings) -> LogDriver:
     """Parse `logging:`. Spec validation checks the driver and its options. Raises InvalidStackFile."""
     section = service.section("logging")
     section.check_keys(LOGGING, warnings)
-    options = {}
-    for name, value, location in section.pairs("options"):
-        if value is None:
-            raise failure(location, f"{section.name('options')}.{name} has no value", "Write NAME: VALUE.")
-        options[name] = value
-    return LogDriver(name=section.text("driver"), options=options)
+    return LogDriver(name=section.text("driver"), options=texts_by_name(section, "options"))

@@ -23,6 +23,7 @@ from pyswarm.common.compose.networks import (
     texts_by_name,
 )
 from pyswarm.common.compose.reader import Section, did_you_mean
+from pyswarm.common.specs.replica_alias import without_condition
 from pyswarm.common.validation.network_attachments import alias_problems
 from pyswarm.common.values.ports import PORT_MAX
 from pyswarm.common.values.units import whole_number
@@ -196,7 +197,7 @@ def _uses(
         ready_aliases = tuple(dict.fromkeys((*before.ready_aliases, *use.texts("ready_aliases"))))
         task_aliases = tuple(dict.fromkeys((*before.task_aliases, *use.texts("task_aliases"))))
         # A headless Kubernetes Service often has its workload's name, which must not also lead to the virtual IP.
-        is_name_taken = name in ready_aliases or name in task_aliases
+        is_name_taken = name in ready_aliases or name in map(without_condition, task_aliases)
         uses[network] = replace(
             _with_aliases(before, *use.texts("aliases"), *(() if is_name_taken else (name,))),
             options=options,

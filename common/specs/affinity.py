@@ -13,6 +13,7 @@ from typing import Final
 from msgspec import Struct
 
 from pyswarm.common.specs.constraint import parse_preference
+from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import InvalidArgument
 
 _LABEL_PREFIX: Final = "service.labels."
@@ -58,4 +59,4 @@ def with_stack_name(text: str, *, stack: str, services: Collection[str]) -> str:
         return text
     rule, at, domain = text.partition("@")
     operator = "==" if affinity.is_near else "!="
-    return f"{rule.partition(operator)[0]}{operator}{stack}_{affinity.value}{at}{domain}"
+    return f"{rule.partition(operator)[0]}{operator}{stack_service_name(stack, affinity.value)}{at}{domain}"

@@ -25,9 +25,8 @@ from pyswarm.proto.model.confinement import OF_THE_NODE
 from pyswarm.proto.model.spec import ContainerSpec, Mount, VolumeSpec
 from pyswarm.proto.model.states import MountType
 
-_HOSTNAME = re.compile(
-    r"(?=.{1,253}$)[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?(?:\.[A-Za-z0-9][A-Za-z0-9-]{0,62}+)*"
-)
+_HOSTNAME = re.compile(r"(?=.{1,253}$)\w(?:[\w-]{0,61}\w)?(?:\.\w[\w-]{0,62}+)*", re.ASCII)
+"""Unlike RFC 1123, Docker allows underscores."""
 
 
 def container_problems(spec: ContainerSpec) -> Iterator[Problem]:
@@ -47,7 +46,9 @@ def container_problems(spec: ContainerSpec) -> Iterator[Problem]:
         yield Problem(f"working directory {spec.dir!r} is relative", "Use an absolute path as the working directory.")
     yield from _placeholder_problems(spec)
     if spec.hostname and not has_placeholder(spec.hostname) and not _HOSTNAME.fullmatch(spec.hostname):
-        yield Problem(f"invalid hostname {spec.hostname!r}", "Use letters, digits and dashes, with dots between names.")
+        yield Problem(
+            f"invalid hostname {spec.hostname!r}", "Use letters, digits, `-` and `_`, with dots between names."
+        )
     if spec.stop_signal and not is_signal(spec.stop_signal):
         yield Problem(
             f"stop signal {spec.stop_signal!r} is unknown", "Name a signal (SIGTERM) or give its number (15)."
@@ -60,7 +61,7 @@ def container_problems(spec: ContainerSpec) -> Iterator[Problem]:
         if not key:
             yield Problem("a container label has no name", "Name every label.")
     if spec.domainname and not _HOSTNAME.fullmatch(spec.domainname):
-        yield Problem(f"invalid domain name {spec.domainname!r}", "Use at most 253 letters, digits, dashes and dots.")
+        yield Problem(f"invalid domain name {spec.domainname!r}", "Use at most 253 letters, digits, `-`, `_` and dots.")
     if spec.confinement is not None:
         yield from confinement_problems(spec.confinement)
         if spec.hostname and spec.confinement.uts_namespace == OF_THE_NODE:

@@ -9,5 +9,13 @@ NAME_REMEDY: Final = "Use letters, digits, dashes and underscores, with a letter
 _NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]*[a-zA-Z0-9])?")
 
 
+def stack_service_name(stack: str, key: str) -> str:
+    """Return the name of the service that a stack file calls `key`.
+
+    A dot becomes an underscore, since dots separate the service, the slot and the ID in a task's name.
+    """
+    return f"{stack}_{key.replace('.', '_')}"
+
+
 def is_object_name(text: str) -> bool:
     return len(text) <= NAME_CHARACTERS_MAX and _NAME.fullmatch(text) is not None

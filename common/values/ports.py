@@ -11,7 +11,7 @@ from pyswarm.proto.model.spec import PortConfig
 from pyswarm.proto.model.states import PublishMode
 
 _SHORT = re.compile(
-    r"(?:(?P<published>[0-9]{1,5}(?:-[0-9]{1,5})?)?:)?(?P<target>[0-9]{1,5}(?:-[0-9]{1,5})?)(?:/(?P<protocol>[a-z]+))?",
+    r"(?:(?P<published>[0-9]{1,5}(?:-[0-9]{1,5})?)?:)?(?P<target>[0-9]{1,5}(?:-[0-9]{1,5})?)(?:/(?P<protocol>[a-z]*))?",
     re.IGNORECASE | re.ASCII,
 )
 _WITH_ADDRESS = re.compile(
@@ -44,9 +44,9 @@ def parse_short_port(text: str) -> tuple[PortConfig, ...]:
         raise InvalidArgument(f'"{text}" is not a port', remedy=_REMEDY + hint)
     protocol = check_protocol(match["protocol"] or "tcp")
     targets = port_range(match["target"], text)
-    published = port_range(match["published"], text) if match["published"] else range(1)
-    if match["published"] is None:
+    if match["published"] in (None, "0"):
         return tuple(PortConfig(protocol=protocol, target_port=target) for target in targets)
+    published = port_range(match["published"], text)
     if len(targets) == 1:
         targets = range(targets[0], targets[0] + 1)
         return tuple(PortConfig(protocol=protocol, target_port=targets[0], published_port=p) for p in published)

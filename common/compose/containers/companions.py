@@ -96,7 +96,7 @@ def _sidecar(entry: CompanionEntry, context: ContainerContext, warnings: Warning
     if not section.text("image"):
         raise failure(entry.location, f"{section.path} has no image", "Write image: NAME[:TAG].")
     container = container_of(section, section.section("resources"), context, warnings)
-    return Companion(entry.name, CompanionKind.SIDECAR, container, resources_of(section, warnings))
+    return Companion(entry.name, CompanionKind.SIDECAR, container, resources_of(section, section, warnings))
 
 
 def _step(
@@ -121,7 +121,7 @@ def _step(
     if step.flag("inherit", default=True):
         container = _inheriting(container, main, step, warnings)
     container = replace(container, image=container.image or main.image)
-    return Companion(entry.name, kind, container, resources_of(step, warnings), blocks_start=is_sidecar)
+    return Companion(entry.name, kind, container, resources_of(step, step, warnings), blocks_start=is_sidecar)
 
 
 def _inheriting(own: ContainerSpec, main: ContainerSpec, step: Section, warnings: Warnings) -> ContainerSpec:

@@ -9,6 +9,7 @@ from pyswarm.common.compose.containers.host_settings import ulimits_of
 from pyswarm.common.compose.containers.mounts import MountSources, mounts_of
 from pyswarm.common.compose.containers.privileges import with_privileges
 from pyswarm.common.compose.containers.variables import ReadText, secret_variables_of, variables_of
+from pyswarm.common.compose.document import failure
 from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.interpolation import UnreadVariables
 from pyswarm.common.compose.networks import texts_by_name
@@ -37,10 +38,11 @@ class ContainerContext(Struct, frozen=True):
 
 def container_of(section: Section, resources: Section, context: ContainerContext, warnings: Warnings) -> ContainerSpec:
     """Return the container in `section`; `resources` may request its devices. Raises InvalidStackFile."""
+    command, args = _command_line(section, warnings)
     container = ContainerSpec(
         image=section.text("image"),
-        command=section.words("entrypoint"),
-        args=section.words("command"),
+        command=command,
+        args=args,
         env=variables_of(section, context.environment, context.unread, context.read_text, warnings),
         expand_variables=section.flag("expand_variables"),
         dir=section.text("working_dir"),
@@ -68,6 +70,23 @@ def container_of(section: Section, resources: Section, context: ContainerContext
         ulimits=ulimits_of(section, warnings),
     )
     return with_privileges(container, section, resources, context.read_text, warnings)
+
+
+def _command_line(section: Section, warnings: Warnings) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the entrypoint and its arguments.
+
+    An empty `entrypoint` removes the image's. A spec cannot say that, but running the command as the entrypoint is
+    the same.
+    """
+    entrypoint, command = section.words("entrypoint"), section.words("command")
+    if section.get("entrypoint") is None or entrypoint not in ((), ("",)):
+        return entrypoint, command
+    if entrypoint and not command:
+        message = f"{section.name('entrypoint')} is empty and there is no command, so there is nothing to run"
+        raise failure(section.table.keys["entrypoint"], message, "Add command: with the program to run.")
+    if not command:
+        section.ignore("entrypoint", "an empty one needs a command, or the image's entrypoint still runs", warnings)
+    return command, ()
 
 
 def labels_of(section: Section, stack: str) -> dict[str, str]:

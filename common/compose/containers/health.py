@@ -14,12 +14,6 @@ def check_of(service: Section, key: str, warnings: Warnings) -> HealthConfig:
     section.check_keys(HEALTHCHECK, warnings)
     test = _test(section)
     if section.flag("disable"):
-        if len(section.table.entries) > 1:
-            raise failure(
-                section.location,
-                f"{section.path} cannot combine disable: true with other keys",
-                "Remove disable, or the other keys.",
-            )
         return HealthConfig(test=("NONE",))
     return HealthConfig(
         test=test,
@@ -52,7 +46,7 @@ def _test(section: Section) -> tuple[str, ...]:
     if isinstance(node, Scalar):
         return ("CMD-SHELL", section.text("test"))
     test = section.texts("test")
-    if not test or test[0] not in KINDS:
+    if test and test[0] not in KINDS:
         raise section.type_error("test", node, f"a string, or a list that begins with {', '.join(KINDS)}")
     return test
 
@@ -60,7 +54,7 @@ def _test(section: Section) -> tuple[str, ...]:
 def pre_stop_of(service: Section, warnings: Warnings) -> tuple[str, ...]:
     """Return the command of the one hook under `pre_stop`. Raises InvalidStackFile."""
     node = service.get("pre_stop")
-    if node is None:
+    if node is None or (isinstance(node, Sequence) and not node.items):
         return ()
     if not isinstance(node, Sequence) or len(node.items) != 1 or not isinstance(node.items[0], Table):
         raise service.type_error("pre_stop", node, "a list of one hook", "Write - command: ….")

@@ -9,16 +9,16 @@ from pyswarm.proto.model.spec import Ulimit
 
 
 def one_or_many(service: Section, key: str) -> tuple[str, ...]:
-    """Return the texts under `key`: a list, or one alone."""
-    node = service.get(key)
-    return service.texts(key) if node is None or isinstance(node, Sequence) else (service.text(key),)
+    """Return the texts under `key`, a list or one alone, without the empty ones that unset variables leave."""
+    return tuple(filter(None, service.texts(key) if isinstance(service.get(key), Sequence) else (service.text(key),)))
 
 
 def hosts_of(service: Section) -> tuple[str, ...]:
     """Return `NAME:ADDRESS` entries, written so, with `=`, or as a mapping. Raises InvalidStackFile."""
     node = service.get("extra_hosts")
     if isinstance(node, Table):
-        return tuple(f"{name}:{address or ''}" for name, address, _ in service.pairs("extra_hosts"))
+        hosts = service.section("extra_hosts")
+        return tuple(f"{name}:{address}" for name in node.entries for address in one_or_many(hosts, name) or ("",))
     return tuple(map(parse_host, service.texts("extra_hosts")))
 
 

@@ -60,7 +60,14 @@ def mounts_of(service: Section, sources: MountSources, warnings: Warnings) -> tu
         entries += [
             (tmpfs, _tmpfs(tmpfs.location, service.name("tmpfs"), text)) for text in one_or_many(service, "tmpfs")
         ]
-    return latest(entries, lambda mount: mount.target)
+    mounts = latest(entries, lambda mount: mount.target)
+    # An exact repetition is harmless. Two different mounts at one target are left for validation to refuse.
+    first_at = {mount.target: index for index, mount in reversed(list(enumerate(mounts)))}
+    return tuple(
+        mount
+        for index, mount in enumerate(mounts)
+        if (first := first_at[mount.target]) == index or mounts[first] != mount
+    )
 
 
 def _tmpfs(location: FilePosition, path: str, text: str) -> Mount:
@@ -88,7 +95,7 @@ def _mount(service: Section, node: Node, sources: MountSources, warnings: Warnin
 
 def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mount:
     mount.check_keys(MOUNT, warnings)
-    if mount.get("type") is None:
+    if mount.is_blank("type"):
         raise failure(mount.location, f"{mount.path} has no type", "Write type: volume, bind, tmpfs or task.")
     mount_type = mount.choice("type", _TYPES, MountType.BIND)
     source, target, source_node = mount.text("source"), mount.text("target"), mount.get("source")

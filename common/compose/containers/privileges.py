@@ -166,6 +166,7 @@ def _tuning(service: Section, tuning: Tuning, warnings: Warnings) -> Tuning:
             entry.check_keys(BLKIO_RATE, warnings)
             rate = entry.size("rate") if key.endswith("bps") else entry.integer("rate")
             limits.append(replace(DeviceLimits(entry.text("path")), **{member: rate}))
+    swappiness = service.integer("mem_swappiness", -1, least=-1)
     return replace(
         tuning,
         cpu_shares=service.integer("cpu_shares"),
@@ -175,7 +176,7 @@ def _tuning(service: Section, tuning: Tuning, warnings: Warnings) -> Tuning:
         cpu_realtime_period_us=_microseconds(service, "cpu_rt_period"),
         cpuset_cpus=service.text("cpuset"),
         memory_reservation_bytes=service.size("mem_reservation"),
-        swappiness="" if service.get("mem_swappiness") is None else str(service.integer("mem_swappiness")),
+        swappiness="" if swappiness == -1 else str(swappiness),
         oom_kill_disable=service.flag("oom_kill_disable"),
         blkio_weight=blkio.integer("weight"),
         device_limits=merged_limits(limits),

@@ -8,7 +8,7 @@ import yaml
 from pyswarm.common.compose import StackFile, merged_text, parse_stack
 from pyswarm.proto.errors import InvalidStackFile
 from pyswarm.proto.model.spec import Dependency
-from pyswarm.proto.model.states import StartCondition
+from pyswarm.proto.model.states import RestartCondition, StartCondition
 
 OTHERS = "  db: {image: db}\n  first: {image: first, deploy: {mode: replicated-job}}\n"
 
@@ -19,6 +19,11 @@ def parsed(*texts: str) -> StackFile:
 
 def web(depends_on: str) -> str:
     return f"services:\n  web: {{image: web, depends_on: {depends_on}}}\n{OTHERS}"
+
+
+def awaiting_step(keys: str) -> str:
+    depends_on = "{step: {condition: service_completed_successfully}}"
+    return f"services:\n  web: {{image: web, depends_on: {depends_on}}}\n  step: {{image: step, {keys}}}\n"
 
 
 def of_web(found: StackFile) -> tuple[Dependency, ...]:
@@ -98,9 +103,10 @@ def test_a_dependency_cycle_is_reported_in_order() -> None:
     assert [len(spec.depends_on) for spec in found.services] == [0, 0, 0, 1], "who only waits for the circle still does"
 
 
-def test_a_dependency_that_restarts_after_completion_causes_a_warning() -> None:
-    (warning,) = parsed(web("{db: {condition: service_completed_successfully}}")).warnings
-    assert warning.startswith("f0:3:7: services.db is restarted whenever it completes")
+@pytest.mark.parametrize("keys", ["restart: always", "deploy: {restart_policy: {delay: 1s}}"])
+def test_a_dependency_that_restarts_after_completion_causes_a_warning(keys: str) -> None:
+    (warning,) = parsed(awaiting_step(keys)).warnings
+    assert warning.startswith("f0:3:9: services.step is restarted whenever it completes")
 
 
 def test_restart_on_a_dependency_causes_a_warning() -> None:
@@ -117,3 +123,22 @@ def test_the_merged_file_has_a_list_for_docker_and_keeps_the_conditions() -> Non
     assert service["x-depends-on"]["db"] == {"condition": "service_healthy", "required": False}
     assert parsed(made).services == parsed(text).services
     assert "x-depends-on" not in merged_text([("f0", web("[db]"))], environment={})
+
+
+@pytest.mark.parametrize(
+    ("keys", "condition"),
+    [
+        ("", RestartCondition.NONE),
+        ("restart: ''", RestartCondition.NONE),
+        ("deploy: {replicas: 2}", RestartCondition.NONE),
+        ("restart: on-failure", RestartCondition.ON_FAILURE),
+        ("deploy: {mode: replicated-job}", RestartCondition.ANY),
+    ],
+)
+def test_a_service_that_is_awaited_until_it_completes_is_not_restarted_by_default(
+    keys: str, condition: RestartCondition
+) -> None:
+    stack = parsed(awaiting_step(keys))
+    assert [spec.task_template.restart_policy.condition for spec in stack.services] == [RestartCondition.ANY, condition]
+    assert stack.warnings == ()
+    assert parsed(merged_text([("f0", awaiting_step(keys))], environment={})).services == stack.services

@@ -60,10 +60,11 @@ CARRIED_OUT = {
     "working_dir": "/srv",
     "credential_spec": "{file: web.json}",
     "isolation": "hyperv",
+    "mem_limit": "64m",
 }
 IGNORED = ("build", "cgroupns_mode", "container_name", "expose", "external_links", "mac_address")
 REFUSED = (
-    *("extends", "mem_limit", "memswap_limit", "userns_mode"),
+    *("extends", "userns_mode"),
     *("volume_driver", "volumes_from", "apparmor", "seccomp", "no_new_privileges"),
 )
 DEPLOY_CARRIED_OUT = {
@@ -83,7 +84,7 @@ OF_THE_SPECIFICATION = {
     *("cpu_rt_runtime", "cpus", "develop", "device_cgroup_rules", "dns_opt", "gpus", "group_add", "label_file"),
     *("mem_reservation", "mem_swappiness", "models", "oom_kill_disable", "pids_limit", "platform", "post_start"),
     *("pre_stop", "profiles", "provider", "pull_policy", "pull_refresh_after", "runtime", "scale", "storage_opt"),
-    *("use_api_socket", "uts", "pre_start"),
+    *("memswap_limit", "use_api_socket", "uts", "pre_start"),
 }
 """What Docker Compose knows and `docker stack deploy` does not: it is called by its name, too."""
 

@@ -8,7 +8,16 @@ from pyswarm.proto.errors import InvalidStackFile
 BRIDGE = "com.docker.network.bridge."
 HARMLESS_IF_IGNORED = {
     *("app_protocol", "attach", "build", "cgroupns_mode", "consistency", "container_name", "develop", "expose"),
-    *("external_links", "ipv4_address", "ipv6_address", "mac_address", "name", "restart", "selinux"),
+    *(
+        "external_links",
+        "ipv4_address",
+        "ipv6_address",
+        "mac_address",
+        "name",
+        "pull_refresh_after",
+        "restart",
+        "selinux",
+    ),
 }
 
 

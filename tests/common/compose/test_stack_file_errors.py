@@ -42,7 +42,6 @@ def in_service(body: str) -> str:
         pytest.param("services: 1\n", "1:11", 'services must be a mapping, not "1"', id="services"),
         pytest.param("services: {}\n", "1:11", "no services", id="no services"),
         pytest.param("version: '3'\n", "1:1", "no services", id="only version"),
-        pytest.param("version: 2.4\nservices: {a: {image: b}}\n", "1:10", 'version "2.4"', id="version 2"),
         pytest.param("servces: {}\n", "1:1", "unknown key servces", id="unknown at the top"),
         pytest.param(
             "services: {a: {image: b}}\nsecrets: {x: {}}\n",
@@ -55,12 +54,6 @@ def in_service(body: str) -> str:
             "2:14",
             "configs.x has both file and content",
             id="two sources",
-        ),
-        pytest.param(
-            "services: {a: {image: b}}\nsecrets: {x: {external: true, file: a}}\n",
-            "2:37",
-            "secrets.x is external and has a file",
-            id="external with a file",
         ),
         pytest.param(
             "services: {a: {image: b, secrets: [y]}}\nsecrets: {x: {file: a}}\n",
@@ -111,7 +104,6 @@ def test_an_invalid_stack_file_is_rejected(text: str, place: str, message: str) 
         ("imagee: x", "4:5", "unknown key services.web.imagee"),
         ("profiles: [a]", "4:5", "services.web.profiles is not supported"),
         ("extends: {service: x}", "4:5", "services.web.extends is not supported"),
-        ("mem_limit: 5m", "4:5", "services.web.mem_limit is not supported"),
         ("hostname: true", "4:15", 'services.web.hostname must be a string, not "true"'),
         ("hostname: [a]", "4:15", "services.web.hostname must be a string, not a list"),
         ("read_only: maybe", "4:16", 'services.web.read_only must be true or false, not "maybe"'),
@@ -119,7 +111,6 @@ def test_an_invalid_stack_file_is_rejected(text: str, place: str, message: str) 
         ("command: {a: b}", "4:14", "services.web.command must be a list or a string, not a mapping"),
         ("environment: a", "4:18", "services.web.environment must be a mapping or a list"),
         ("environment: ['=x']", "4:19", "services.web.environment must be NAME=value"),
-        ("environment: {A: true}", "4:22", 'services.web.environment.A must be a string, not "true"'),
         ("environment: {A: [x]}", "4:22", "services.web.environment.A must be a string, not a list"),
         ("stop_grace_period: 5", "4:24", 'services.web.stop_grace_period: "5" is not a duration'),
         ("ports: 80", "4:12", 'services.web.ports must be a list, not "80"'),
@@ -189,7 +180,7 @@ def test_a_service_error_is_reported_with_its_location(body: str, place: str, me
         ("deploy: {replica: 1}", "Did you mean replicas?"),
         ("ports: [{target: 80, mode: hst}]", "Did you mean host?"),
         ("hostname: true", 'Quote it if it is meant as a string: "true".'),
-        ("mem_limit: 5m", "Use deploy.resources.limits.memory."),
+        ("cpu_count: 2", "Use deploy.resources.limits.cpus."),
     ],
 )
 def test_the_remedy_shows_what_to_write_instead(body: str, remedy: str) -> None:
@@ -216,7 +207,7 @@ def test_stray_characters_from_copy_and_paste_are_named(text: str, remedy: str) 
         ("${A", "has no closing brace"),
         ("${A:x}", "invalid interpolation: ${A:x}"),
         ("${}", "invalid interpolation: ${}"),
-        ("$1", "invalid interpolation: $1"),
+        ("$1$B", "a literal dollar sign beside the unset variable B"),
         ("${A:-${B?deep}}", "required variable B is not set: deep"),
     ],
 )
@@ -370,7 +361,7 @@ def test_all_unsupported_keys_are_reported_at_once() -> None:
   web:
     image: web:1
     profiles: [a]
-    scale: 2
+    runtime: 2
   db:
     image: db:1
     profiles: [a]
@@ -380,13 +371,13 @@ include: [a]
     assert error.message.splitlines() == [
         "web.yaml:9:1: include is not supported",
         "web.yaml:4:5: services.web.profiles is not supported",
-        "web.yaml:5:5: services.web.scale is not supported",
+        "web.yaml:5:5: services.web.runtime is not supported",
         "web.yaml:8:5: services.db.profiles is not supported",
     ]
     assert error.remedy.splitlines() == [
         "Give every file on the command line: -c A -c B.",
         "Put such services into a separate file: -c A -c B.",
-        "Use deploy.replicas.",
+        "There is only one runtime; request GPUs with gpus: 1.",
     ]
 
 

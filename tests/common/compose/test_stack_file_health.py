@@ -64,7 +64,6 @@ def test_a_hook_with_an_empty_command_is_ignored_with_a_warning(command: str):
             ("healthcheck:", "  test: [curl, localhost]"),
             "must be a string, or a list that begins with",
         ),
-        (("healthcheck:", "  test: ok", "  disable: true"), "cannot combine disable: true with other keys"),
         (("healthcheck:", "  tset: ok"), r"unknown key services\.web\.healthcheck\.tset"),
         (("pre_stop:", "  - command: a", "  - command: b"), "must be a list of one hook"),
         (("pre_stop:", "  - command: a", "    user: root"), r"pre_stop\.user is not supported"),

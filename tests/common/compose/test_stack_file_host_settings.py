@@ -92,7 +92,7 @@ def test_a_log_driver_is_read_with_its_options():
     [
         ("logging: {driver: awslogs}", "no log driver named 'awslogs' is registered"),
         ("logging: {options: {max-sise: 1m}}", "unknown log opt 'max-sise' for json-file log driver"),
-        ("logging: {options: {max-size: }}", "services.web.logging.options.max-size has no value"),
+        ("logging: {options: {max-size: }}", "log opt max-size"),
         ("logging: {drivers: local}", "services.web.logging.drivers"),
     ],
 )
