@@ -60,7 +60,7 @@ METADATA = Fields(
 _APPS = ("apps/v1", "apps/v1beta2", "apps/v1beta1", "extensions/v1beta1")
 _RBAC = ("rbac.authorization.k8s.io/v1", "rbac.authorization.k8s.io/v1beta1", "rbac.authorization.k8s.io/v1alpha1")
 _NETWORKING = ("networking.k8s.io/v1", "networking.k8s.io/v1beta1", "extensions/v1beta1")
-_BINDS = "refused if it gives a workload access to the Kubernetes API"
+_BINDS = "refused if it gives a workload access to the Kubernetes API; a warning if its role does not exist"
 
 KINDS: Mapping[str, Kind] = {
     "Deployment": Kind(_APPS, "a replicated service", fields=OBJECT),

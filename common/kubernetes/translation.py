@@ -8,6 +8,7 @@ from pyswarm.common.compose.networks import DEFAULT
 from pyswarm.common.compose.parse import check_stack_name
 from pyswarm.common.compose.reader import Section
 from pyswarm.common.kubernetes.network.ingress import read_ingresses
+from pyswarm.common.kubernetes.network.namespaces import warn_of_other_namespaces
 from pyswarm.common.kubernetes.network.policies import check_network_policies
 from pyswarm.common.kubernetes.network.published_ports import published_ports
 from pyswarm.common.kubernetes.network.routes import direct_ports, ingress_routes
@@ -82,6 +83,7 @@ class _Stack:
     def tree(self, location: FilePosition) -> Table:
         check_api_access(self._manifests, self._workloads.values())
         check_network_policies(self._manifests, self._index)
+        warn_of_other_namespaces(self._manifests)
         self._claims.warn_of_unused_volumes()
         self._warn_of_plain_passwords()
         kept = (name for sources in self._sources.values() if sources.keeps_data for name in sources.secret_names)

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from pyswarm.common.specs.replica_alias import without_condition
 from pyswarm.common.template.placeholders import is_template, placeholder_names, substitute_placeholders
 from pyswarm.common.validation.problems import Problem
 from pyswarm.common.values.ports import PORT_MAX
@@ -78,12 +79,13 @@ def alias_problems(aliases: Sequence[str]) -> Iterator[Problem]:
 
 
 def _name_problems(reference: NetworkReference) -> Iterator[Problem]:
-    lists = (reference.aliases, reference.ready_aliases, reference.task_aliases)
+    task_aliases = tuple(map(without_condition, reference.task_aliases))
+    lists = (reference.aliases, reference.ready_aliases, task_aliases)
     if (count := sum(map(len, lists))) > ALIASES_MAX:
         yield _too_many_aliases(count)
         return
     yield from alias_problems((*reference.aliases, *reference.ready_aliases))
-    yield from _task_alias_problems(reference.task_aliases)
+    yield from _task_alias_problems(task_aliases)
     earlier: set[str] = set()
     for aliases in lists:
         names = set(map(str.lower, aliases))

@@ -19,7 +19,7 @@ from pyswarm.common.values.routes import (
 )
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import HOST, NONE
-from pyswarm.proto.model.routes import Route, is_local_host
+from pyswarm.proto.model.routes import Route, is_private_host
 from pyswarm.proto.model.spec import ServiceSpec
 
 ROUTES_MAX: Final = 1000
@@ -82,7 +82,7 @@ def route_problems(route: Route) -> Iterator[Problem]:
 
 def needs_own_certificate(host: str) -> bool:
     """An ACME server issues no wildcard certificate for an HTTP challenge; the local CA does."""
-    return is_wildcard(host) and not is_local_host(host)
+    return is_wildcard(host) and not is_private_host(host)
 
 
 def _backend_problems(spec: ServiceSpec) -> Iterator[Problem]:

@@ -155,6 +155,12 @@ def _port(backend: Reader, services: Mapping[str, KubernetesService]) -> Service
     port = service.child("port", BACKEND_PORT)
     wanted = port.integer("number") or port.text("name") or backend.integer_or_text("servicePort")
     name = service.text("name") or backend.text("serviceName")
+    if name in services and services[name].ordinal is not None:
+        backend.error(
+            "",
+            f"is Service/{name}, which selects one replica, but a route would lead to all replicas",
+            "Route to a Service that selects the whole StatefulSet, or leave the Ingress out with --skip.",
+        )
     ports = services[name].ports if name in services else ()
     return next((each for each in ports if wanted in (each.name, each.port) and each.protocol == "tcp"), None)
 

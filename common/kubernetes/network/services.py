@@ -11,17 +11,23 @@ from pyswarm.common.kubernetes.pod_interface import Pod
 from pyswarm.common.kubernetes.reader import Reader
 from pyswarm.common.kubernetes.selectors import PodIndex, equality_selector
 from pyswarm.common.kubernetes.workloads.workload import POD_INDEX_LABEL, POD_NAME_LABEL, Workload
+from pyswarm.common.specs.replica_alias import replica_alias
 from pyswarm.common.values.ports import PORT_MAX
 
 _EVERY_NODE = "published ports are open on every address of every node"
 _ANY_TASK = "connections go to the ready tasks on all nodes"
 _NO_FILTER = "Remove it, and restrict access with a firewall: published ports accept all clients."
+_NOT_INTERNAL = (
+    "If only other workloads connect to it, give the Service the type ClusterIP. Otherwise restrict its ports with a "
+    "firewall, then remove the annotation."
+)
 
 SERVICE_SPEC = Fields(
     "ServiceSpec",
     supported={
         "selector": "the workloads that get the names NAME, NAME.NAMESPACE, ….svc and ….svc.cluster.local; required. "
-        "A job gets them only if no other workload does, or if the Service is headless",
+        "A job gets them only if no other workload does, or if the Service is headless. "
+        "If it selects one pod of a StatefulSet, the names are task aliases of that replica",
         "type": "`LoadBalancer` and `NodePort` publish ports; `ExternalName` is refused",
         "ports": "`port_map`, and published ports",
         "clusterIP": "`None` gives `ready_aliases`; an address is ignored with a warning",
@@ -83,13 +89,18 @@ class ServicePort:
 
 @dataclass(frozen=True)
 class KubernetesService:
-    """`alias_key` is the key under a network that gets its names; `selected` are keys under `services:`."""
+    """`alias_key` is the key under a network that gets its names; `selected` are keys under `services:`.
+
+    With an `ordinal`, it selects only that replica of each. Its names are then task aliases, and `alias_key` only
+    tells whether it maps ports.
+    """
 
     name: str
     type: str
     alias_key: str
     selected: tuple[str, ...]
     ports: tuple[ServicePort, ...]
+    ordinal: int | None = None
 
 
 def service_variables(manifests: Manifests) -> dict[str, str]:
@@ -107,11 +118,16 @@ def service_variables(manifests: Manifests) -> dict[str, str]:
 def read_services(
     manifests: Manifests, index: PodIndex, workloads: Mapping[str, Workload], pods: Mapping[str, Pod]
 ) -> list[KubernetesService]:
-    return [_service(manifest, index, workloads, pods) for manifest in manifests.of_kind("Service")]
+    stateful_sets = {each.manifest.name: key for key, each in workloads.items() if each.kind == "StatefulSet"}
+    return [_service(manifest, index, workloads, pods, stateful_sets) for manifest in manifests.of_kind("Service")]
 
 
 def _service(
-    manifest: Manifest, index: PodIndex, workloads: Mapping[str, Workload], pods: Mapping[str, Pod]
+    manifest: Manifest,
+    index: PodIndex,
+    workloads: Mapping[str, Workload],
+    pods: Mapping[str, Pod],
+    stateful_sets: Mapping[str, str],
 ) -> KubernetesService:
     spec = manifest.root.child("spec", SERVICE_SPEC)
     service_type = spec.choice("type", ("ClusterIP", "NodePort", "LoadBalancer", "ExternalName"), "ClusterIP")
@@ -119,11 +135,13 @@ def _service(
         manifest.root.child("metadata").error("name", "is not a DNS label", "Use up to 63 characters, without dots.")
     if service_type == "LoadBalancer":
         _check_load_balancer(manifest, spec)
-    selected = _selected(manifest, spec, index, pods)
+    matching, ordinal = _matching(spec.text_map("selector"), index, workloads, stateful_sets)
+    selected = _selected(manifest, spec, matching, pods)
     if len(selected) > 1 and spec.text("clusterIP") != "None":
         selected = _backends(spec, selected, workloads, pods)
     ports = tuple(_port(port, selected, pods) for port in spec.children("ports", SERVICE_PORT))
-    return KubernetesService(manifest.name, service_type, _alias_key(manifest, spec), selected, ports)
+    alias_key = _alias_key(manifest, spec) if ordinal is None else _replica_alias_key(manifest, spec, service_type)
+    return KubernetesService(manifest.name, service_type, alias_key, selected, ports, ordinal)
 
 
 def _check_load_balancer(manifest: Manifest, spec: Reader) -> None:
@@ -136,10 +154,26 @@ def _check_load_balancer(manifest: Manifest, spec: Reader) -> None:
             holder.error(key, "is not supported", _NO_FILTER)
     for key, value in manifest.annotations.items():
         if value.lower() == "internal" or (key.endswith("-internal") and value.lower() != "false"):
-            annotations.ignore(key, _EVERY_NODE)
+            annotations.error(key, f"is not supported: {_EVERY_NODE}", _NOT_INTERNAL)
 
 
-def _selected(manifest: Manifest, spec: Reader, index: PodIndex, pods: Mapping[str, Pod]) -> tuple[str, ...]:
+def _matching(
+    labels: Mapping[str, str], index: PodIndex, workloads: Mapping[str, Workload], stateful_sets: Mapping[str, str]
+) -> tuple[list[str], int | None]:
+    """Return the workloads that a selector matches, and the ordinal if it matches only one replica of each."""
+    selected = index.select(equality_selector(labels)) if labels else []
+    if selected or labels.keys().isdisjoint((POD_NAME_LABEL, POD_INDEX_LABEL)):
+        return selected, None
+    if POD_NAME_LABEL in labels:
+        named = stateful_sets.get(labels[POD_NAME_LABEL].rpartition("-")[0])
+        candidates = [named] if named else []
+    else:
+        candidates = index.select(equality_selector({key: labels[key] for key in labels if key != POD_INDEX_LABEL}))
+    ordinals = {key: n for key in candidates if (n := workloads[key].ordinal_selected_by(labels)) is not None}
+    return list(ordinals), next(iter(ordinals.values()), None)
+
+
+def _selected(manifest: Manifest, spec: Reader, selected: list[str], pods: Mapping[str, Pod]) -> tuple[str, ...]:
     labels, skip = spec.text_map("selector"), f"--skip {manifest.subject}"
     if spec.text("type") == "ExternalName":
         spec.error("type", "ExternalName is not supported", f"Give its clients the external name, and use {skip}.")
@@ -148,11 +182,7 @@ def _selected(manifest: Manifest, spec: Reader, index: PodIndex, pods: Mapping[s
         remedy = f"Add a selector, or give its clients the real address and use {skip}."
         spec.error("selector", "is missing: a Service without one is not supported", remedy)
         return ()
-    selected = index.select(equality_selector(labels))
-    if not selected and (POD_NAME_LABEL in labels or POD_INDEX_LABEL in labels):
-        remedy = f"Reach the replica as NAME-ORDINAL.SERVICE, and use {skip}."
-        spec.error("selector", "selects one replica of a StatefulSet, which is not supported", remedy)
-    elif not selected:
+    if not selected:
         spec.warn("selector", "matches no workload in the input, so the Service's name does not resolve")
     reachable = tuple(service for service in selected if not pods[service].host_network)
     if len(reachable) < len(selected):
@@ -188,6 +218,23 @@ def _alias_key(manifest: Manifest, spec: Reader) -> str:
         spec.ignore("clusterIP", "the managers allocate virtual IPs")
     if includes_unready:
         spec.ignore("publishNotReadyAddresses", "a virtual IP leads to ready tasks only")
+    return "aliases"
+
+
+def _replica_alias_key(manifest: Manifest, spec: Reader, service_type: str) -> str:
+    if service_type != "ClusterIP":
+        spec.error(
+            "type",
+            f"{service_type} is not supported for one replica: a published port would lead to all replicas",
+            f"Give the Service the type ClusterIP, or use --skip {manifest.subject}.",
+        )
+    if spec.text("clusterIP") == "None":
+        return "task_aliases"
+    spec.warn(
+        "selector",
+        "selects one replica, so the Service has no virtual IP: its name resolves to the task, ready or not, and to "
+        "a new address when that is replaced",
+    )
     return "aliases"
 
 
@@ -235,8 +282,11 @@ def attachments(
     """Return the attachment of each workload, by its key under `services:`."""
     result = {key: Attachment() for key in workloads}
     for service in services:
+        alias_key, names = service.alias_key, _dns_names(service.name, namespace)
+        if service.ordinal is not None:
+            alias_key, names = "task_aliases", tuple(replica_alias(name, ordinal=service.ordinal) for name in names)
         for key in service.selected:
-            result[key].names.setdefault(service.alias_key, []).extend(_dns_names(service.name, namespace))
+            result[key].names.setdefault(alias_key, []).extend(names)
         # The clients of a headless Service connect to the pods themselves, so its ports are not mapped.
         for port in service.ports if service.alias_key == "aliases" else ():
             for key, target in port.targets.items():

@@ -13,6 +13,8 @@ SUBJECT = Fields(
 
 _TOKEN_FIELD = "automountServiceAccountToken"
 _ANY_ACCOUNT = "*"
+_USER_FACING_ROLES = frozenset({"cluster-admin", "admin", "edit", "view"})
+_OPENSHIFT_SCC = "system:openshift:scc:"
 
 
 def check_api_access(manifests: Manifests, workloads: Collection[Workload]) -> None:
@@ -32,7 +34,14 @@ def check_api_access(manifests: Manifests, workloads: Collection[Workload]) -> N
     namespace = manifests.namespace if any(workload.manifest.namespace for workload in workloads) else ""
     for binding in manifests.of_kind("RoleBinding", "ClusterRoleBinding"):
         bound = next((users[name] for name in _accounts(binding, namespace) if name in users), None)
-        if bound and _grants_access(binding, manifests):
+        if bound and _is_dangling(binding, manifests):
+            reference = binding.root.child("roleRef")
+            binding.root.warn(
+                "",
+                f"is ignored: it refers to {reference.text('kind')}/{reference.text('name')}, which is not in the "
+                "input. There is no Kubernetes API here",
+            )
+        elif bound and _grants_access(binding, manifests):
             others = f" and {len(bound) - 1} more" if len(bound) > 1 else ""
             binding.root.error(
                 "",
@@ -56,6 +65,22 @@ def _accounts(binding: Manifest, namespace: str) -> Iterator[str]:
                 continue
         if not namespace or named in ("", namespace):
             yield name
+
+
+def _is_dangling(binding: Manifest, manifests: Manifests) -> bool:
+    """Whether a binding's role is neither in the input nor built into Kubernetes, so that it grants nothing.
+
+    Charts often render a binding although their role is turned off.
+    """
+    reference = binding.root.child("roleRef")
+    kind, name = reference.text("kind"), reference.text("name")
+    if manifests.get(kind, name) is not None:
+        return False
+    if kind == "Role":
+        return binding.namespace in ("", manifests.namespace)  # other namespaces, such as kube-system, have their own
+    # OpenShift's roles for security context constraints only admit pods.
+    is_built_in = name in _USER_FACING_ROLES or (name.startswith("system:") and not name.startswith(_OPENSHIFT_SCC))
+    return not is_built_in
 
 
 def _grants_access(binding: Manifest, manifests: Manifests) -> bool:

@@ -1,5 +1,6 @@
 """Read a workload of any kind: its pod template, its replica count and its key under `services:`."""
 
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
@@ -16,6 +17,7 @@ ORDINAL = "{{.Task.Ordinal}}"
 POD_NAME_LABEL = "statefulset.kubernetes.io/pod-name"
 POD_INDEX_LABEL = "apps.kubernetes.io/pod-index"
 
+_ORDINAL = re.compile(r"0|[1-9][0-9]{0,8}")
 _TASK_ID_CHARACTERS = 25
 _SERVICE_KEY_CHARACTERS_MIN = 8
 """Long enough for a hash."""
@@ -75,6 +77,14 @@ class Workload:
             return {POD_NAME_LABEL: f"{name}-0", POD_INDEX_LABEL: "0", **self.labels}
         return self.labels
 
+    def ordinal_selected_by(self, labels: Mapping[str, str]) -> int | None:
+        """Return the one replica of a StatefulSet that a Service's selector matches, if it names one."""
+        ordinal = labels.get(POD_INDEX_LABEL) or labels.get(POD_NAME_LABEL, "").rpartition("-")[2]
+        if self.kind != "StatefulSet" or not _ORDINAL.fullmatch(ordinal):
+            return None
+        own = {POD_NAME_LABEL: f"{self.manifest.name}-{ordinal}", POD_INDEX_LABEL: ordinal, **self.labels}
+        return int(ordinal) if matches(equality_selector(labels), own) else None
+
 
 def read_workloads(manifests: Manifests, stack: str) -> dict[str, Workload]:
     """Return the workloads by their keys under `services:`, sorted. Raises InvalidArgument for the stack's name."""
@@ -93,8 +103,13 @@ def _keys(workload: Workload, manifests: Manifests, stack: str) -> Iterator[str]
     length_max = NAME_CHARACTERS_MAX - len(stack) - 1
     # A service's key is also a DNS name, which must not add the workload to a Service that does not select it.
     namesake = manifests.get("Service", name)
-    selector = equality_selector(namesake.root.child("spec").text_map("selector")) if namesake else ()
-    if "." not in name and len(name) <= length_max and matches(selector, workload.selectable_labels):
+    labels = namesake.root.child("spec").text_map("selector") if namesake else {}
+    is_selected = matches(equality_selector(labels), workload.selectable_labels)
+    if (
+        "." not in name
+        and len(name) <= length_max
+        and (is_selected or workload.ordinal_selected_by(labels) is not None)
+    ):
         yield name
     if length_max < _SERVICE_KEY_CHARACTERS_MIN:
         raise InvalidArgument(f"the stack name leaves no room for the name of {subject}", remedy="Use a shorter one.")

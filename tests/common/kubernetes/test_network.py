@@ -64,7 +64,6 @@ def test_pods_on_the_host_network_get_no_names() -> None:
         ([a_service("a", {"port": 70000})], "a number from 1 to 65535"),
         ([a_service("a", type="ExternalName", externalName="db.example.test")], "ExternalName is not supported"),
         ([a_service("a", selector=None)], "without one is not supported"),
-        ([a_service("a", selector={"statefulset.kubernetes.io/pod-name": "db-1"})], "one replica of a StatefulSet"),
         ([a_service("a", HTTP, type="LoadBalancer", loadBalancerSourceRanges=["10.0.0.0/8"])], "with a firewall"),
     ],
 )
@@ -83,6 +82,19 @@ def test_services_that_would_work_differently_are_refused(services: list[Object]
 )
 def test_warnings(service: Object, expected: str) -> None:
     assert expected in warnings_of(WEB, service)
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [
+        {"service.beta.kubernetes.io/aws-load-balancer-scheme": "internal"},
+        {"service.beta.kubernetes.io/azure-load-balancer-internal": "true"},
+    ],
+)
+def test_an_internal_load_balancer_is_not_opened_to_everyone(annotation: dict[str, str]) -> None:
+    service = a_service("web", HTTP, type="LoadBalancer")
+    service["metadata"]["annotations"] = annotation
+    assert "ClusterIP" in refusal_of(WEB, service)
 
 
 def test_kubernetes_defaults_cause_no_warning() -> None:

@@ -269,10 +269,11 @@ ACCOUNT = {"kind": "ServiceAccount", "name": "default"}
     ],
 )
 def test_a_workload_with_a_role_is_refused_until_the_binding_is_skipped(subject: dict[str, str]) -> None:
-    refusal = refusal_of(a_workload(), a_binding(**subject))
+    role = an_object("Role", "read", rules=[{"verbs": ["get"], "resources": ["pods"]}])
+    refusal = refusal_of(a_workload(), role, a_binding(**subject))
     assert "Deployment/web, which therefore needs the Kubernetes API" in refusal
     assert "--skip RoleBinding" in refusal
-    assert list(services_of(a_workload(), a_binding(**subject), skips=["RoleBinding"])) == ["web"]
+    assert list(services_of(a_workload(), role, a_binding(**subject), skips=["RoleBinding"])) == ["web"]
 
 
 @pytest.mark.parametrize(
@@ -287,3 +288,20 @@ def test_a_workload_with_a_role_is_refused_until_the_binding_is_skipped(subject:
 )
 def test_a_binding_that_gives_no_pod_access_has_no_effect(objects: list[Object]) -> None:
     assert warnings_of(*objects, a_binding(**ACCOUNT, namespace="default")) == ""
+
+
+def bound_to(kind: str, name: str) -> Object:
+    return an_object("RoleBinding", roleRef={"kind": kind, "name": name}, subjects=[ACCOUNT])
+
+
+@pytest.mark.parametrize(
+    ("kind", "name"),
+    [("Role", "read"), ("Role", "view"), ("ClusterRole", "restricted"), ("ClusterRole", "system:openshift:scc:anyuid")],
+)
+def test_a_binding_to_a_role_that_is_not_there_causes_a_warning(kind: str, name: str) -> None:
+    assert f"refers to {kind}/{name}, which is not in the input" in warnings_of(a_workload(), bound_to(kind, name))
+
+
+@pytest.mark.parametrize("name", ["cluster-admin", "admin", "edit", "view", "system:auth-delegator"])
+def test_a_binding_to_a_built_in_role_is_refused(name: str) -> None:
+    assert "needs the Kubernetes API" in refusal_of(a_workload(), bound_to("ClusterRole", name))

@@ -130,6 +130,8 @@ INVALID = {
     "has the settings of a file": service(container(secrets=(replace(PASSWORD, file=FileTarget(in_place=True)),))),
     "invalid domain name": service(container(domainname=".".join([LONG_DOMAIN] * 3))),
     "'{{.Task.Slot}}' is not a valid DNS name": on_network(ready_aliases=("{{.Task.Slot}}",)),
+    "'a b' is not a valid DNS name": on_network(task_aliases=('{{if eq .Task.Ordinal "0"}}a b{{end}}',)),
+    "the alias a would resolve": on_network(aliases=("a",), task_aliases=('{{if eq .Task.Ordinal "0"}}a{{end}}',)),
     "'a {{.Task.Slot}}' is not a valid DNS name": on_network(task_aliases=("a {{.Task.Slot}}",)),
     "placeholder that is not supported there": on_network(task_aliases=("{{.Task.Address}}",)),
     "the alias db would resolve in two ways": on_network(aliases=("DB",), ready_aliases=("db",)),

@@ -18,6 +18,7 @@ from lib.network.expected_views import (
 )
 from msgspec.structs import replace
 
+from pyswarm.common.specs.replica_alias import replica_alias
 from pyswarm.manager.dispatcher.network_table import NetworkTable
 from pyswarm.manager.dispatcher.networks import full_network_update
 from pyswarm.manager.dispatcher.sent_networks import SentNetworks
@@ -49,6 +50,7 @@ DB = with_aliases(
         "db-{{.Task.Ordinal}}.db",
         "db-{{.Task.Ordinal}}." + DOMAIN,
         "{{.Service.Name}}-all",
+        replica_alias("standby", ordinal=1),
     ),
 )
 
@@ -124,6 +126,7 @@ def test_task_aliases_resolve_from_a_tasks_assignment_on(is_older_agent: bool):
     client = Client(task(2), task(3, slot=2, state=TaskState.ASSIGNED), is_older_agent=is_older_agent)
     assert (client.hosts("db-0.db"), client.hosts(f"db-1.{DOMAIN}")) == ([2], [3])
     assert client.hosts("shop_db-all") == [2, 3]
+    assert client.hosts("standby") == [3]
 
 
 @any_agent
