@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.manager.access.rights import UNRESTRICTED
 from pyswarm.manager.api.volumes import list_volumes
-from pyswarm.manager.dispatcher.required_volumes import required_volumes_on
+from pyswarm.manager.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
 from pyswarm.manager.dispatcher.volume_jobs import encoded_jobs_on, nodes_with_changed_jobs
 from pyswarm.manager.orchestrator.volume_records import record_volume_locations
 from pyswarm.manager.scheduler.volume_holds import stopping_hold
@@ -169,3 +169,9 @@ def _(size: int) -> Work:
     snapshot = _written(size).with_changes([Delete("node", nodes(1)[0].id)], version=3)
     request = ListManagedVolumesRequest(with_unrecorded=True)
     return partial(list_volumes, snapshot, UNRESTRICTED, request, NOW, PoolReports())
+
+
+@shape(nodes_with_changed_requirements, "a service with many volumes is removed")
+def _(size: int) -> Work:
+    snapshot, (event,) = _written(size).step([Delete("service", _database().id)], version=3)
+    return partial(nodes_with_changed_requirements, event, snapshot)
