@@ -106,7 +106,8 @@ class NodeVolumes:
 
     def _record_removal(self, name: str) -> None:
         try:
-            if self._volumes.required is not None:
+            # A large volume takes long to erase, and a new one may have its name by now.
+            if self._volumes.required is not None and self._volumes.find(name) is None:
                 self._volumes.required.record_removal(name)
         except OSError as error:
             log.warning("failed to record a volume's removal; a new service may wait for it", volume=name, error=error)

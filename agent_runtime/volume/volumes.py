@@ -211,7 +211,7 @@ class Volumes:
         """Make a copy's directory a new volume. Raises OSError if the volume exists."""
         with self._lock:
             folder.rename(self.root / name)
-        self._on_event("create", name, "")
+        self._after_creation(name, "")
 
     def move_out(self, name: str, folder: Path) -> None:
         """Make a volume the copy `folder`, which must not exist."""
@@ -304,8 +304,13 @@ class Volumes:
         temporary.rename(self.root / name)
         if origin.is_mounted:
             self._origins[name] = origin
-        self._on_event("create", name, origin.driver)
+        self._after_creation(name, origin.driver)
         return volume
+
+    def _after_creation(self, name: str, driver: str) -> None:
+        if self.required is not None:
+            self.required.forget_removal(name)
+        self._on_event("create", name, driver)
 
     def find(self, name: str) -> Volume | None:
         """Return a volume, or None if it does not exist. It may be removed concurrently."""

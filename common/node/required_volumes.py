@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from pyswarm.common.atomic_file import Sync, atomic_write
-from pyswarm.common.stored_paths import list_matching, path_exists
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.paths import NodePaths
 
 REMOVALS_MAX: Final = 1000
@@ -53,9 +53,10 @@ class RequiredVolumes:
     def write(self, volumes: Mapping[str, RequiredVolume]) -> None:
         """Raises OSError."""
         atomic_write(self._file, msgspec.json.encode(volumes), sync=Sync.CONTENT)
-        for removal in list_matching(self._removals, "*"):
-            if removal.name in volumes and path_exists(self._volumes / removal.name):
-                removal.unlink(missing_ok=True)  # it was of an earlier volume
+
+    def forget_removal(self, name: str) -> None:
+        """Call when a volume of the name exists again. Raises OSError."""
+        (self._removals / name).unlink(missing_ok=True)
 
     def record_removal(self, name: str) -> None:
         """Raises OSError."""

@@ -53,7 +53,8 @@ def explain_cluster_volumes(snapshot: Snapshot, revision: Revision, tasks: Seque
     if not any(snapshot.ids_by(VolumeOperation, "volume", volume.name) for volume in volumes):
         placed = [VolumeNode(volume.node_id) for volume in volumes if volume.node_id]
         groups = volume_node_groups(snapshot, revision, placed) if placed else node_groups(snapshot, revision)
-    if groups and all(any(verdict.refusal for verdict in group.verdicts) for group in groups):
+    is_unusable_data = any(wait.unusable is not None for wait in waits)
+    if groups and not is_unusable_data and all(any(each.refusal for each in group.verdicts) for group in groups):
         advice += remedies(snapshot, revision, groups)
     return VolumeExplanation(facts, groups, tuple(dict.fromkeys(filter(None, advice))))
 

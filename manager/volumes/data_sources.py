@@ -93,8 +93,7 @@ def recovery_steps(
     steps = list(_lossless_steps(snapshot, volume))
     advice = [source.advice for source in (data_sources(snapshot, volume) if sources is None else sources)]
     if not advice:
-        others = "standby, backup or retained copy" if volume.cluster else "backup or retained copy"
-        steps.append(f"Volume {volume.name} has no {others} to continue from.")
+        steps.append(_without_source(snapshot, volume))
     steps += [f"{'Or, for older data,' if index else 'Otherwise'} {text}." for index, text in enumerate(advice)]
     if volume.cluster is None and not is_lost(node := data_node(snapshot, volume.node_id)) and node is not None:
         steps.append(f"To start empty on purpose, run `pyswarm volume create {volume.name}` on node {node_name(node)}.")
@@ -177,6 +176,16 @@ def _lossless_steps(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[str]:
         )
 
 
+def _without_source(snapshot: Snapshot, volume: ManagedVolume) -> str:
+    name = volume.name
+    if volume.backups and _latest_backup(snapshot, volume) is None:
+        target = volume.backups[-1].target or volume.policy.target
+        return f"The backups of volume {name} are in target {target}, which was removed. Create it again to use them."
+    if any(copy.state is CopyState.RETAINED and not is_lost(snapshot.node(copy.node_id)) for copy in volume.copies):
+        return f"Volume {name} has only copies of replaced or unknown data: `pyswarm volume history {name}` lists them."
+    return f"Volume {name} has no {'standby, ' if volume.cluster else ''}backup or retained copy to continue from."
+
+
 def _standby(snapshot: Snapshot, volume: ManagedVolume, standby_at: float | None) -> Iterator[DataSource]:
     node = None if volume.cluster is None else snapshot.node(volume.cluster.standby_node_id)
     if node is None and standby_at is None:
@@ -188,7 +197,8 @@ def _standby(snapshot: Snapshot, volume: ManagedVolume, standby_at: float | None
         node = None  # the report is a former standby's
     advice = f"`pyswarm volume failover {volume.name}` continues from the standby"
     if node is None or not is_lost(node):
-        yield DataSource(SourceKind.STANDBY, standby_at, advice if standby_at else f"{advice}, if that is complete")
+        is_new = standby_at <= cluster_of(volume).standby_since  # the time is then a former standby's
+        yield DataSource(SourceKind.STANDBY, standby_at, f"{advice}, if that is complete" if is_new else advice)
     elif standby_at:
         advice = f"bring node {node_name(node)} back, which has the standby"
         yield DataSource(SourceKind.STANDBY, standby_at, advice, is_reachable=False)

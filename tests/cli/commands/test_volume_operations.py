@@ -15,6 +15,8 @@ from msgspec.structs import replace
 
 from pyswarm.cli.commands.volumes import operations, restore
 from pyswarm.cli.progress import volume_operation
+from pyswarm.cli.view.managed_volumes import VolumeReport
+from pyswarm.cli.view.volume_operations import retained_copy_lines
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, SwarmError
@@ -107,7 +109,7 @@ class ScriptedVolumes(volumes_pb2_grpc.VolumesServicer):
 def volumes(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedVolumes]:
     monkeypatch.setattr(volume_operation, "POLL_SECONDS", 0.0)
     scripted, control = ScriptedVolumes(), FakeControl()
-    control.add(a_node("w1"), a_node("silent", state=NodeState.UNKNOWN))
+    control.add(a_node("w1"), a_node("id-w2"), a_node("silent", state=NodeState.UNKNOWN))
     with serving(
         pyswarm.paths.manager_socket,
         lambda server: control_pb2_grpc.add_ControlServicer_to_server(control, server),
@@ -129,6 +131,15 @@ def test_a_move_is_followed_through_an_election_and_names_the_retained_copy(pysw
     assert (result.status, result.out) == (0, "Moved shop_data (3MB) to w2.\n")
     assert result.err.count("shop_data: copying from") == 1
     assert "pyswarm volume discard shop_data 7c1e7c1e7c1e\n" in result.err
+
+
+@pytest.mark.parametrize(("node_id", "text"), [("gone", "no longer part of the cluster"), ("off", "returns with the")])
+def test_previous_data_is_not_called_kept_on_a_node_that_is_lost(node_id: str, text: str):
+    (copy,) = (each for each in SHOP_DATA.copies if each.id == OPERATION.volumes[0].old_copy_id)
+    report = VolumeReport(replace(SHOP_DATA, copies=(replace(copy, node_id=node_id),)))
+    (line,) = retained_copy_lines(OPERATION, report, {"off": a_node("off", state=NodeState.DOWN)})
+    assert text in line
+    assert "discard" not in line
 
 
 def test_a_failed_operation_gives_its_cause_and_remedy(pyswarm: Any, volumes: ScriptedVolumes):
@@ -217,7 +228,7 @@ def test_history_lists_backups_and_copies_of_one_nodes_volume(pyswarm: Any, volu
     assert pyswarm.ok("volume", "history", "-q", "--node=w1", "shop_data") == "4f1c4f1c4f1c\n7c1e7c1e7c1e\n"
     row = json.loads(pyswarm.ok("volume", "history", "--format=json", "--node=w3", "shop_data"))
     assert (row["Type"], row["Location"], row["SizeBytes"]) == ("backup", "offsite", 3_000_000)
-    assert "no backups or retained copies" in pyswarm.fails("volume", "history", "other")
+    assert "no record of backups or retained copies" in pyswarm.fails("volume", "history", "other")
 
 
 def test_only_a_confirmed_copy_is_discarded(pyswarm: Any, volumes: ScriptedVolumes):
@@ -262,4 +273,4 @@ def test_viewers_and_scoped_users_see_the_backups_that_real_managers_let_them_se
         pyswarm.fails("volume", "discard", "-y", "shop_data", "7c1e", **viewer)
         pyswarm.ok("volume", "discard", "-y", "shop_data", "7c1e")
         pyswarm.ok("volume", "forget", "wiki_data")
-        assert "no backups" in pyswarm.fails("volume", "history", "wiki_data")
+        assert "no record of backups" in pyswarm.fails("volume", "history", "wiki_data")

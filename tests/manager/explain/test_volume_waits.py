@@ -37,8 +37,8 @@ def test_the_node_is_named_with_remedies_with_and_without_the_data():
     assert explanation.facts[-1].startswith(f"1 waiting: waits for node {data_node}, which has its volumes and is down")
     assert [group.nodes for group in explanation.groups] == [(data_node,)]
     bring_back, restore, without = explanation.remedies
-    assert (bring_back, without) == (f"Bring node {data_node} back, or replace it.", WITHOUT)
-    assert "`pyswarm volume restore data`" in restore
+    assert (bring_back, without) == (f"Bring node {data_node} back: no write is lost then.", WITHOUT)
+    assert restore == "Volume data has no backup or retained copy to continue from."
     (waiting,) = [task for task in world.tasks("db") if task.is_live]
     assert why(world, waiting.id).remedies == explanation.remedies
 
@@ -60,6 +60,6 @@ def test_a_removed_node_gets_the_remedy_to_reattach_its_volumes():
     world.apply(remove_node(world.snapshot, data_node, force=True, now=world.clock.now()).changes)
     world.settle()
     first, restore, last = why(world, "db").remedies
-    assert "`pyswarm volume restore data`" in restore
+    assert "has no backup" in restore
     assert "`pyswarm node update --label-add pyswarm.volumes-of.n1=true NODE`" in first
     assert last == WITHOUT

@@ -204,7 +204,7 @@ def test_a_volume_leaves_a_drained_node():
     world = running()
     world.drain("n1")
     world.settle()
-    assert world.wait_reason("db").endswith("run `pyswarm volume move pg --to NODE`")
+    assert "run `pyswarm volume move pg --to NODE`" in world.wait_reason("db")
     assert sets.refusal_of_destination(world.snapshot, ["pg"], "n1", "n2") == ""
     world.move("n1", "n2")
     assert world.nodes_of("db") == ["n2"]
@@ -216,7 +216,7 @@ def test_a_slot_waits_until_all_its_volumes_are_restored_from_a_removed_node():
     world.remove_node("n1")
     world.move("n1", "n3", "pg", kind=OperationKind.RESTORE)
     assert world.wait_reason("db").startswith("no node has all of its volumes (pg on n3, wal on n1)")
-    assert world.wait_reason("db").endswith("`pyswarm volume restore wal`")
+    assert "Volume wal has no backup" in " ".join(explain_service(world.snapshot, world.service("db"), ()).remedies)
     assert sets.choose_destination(world.snapshot, ["wal"], "n1") == "n3"
     world.move("n1", "n3", "wal", kind=OperationKind.RESTORE)
     assert world.nodes_of("db") == ["n3"]

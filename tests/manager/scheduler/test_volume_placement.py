@@ -82,11 +82,12 @@ def test_a_task_waits_for_the_node_that_has_its_data(
     (first,) = world.running("db")
     leave(world, first.node_id)
     world.settle()
-    command = "restore db-data" if why == "is down" else "move db-data --to NODE"
-    assert waits(world) == (
-        f"waits for node {first.node_id}, which has its volumes and {why}; "
-        f"with --volume-policy empty it starts without them; to keep them, run `pyswarm volume {command}`"
-    )
+    ways_out = {
+        "is down": "`pyswarm why db` lists the ways to continue, safest first",
+        "is drained": "to keep them, run `pyswarm volume move db-data --to NODE`; "
+        "with --volume-policy empty it starts without them",
+    }
+    assert waits(world) == f"waits for node {first.node_id}, which has its volumes and {why}; {ways_out[why]}"
     come_back(world, first.node_id)
     world.settle()
     assert [task.node_id for task in world.running("db")] == [first.node_id]
@@ -260,10 +261,10 @@ def test_a_task_that_was_to_move_does_not_return():
     "mount",
     [
         Mount(MountType.VOLUME, target="/data"),
-        Mount(MountType.BIND, source="/srv/shared", target="/data"),
+        Mount(MountType.BIND, source="/srv/shared", target="/data", read_only=True),
         replace(DATA, volume=VolumeSpec(options={"type": "nfs", "device": "nas:/data"})),
     ],
-    ids=["a volume without a name", "a directory that the nodes may share", "a volume on a server"],
+    ids=["a volume without a name", "a directory that is only read", "a volume on a server"],
 )
 def test_tasks_with_other_mounts_go_to_the_emptiest_node(mount: Mount):
     service = a_service("db", spec=with_data(mount=mount))

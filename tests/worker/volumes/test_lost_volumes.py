@@ -58,13 +58,17 @@ async def test_a_new_service_starts_afresh_only_if_the_volume_was_removed_on_req
     assert not disk.required.lost_to("pg")
 
 
-async def test_a_removal_does_not_count_for_a_later_volume_of_the_name(disk: Disk):
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_a_removal_does_not_count_for_a_later_volume_of_the_name(disk: Disk, is_restored: bool):
     disk.volumes.create("pg", {})
     await disk.commands.remove("pg")
-    disk.volumes.create("pg", {})
-    disk.kept.take({"pg": OWN})
-    disk.kept.take({"pg": INHERITED})
+    if is_restored:
+        (copy := disk.paths.runtime / "copy").mkdir()
+        disk.volumes.move_in(copy, "pg")
+    else:
+        disk.volumes.create("pg", {})
     disk.volumes.unlink("pg")
+    disk.kept.take({"pg": INHERITED})
     assert disk.required.lost_to("pg") == "db"
 
 

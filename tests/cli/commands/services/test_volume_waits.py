@@ -30,7 +30,7 @@ def test_a_service_waits_for_its_lost_data_node_until_the_volume_policy_is_empty
     manager.until(lambda: any("has its volumes" in t.status.err for t in manager.snapshot.tasks()))
     output = pyswarm.ok("service", "ps", "--no-trunc", "db")
     assert f"waits for node {data_node}, which has its volumes and is down" in output
-    assert "with --volume-policy empty it starts without them" in output
+    assert "`pyswarm why db` lists the ways to continue" in output
     why = pyswarm.ok("why", "db")
     assert f"Bring node {data_node} back" in why
     assert "`pyswarm service update --volume-policy empty db`" in why
