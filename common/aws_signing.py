@@ -1,11 +1,11 @@
-"""Sign a POST without a query by AWS's Signature Version 4 (pure). A test compares it with botocore's signer."""
+"""Sign a request by AWS's Signature Version 4 (pure). A test compares it with botocore's signer."""
 
 import hashlib
 import hmac
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from urllib.parse import quote, urlsplit
+from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
 _DEFAULT_PORTS = {"https": ":443", "http": ":80"}
 
@@ -18,17 +18,28 @@ class Credentials:
 
 
 def signed(
-    url: str, headers: Mapping[str, str], body: bytes, *, by: Credentials, region: str, service: str, now: float
+    url: str,
+    headers: Mapping[str, str],
+    body: bytes,
+    *,
+    by: Credentials,
+    region: str,
+    service: str,
+    now: float,
+    method: str = "POST",
 ) -> dict[str, str]:
     """Return all headers to send, the given ones among them."""
     parts = urlsplit(url)
     timestamp = datetime.fromtimestamp(now, UTC).strftime("%Y%m%dT%H%M%SZ")
     canonical_headers = {name.lower(): " ".join(value.split()) for name, value in headers.items()}
     canonical_headers["host"] = parts.netloc.lower().removesuffix(_DEFAULT_PORTS.get(parts.scheme, ""))
-    canonical_headers |= {"x-amz-date": timestamp, "x-amz-security-token": by.token}
+    canonical_headers["x-amz-date"] = timestamp
+    if by.token:
+        canonical_headers["x-amz-security-token"] = by.token
     names = ";".join(sorted(canonical_headers))
     lines = [f"{name}:{canonical_headers[name]}" for name in sorted(canonical_headers)]
-    request = "\n".join(["POST", quote(parts.path or "/"), "", *lines, "", names, hashlib.sha256(body).hexdigest()])
+    query = urlencode(sorted(parse_qsl(parts.query, keep_blank_values=True)), quote_via=quote)
+    request = "\n".join([method, quote(parts.path or "/"), query, *lines, "", names, hashlib.sha256(body).hexdigest()])
     scope = (timestamp[:8], region, service, "aws4_request")
     key = f"AWS4{by.secret}".encode()
     for part in scope:

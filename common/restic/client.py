@@ -12,7 +12,8 @@ Without pyswarm, the latest backup of the repository PATH is restored by:
 import asyncio
 import os
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -33,17 +34,19 @@ from pyswarm.common.restic.failures import (
 )
 from pyswarm.common.restic.output import (
     BackupMessage,
+    ResticNode,
     ResticSnapshot,
     parse_backup_message,
+    parse_node,
     parse_snapshots,
     parse_version,
     protected_ids,
     unexpected_output,
 )
-from pyswarm.common.restic.process import ResticResult, run_restic
+from pyswarm.common.restic.process import ResticResult, run_restic, stream_restic
 from pyswarm.common.restic.repository import CLUSTER_REPOSITORY, Repository
 from pyswarm.common.restic.retention import expired_snapshots
-from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 
 log = get_logger(__name__)
 
@@ -244,6 +247,19 @@ class Restic:
         """Return the content of one file."""
         return (await self._run(commands.dump(snapshot_id, name))).output
 
+    async def list_files(self, snapshot_id: str, path: str) -> AsyncGenerator[list[ResticNode], None]:
+        """Yield the node at `path` and then, for a directory, its entries, in batches. Yield none if it is absent."""
+        incomplete = b""
+        async with aclosing(self._stream(commands.list_files(snapshot_id, path))) as chunks:
+            async for chunk in chunks:
+                *lines, incomplete = (incomplete + chunk).split(b"\n")
+                if nodes := list(filter(None, map(parse_node, lines))):
+                    yield nodes
+
+    def read_file(self, snapshot_id: str, path: str) -> AsyncGenerator[bytes, None]:
+        """Yield the content of a regular file. For a directory, restic would send an archive."""
+        return self._stream(commands.read_file(snapshot_id, path))
+
     async def prune(self) -> None:
         """Delete the data that no snapshot refers to."""
         await self._run(commands.PRUNE)
@@ -266,6 +282,16 @@ class Restic:
                 )
             self._version = version
         return self._version
+
+    async def _stream(self, command: ResticCommand) -> AsyncGenerator[bytes, None]:
+        def explain(result: ResticResult) -> SwarmError:
+            return explain_failure(self.repository, command.arguments[0], result.status, result.error_lines)
+
+        commands.check_supported(self.repository, await self.version())
+        environment = commands.environment(self.repository, os.environ)
+        async with aclosing(stream_restic(command.with_option("--no-cache"), environment, explain)) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
     async def _run(self, command: ResticCommand, directory: Path | None = None) -> ResticResult:
         try:

@@ -26,6 +26,7 @@ BACKUP_VARIABLES: Final = {"RESTIC_PROGRESS_FPS": "1", "PWD": "/proc/self/cwd"}
 OPENING_RETRIES_MAX: Final = 4
 PROBE_DELAY_SECONDS: Final = 20.0
 _BACKDATED_TIME: Final = "2000-01-01 00:00:00"
+_STREAM_SECONDS: Final = 300.0
 _DAY_SECONDS: Final = 86400.0
 _INHERITED_VARIABLES: Final = frozenset(
     {"PATH", "SSL_CERT_FILE", "SSL_CERT_DIR", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"}
@@ -111,6 +112,15 @@ def restore(snapshot_id: str, directory: str, version: tuple[int, int]) -> Resti
 
 def dump(snapshot_id: str, name: str) -> ResticCommand:
     return ResticCommand(("dump", "--no-lock", "--quiet", "--", snapshot_id, f"/{name}"), 3600.0)
+
+
+def list_files(snapshot_id: str, path: str) -> ResticCommand:
+    """List the absolute `path` and, if it is a directory, its entries. The path is not a pattern."""
+    return ResticCommand(("ls", "--no-lock", "--json", "--", snapshot_id, path), _STREAM_SECONDS)
+
+
+def read_file(snapshot_id: str, path: str) -> ResticCommand:
+    return replace(dump(snapshot_id, path.removeprefix("/")), timeout_seconds=_STREAM_SECONDS)
 
 
 def check(read_percent: int) -> ResticCommand:

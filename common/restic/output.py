@@ -102,6 +102,34 @@ def parse_backup_message(line: bytes) -> BackupMessage | None:
         return None
 
 
+class ResticNode(Struct, frozen=True):
+    """A line of `restic ls --json`. In `path`, restic has replaced bytes that are not UTF-8 with U+FFFD."""
+
+    path: str
+    type: str
+    size: int = 0
+    mode: int = 0
+    """Go's `os.FileMode`, of which the low nine bits are those of Unix."""
+    uid: int = 0
+    gid: int = 0
+    mtime: str = ""
+
+    @property
+    def modified_at(self) -> float:
+        try:
+            return datetime.fromisoformat(self.mtime).timestamp()
+        except (ValueError, OverflowError):  # a file can have a year that Python cannot represent
+            return 0.0
+
+
+def parse_node(line: bytes) -> ResticNode | None:
+    """Return None for other lines, such as the first, which describes the snapshot."""
+    try:
+        return msgspec.json.decode(line, type=ResticNode)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None
+
+
 class _ErrorCause(Struct, frozen=True):
     message: str = ""
 

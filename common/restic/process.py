@@ -3,18 +3,19 @@
 import asyncio
 import shutil
 import signal
+import tempfile
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 from msgspec import Struct
 
 from pyswarm.common.restic.commands import OPENING_RETRIES_MAX, ResticCommand
 from pyswarm.common.restic.failures import is_permanent_failure, is_retry
 from pyswarm.common.restic.output import parse_backup_message, parse_error_line
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
 
 _DIE_WITH_PARENT: Final = ("setpriv", "--pdeathsig", "KILL", "--")
 _LOW_PRIORITY: Final = ("nice", "-n", "10", "ionice", "--ignore", "-c", "2", "-n", "7")
@@ -34,6 +35,39 @@ class ResticResult(Struct, frozen=True):
 
 async def run_restic(command: ResticCommand, environment: Mapping[str, str], directory: Path | None) -> ResticResult:
     """Raises FailedPrecondition if restic is not installed or cannot be started."""
+    process = await _start(command, environment, directory, asyncio.subprocess.PIPE)
+    try:
+        return await _Monitor(process, command).wait()
+    finally:
+        await _stop(process)
+
+
+async def stream_restic(
+    command: ResticCommand, environment: Mapping[str, str], explain: Callable[[ResticResult], SwarmError]
+) -> AsyncGenerator[bytes, None]:
+    """Yield restic's output as fast as the caller takes it. If restic fails, raise what `explain` returns.
+
+    The command's time limit is for each chunk. Errors go to a file, because a generator cannot own a reader task.
+    """
+    with tempfile.TemporaryFile() as errors:
+        process, status = await _start(command, environment, None, errors), None
+        assert process.stdout is not None
+        try:
+            with suppress(TimeoutError):
+                while chunk := await asyncio.wait_for(process.stdout.read(_CHUNK_BYTES), command.timeout_seconds):
+                    yield chunk
+                status = await asyncio.wait_for(process.wait(), command.timeout_seconds)
+        finally:
+            await _stop(process)
+        if status not in command.success_statuses:
+            errors.seek(0)
+            lines = (parse_error_line(line)[:_ERROR_LINE_CHARACTERS_MAX] for line in deque(errors, _ERROR_LINES_MAX))
+            raise explain(ResticResult(status, b"", tuple(filter(None, lines))))
+
+
+async def _start(
+    command: ResticCommand, environment: Mapping[str, str], directory: Path | None, stderr: int | IO[bytes]
+) -> asyncio.subprocess.Process:
     program = shutil.which("restic")
     if program is None:
         raise FailedPrecondition(
@@ -45,7 +79,7 @@ async def run_restic(command: ResticCommand, environment: Mapping[str, str], dir
             *(*_DIE_WITH_PARENT, *priority, program, *command.arguments),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
+            stderr=stderr,
             env=environment,
             cwd=directory,
         )
@@ -53,13 +87,10 @@ async def run_restic(command: ResticCommand, environment: Mapping[str, str], dir
         raise FailedPrecondition(
             f"failed to start restic: {error}", remedy="Check that util-linux is installed and that memory is free."
         ) from None
-    try:
-        # restic's index can take gigabytes, and must not inherit a daemon's protection from the OOM killer.
-        with suppress(OSError):
-            Path(f"/proc/{process.pid}/oom_score_adj").write_text("500")
-        return await _Monitor(process, command).wait()
-    finally:
-        await _stop(process)
+    # restic's index can take gigabytes, and must not inherit a daemon's protection from the OOM killer.
+    with suppress(OSError):
+        Path(f"/proc/{process.pid}/oom_score_adj").write_text("500")
+    return process
 
 
 class _Monitor:

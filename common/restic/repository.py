@@ -11,6 +11,9 @@ from pyswarm.common.values.text_encoding import encoding_of
 from pyswarm.proto.errors import InvalidArgument
 
 CLUSTER_REPOSITORY: Final = "cluster"
+CLUSTER_REFERENCE: Final = ":cluster"
+"""Stands for that repository where commands take a volume. It is not a valid name of one."""
+VOLUMES_FOLDER: Final = "volumes"
 
 CREDENTIAL_VARIABLES: Final = (
     "AWS_ACCESS_KEY_ID",
@@ -60,7 +63,7 @@ def repository_password(key: str, path: str) -> str:
 
 def volume_repository(name: str, volume_id: str) -> str:
     """Return the path of a volume's repository below the target's URL."""
-    return f"volumes/{name}-{volume_id}"
+    return f"{VOLUMES_FOLDER}/{name}-{volume_id}"
 
 
 def check_target_url(url: str) -> None:

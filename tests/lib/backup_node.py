@@ -76,22 +76,7 @@ class BackupNode:
         return (await self.pool.volume(job.volumes[0])).copy(copy_id)
 
     def weaken_key(self) -> None:
-        """Encrypt the repository's key with the cheapest scrypt parameters, which saves each restic half a second."""
-        (file,) = (self.target / REPOSITORY / "keys").iterdir()
-        record, password = json.loads(file.read_text()), repository_password(KEY, REPOSITORY).encode()
-        salt, sealed = b64decode(record["salt"]), b64decode(record["data"])
-        old = hashlib.scrypt(password, salt=salt, n=record["N"], r=record["r"], p=record["p"], maxmem=1 << 30)
-        new = hashlib.scrypt(password, salt=salt, n=2, r=1, p=1)
-        nonce = sealed[:16]
-
-        def aes_ctr(key: bytes, data: bytes) -> bytes:
-            return Cipher(algorithms.AES(key), modes.CTR(nonce)).encryptor().update(data)
-
-        ciphertext = aes_ctr(new[:32], aes_ctr(old[:32], sealed[16:-16]))
-        tag = Poly1305.generate_tag(new[48:] + aes_ctr(new[32:48], bytes(16)), ciphertext)
-        content = json.dumps(record | {"N": 2, "r": 1, "p": 1, "data": b64encode(nonce + ciphertext + tag).decode()})
-        file.with_name(hashlib.sha256(content.encode()).hexdigest()).write_text(content)
-        file.unlink()
+        weaken_key(self.target / REPOSITORY, repository_password(KEY, REPOSITORY))
 
     def restore_with_restic_alone(self) -> Path:
         """Run the guide's commands, with the key file as Windows saves it, and return the restored folder."""
@@ -102,6 +87,25 @@ class BackupNode:
         environment = {"PATH": os.environ["PATH"], "HOME": str(folder), **self.credentials}
         subprocess.run(["sh", "-ec", script], cwd=folder, env=environment, check=True)
         return folder / "restored"
+
+
+def weaken_key(repository: Path, password: str, *, new_password: str = "") -> None:
+    """Encrypt the repository's key with the cheapest scrypt parameters, which saves each restic half a second."""
+    (file,) = (repository / "keys").iterdir()
+    record = json.loads(file.read_text())
+    salt, sealed = b64decode(record["salt"]), b64decode(record["data"])
+    old = hashlib.scrypt(password.encode(), salt=salt, n=record["N"], r=record["r"], p=record["p"], maxmem=1 << 30)
+    new = hashlib.scrypt((new_password or password).encode(), salt=salt, n=2, r=1, p=1)
+    nonce = sealed[:16]
+
+    def aes_ctr(key: bytes, data: bytes) -> bytes:
+        return Cipher(algorithms.AES(key), modes.CTR(nonce)).encryptor().update(data)
+
+    ciphertext = aes_ctr(new[:32], aes_ctr(old[:32], sealed[16:-16]))
+    tag = Poly1305.generate_tag(new[48:] + aes_ctr(new[32:48], bytes(16)), ciphertext)
+    content = json.dumps(record | {"N": 2, "r": 1, "p": 1, "data": b64encode(nonce + ciphertext + tag).decode()})
+    file.with_name(hashlib.sha256(content.encode()).hexdigest()).write_text(content)
+    file.unlink()
 
 
 @asynccontextmanager

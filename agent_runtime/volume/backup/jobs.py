@@ -21,6 +21,7 @@ from pyswarm.agent_runtime.volume.backup.change_times import mark_recent_files
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
 from pyswarm.agent_runtime.volume.freeze import Freeze
 from pyswarm.agent_runtime.volume.volumes import Volumes
+from pyswarm.common.backup.listed_backup import listed_backup
 from pyswarm.common.exception_groups import first_error
 from pyswarm.common.log import get_logger
 from pyswarm.common.restic.client import Restic
@@ -30,7 +31,6 @@ from pyswarm.common.restic.repository import Repository
 from pyswarm.common.restic.retention import parse_keep
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
-from pyswarm.proto.v1 import volumes_pb2
 
 log = get_logger(__name__)
 
@@ -218,17 +218,7 @@ def _volume_result(
 ) -> pb.JobVolumeResult:
     """`protected` is None if the job has not read the markers."""
     listed = [
-        volumes_pb2.Backup(
-            id=backup.short_id,
-            target=job.target_name,
-            created_at=backup.created_at,
-            size_bytes=backup.size_bytes,
-            pause_seconds=backup.pause_seconds,
-            is_live=backup.is_live,
-            operation_id=backup.operation_id,
-            is_protected=backup.id in (protected or ()),
-        )
-        for backup in backups
+        listed_backup(each, target=job.target_name, is_protected=each.id in (protected or ())) for each in backups
     ]
     return pb.JobVolumeResult(
         name=name, backup_id=backup_id, size_bytes=size_bytes, backups=listed, reports_protection=protected is not None

@@ -4,6 +4,7 @@ import asyncio
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from subprocess import PIPE
@@ -18,7 +19,9 @@ from msgspec.structs import replace
 from pyswarm.common.backup.cluster_repository import BACKUP_FILE, BackupSource, ClusterRepository
 from pyswarm.common.restic import commands
 from pyswarm.common.restic.failures import RepositoryDamaged, RepositoryLocked, StoreUnreachable, WrongPassword
+from pyswarm.common.restic.output import protected_ids
 from pyswarm.common.restic.repository import Repository, repository_password
+from pyswarm.common.restic.store_listing import list_volume_folders
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, ResourceExhausted
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
@@ -100,6 +103,35 @@ async def test_the_cluster_and_both_drivers_are_restored_from_a_store(store: Obj
         assert (await node.fetch_into_pool("c2") / "rows").read_text() == "old"
     assert (await cluster.download(tmp_path / "downloaded"))[1] == source
     assert (tmp_path / "downloaded").read_text() == "state"
+
+
+@with_each_store
+async def test_a_store_is_browsed_and_a_backup_in_it_protected(store: ObjectStore, tmp_path: Path) -> None:
+    def listed(credentials: dict[str, str]) -> str:
+        """In a process of its own, since only the store's namespace can reach it."""
+        script = f"from {list_volume_folders.__module__} import *; print(list_volume_folders({url!r}, {credentials!r}))"
+        done = subprocess.run([*store.enter, sys.executable, "-c", script], capture_output=True, text=True, check=False)
+        return done.stdout + done.stderr
+
+    url = f"{store.url}/prod"
+    async with backup_node(tmp_path / "node", url, store.credentials) as node:
+        await node.create_target()
+        assert listed(store.credentials) == "[]\n"
+        (node.data / "rows").write_bytes(CONTENT)
+        await node.backups.backup(node.job(is_live=True))
+        assert listed(store.credentials) == "['db-1']\n"
+        assert "was denied access" in listed({**store.credentials, store.secret_variable: "d3Jvbmc="})
+
+        restic = node.restic()
+        (backup,) = await restic.snapshots()
+        files = [(each.path, each.size) async for nodes in restic.list_files(backup.id, "/_data") for each in nodes]
+        assert files == [("/_data", 0), ("/_data/rows", len(CONTENT))]
+        assert b"".join([chunk async for chunk in restic.read_file(backup.id, "/_data/rows")]) == CONTENT
+        await restic.protect(backup)
+        snapshots = await restic.all_snapshots()
+        assert protected_ids(snapshots) == {backup.id}
+        await restic.unprotect(backup, snapshots)
+        assert await restic.all_snapshots() == [backup]
 
 
 @with_each_store

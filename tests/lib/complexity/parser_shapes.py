@@ -182,6 +182,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     **kubernetes_shapes.PARSERS,
     "common/restic/output.py:parse_backup_message": lambda text: restic_output.parse_backup_message(text.encode()),
     "common/restic/output.py:parse_error_line": lambda text: restic_output.parse_error_line(text.encode()),
+    "common/restic/output.py:parse_node": lambda text: restic_output.parse_node(text.encode()),
     "common/restic/output.py:parse_snapshots": lambda text: restic_output.parse_snapshots(text.encode()),
     "common/restic/output.py:parse_version": lambda text: restic_output.parse_version(text.encode()),
     "common/restic/repository.py:parse_credentials": lambda text: repository.parse_credentials(
