@@ -1,4 +1,4 @@
-"""Client for managing backup targets: returns model objects, without their keys."""
+"""Clients for managing backup targets, whose keys they never get, and for what the targets hold."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -9,11 +9,11 @@ from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.model.volumes import BackupTarget
+from pyswarm.proto.model.volumes import BackupTarget, VolumeOperation
 from pyswarm.proto.v1 import backup_targets_pb2 as pb
 
 if TYPE_CHECKING:
-    from pyswarm.proto.v1.backup_targets_pb2_grpc import BackupTargetsAsyncStub
+    from pyswarm.proto.v1.backup_targets_pb2_grpc import BackupTargetsAsyncStub, TargetBackupsAsyncStub
 
 T = TypeVar("T")
 
@@ -39,6 +39,41 @@ class BackupTargetsClient:
     async def resume(self, name: str) -> BackupTarget:
         request = pb.BackupTargetName(name=name)
         return from_message(await _call(self._stub.ResumeBackupTarget, request, BACKUP_TIMEOUT_SECONDS), BackupTarget)
+
+
+class TargetBackupsClient:
+    def __init__(self, channel: Any) -> None:
+        self._stub: TargetBackupsAsyncStub = service_stub(channel, pb, "TargetBackups")
+
+    async def volumes(self, target: str) -> list[pb.TargetVolume]:
+        request = pb.BackupTargetName(name=target)
+        return list((await self._stub.ListTargetVolumes(request, timeout=BACKUP_TIMEOUT_SECONDS)).volumes)
+
+    async def backups(self, selector: pb.BackupSelector) -> list[pb.TargetBackup]:
+        return list((await self._stub.ListTargetBackups(selector, timeout=BACKUP_TIMEOUT_SECONDS)).backups)
+
+    async def files(self, selector: pb.BackupSelector, path: str) -> list[pb.BackupFile]:
+        batches = self._stub.ListBackupFiles(pb.BackupPath(backup=selector, path=path), timeout=BACKUP_TIMEOUT_SECONDS)
+        return [file async for batch in batches for file in batch.files]
+
+    def read_file(self, selector: pb.BackupSelector, path: str) -> AsyncIterator[pb.BackupFileChunk]:
+        """The call has no deadline, as a file can have any size. The leader gives up on a store that stalls."""
+        return aiter(self._stub.ReadBackupFile(pb.BackupPath(backup=selector, path=path)))
+
+    async def set_protection(self, selector: pb.BackupSelector, *, is_protected: bool) -> list[pb.TargetBackup]:
+        method = self._stub.ProtectBackup if is_protected else self._stub.UnprotectBackup
+        return list((await method(selector, timeout=BACKUP_TIMEOUT_SECONDS)).backups)
+
+    async def restore(self, request: pb.RestoreTargetVolumeRequest) -> VolumeOperation:
+        operation = await self._stub.RestoreTargetVolume(request, timeout=BACKUP_TIMEOUT_SECONDS)
+        return from_message(operation, VolumeOperation)
+
+
+@asynccontextmanager
+async def connect_target_backups(settings: Settings) -> AsyncIterator[TargetBackupsClient]:
+    with requiring_upgraded_managers("this command is not available until all managers are upgraded"):
+        async with connect(settings) as client:
+            yield TargetBackupsClient(client.channel)
 
 
 @asynccontextmanager

@@ -20,7 +20,7 @@ from pyswarm.proto.model.volumes import (
     VolumeOperation,
     VolumeSnapshot,
 )
-from pyswarm.proto.v1.volumes_pb2 import ClusterVolumeStatus
+from pyswarm.proto.v1.volumes_pb2 import ClusterVolumeStatus, VolumeProblem
 
 HistoryEntry = Backup | VolumeCopy | VolumeSnapshot
 
@@ -56,6 +56,8 @@ class VolumeReport(Struct, frozen=True):
     is_node_lost: bool = False
     operation: VolumeOperation | None = None
     cluster_status: ClusterVolumeStatus | None = None
+    data_problem: VolumeProblem | None = None
+    """Why the data of a `local` volume cannot be used. Older managers tell only `is_node_lost`."""
 
     @property
     def cluster_info(self) -> ClusterVolumeInfo | None:
@@ -64,7 +66,9 @@ class VolumeReport(Struct, frozen=True):
     @property
     def is_data_lost(self) -> bool:
         """Whether its node is down or removed, or no longer has the data."""
-        return self.cluster_status.state in ("unavailable", "lost") if self.cluster_status else self.is_node_lost
+        if self.cluster_status:
+            return self.cluster_status.state in ("unavailable", "lost")
+        return self.is_node_lost or self.data_problem is not None
 
     @property
     def node(self) -> str:
@@ -96,8 +100,10 @@ def select_volume(reports: Sequence[VolumeReport], name: str, *, node: str) -> V
         return matching[0]
     if not named:
         raise NotFound(
-            f"volume {name} has no backups or retained copies",
-            remedy="Check the name with `pyswarm volume ls --nodes`. `pyswarm volume backup` makes a backup.",
+            f"the managers have no record of backups or retained copies of a volume {name}",
+            remedy=f"If it was removed, its backups remain: `pyswarm volume target browse TARGET {name}` lists them, "
+            f"and `pyswarm volume target restore TARGET {name}` restores the latest. Otherwise check the name with "
+            "`pyswarm volume ls --nodes`.",
         )
     nodes = ", ".join(f"{report.node} ({report.volume.node_id})" for report in matching or named)
     if not matching:
@@ -184,9 +190,13 @@ def _entry_fields(volume: ManagedVolume, entry: HistoryEntry, now: float) -> Row
 
 
 def _backup_fields(backup: Backup) -> dict[str, str]:
+    return {"Type": "backup", "Location": backup.target, "Details": backup_details(backup)}
+
+
+def backup_details(backup: Backup) -> str:
     pause = f"paused {backup.pause_seconds:.2f}s" if backup.pause_seconds else ""
-    details = "live: may be inconsistent" if backup.is_live else pause
-    return {"Type": "backup", "Location": backup.target, "Details": details}
+    consistency = "live: may be inconsistent" if backup.is_live else pause
+    return ", ".join(filter(None, ("protected" * backup.is_protected, consistency)))
 
 
 def _copy_fields(copy: VolumeCopy, now: float) -> dict[str, str]:

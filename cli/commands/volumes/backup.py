@@ -17,7 +17,8 @@ from pyswarm.proto.errors import InvalidArgument
     cls=Command,
     help=(
         "Back up a volume on any node. Its tasks are frozen for a snapshot (cluster volumes) or the second of two "
-        "passes, so the backup is crash-consistent. Volumes that the same tasks mount are backed up with it."
+        "passes, so the backup is crash-consistent. Volumes that the same tasks mount are backed up with it. "
+        "No earlier backup expires."
     ),
 )
 @click.option(
@@ -59,7 +60,8 @@ def verify(settings: Settings, node: str, detach: bool, name: str) -> None:
     "--backup-keep",
     "keep",
     metavar="PERIOD=COUNT,...",
-    help='What to keep: last, hourly, daily, weekly, monthly, yearly; "" for the default, daily=7,weekly=4,monthly=6',
+    help='What to keep beyond 48 hours: last, hourly, daily, weekly, monthly, yearly; "" for the default, '
+    "daily=7,weekly=4,monthly=6",
 )
 @click.option(
     "--backup-live/--no-backup-live",
@@ -117,8 +119,8 @@ def update(
 @click.command(
     cls=Command,
     help=(
-        "Remove the managers' record of a volume's backups. Its data and its repository stay, but only restic can "
-        "restore from that afterwards."
+        "Remove the managers' record of a volume's backups. Its data and its repository stay, and "
+        "`volume target restore` can still restore from that."
     ),
 )
 @node_option

@@ -14,6 +14,7 @@ from pyswarm.cli.commands.shared import (
 from pyswarm.cli.commands.volumes.operations import call, confirm, find_volume, node_option, yes_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.managed_volumes import HISTORY_COLUMNS, history_rows, select_history_entry
+from pyswarm.cli.view.retained_copies import KEEP_REMEDY, may_need_copies
 from pyswarm.cli.view.volume_operations import describe_entry, describe_operation
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import InvalidArgument, NotFound
@@ -44,7 +45,8 @@ def history(settings: Settings, node: str, format_: str, no_trunc: bool, quiet: 
 @click.argument("id", metavar="ID")
 @pass_settings
 def discard(settings: Settings, node: str, yes: bool, name: str, id: str) -> None:
-    volume = find_volume(settings, name, node=node).volume
+    report = find_volume(settings, name, node=node)
+    volume = report.volume
     copy = select_history_entry(volume, id) if id else None
     if copy is None:
         kinds = "snapshot or retained copy" if volume.cluster else "retained copy"
@@ -52,8 +54,11 @@ def discard(settings: Settings, node: str, yes: bool, name: str, id: str) -> Non
     if isinstance(copy, Backup):
         raise InvalidArgument(
             f"{id} is a backup, not a retained copy",
-            remedy="Backups are removed by the retention policy: see `pyswarm volume update --backup-keep`.",
+            remedy="Backups that are not protected are removed by the retention policy: see "
+            "`pyswarm volume update --backup-keep`.",
         )
+    if may_need_copies(report):
+        echo_warnings([KEEP_REMEDY])
     confirm(f"This permanently deletes {describe_entry(copy, SYSTEM_CLOCK.now())} of volume {name}.", yes=yes)
     call(settings, lambda client: client.discard(name, node=volume.node_id, id=copy.id))
     click.echo(id)

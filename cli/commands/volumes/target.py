@@ -18,6 +18,7 @@ from pyswarm.cli.commands.shared import (
     format_option,
     quiet_option,
 )
+from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.backup_targets import TARGET_COLUMNS, target_row
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -25,8 +26,16 @@ from pyswarm.proto.errors import FailedPrecondition
 
 T = TypeVar("T")
 
+_CONTENTS = "pyswarm.cli.commands.volumes.target_contents"
+_LAZY = {
+    "browse": Lazy(
+        f"{_CONTENTS}:browse", "List the volumes in a backup target, a volume's backups, or the files in one."
+    ),
+    "restore": Lazy(f"{_CONTENTS}:restore", "Restore any volume in a backup target, also one that was removed."),
+}
 
-@click.group(cls=CommandGroup, help="Manage backup targets.")
+
+@click.group(cls=CommandGroup, lazy=_LAZY, help="Manage backup targets.")
 def target() -> None:
     pass
 
