@@ -4,7 +4,7 @@ As in Docker, a volume of this node hides a cluster volume of the same name. The
 it is needed.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -13,6 +13,7 @@ from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.table import Row
 from pyswarm.cli.view.volumes import volume_json, volume_rows
+from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.proto.errors import NotFound
 
@@ -61,7 +62,8 @@ class VolumeLookup:
                     return cluster_volume_json(info)
         raise self._not_found(name)
 
-    async def remove(self, name: str) -> None:
+    async def remove(self, name: str, *, announce: Callable[[str], None]) -> None:
+        """`announce` gets what the removal of a cluster volume would delete, and can raise to prevent it."""
         if not self._only_cluster:
             with suppress(NotFound):
                 async with connect_runtime(self._settings) as runtime:
@@ -69,9 +71,13 @@ class VolumeLookup:
                 return
         if self._asks_managers():
             from pyswarm.cli.client.volumes import connect_volumes
+            from pyswarm.cli.view.volume_removal import removal_notice
 
             async with connect_volumes(self._settings) as client:
-                if await client.cluster.remove(name):
+                if info := await client.cluster.find(name):
+                    if notice := removal_notice(info, now=SYSTEM_CLOCK.now()):
+                        announce(notice)
+                    await client.cluster.remove(info.volume.name)
                     return
         raise self._not_found(name)
 

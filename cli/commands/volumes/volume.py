@@ -3,6 +3,8 @@
 The other commands are imported when they are used. `ls --nodes` is in ../node_storage.py.
 """
 
+import os
+import sys
 from collections.abc import Sequence
 
 import click
@@ -31,6 +33,7 @@ from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.prune import VOLUME_FILTERS, VolumeSelection, prune_event, select_volumes
 from pyswarm.common.docker_api.volume_json import FILTERS
 from pyswarm.common.node.kept_volumes import read_kept_volumes
+from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import NotFound, SwarmError
 
 _COMMANDS = "pyswarm.cli.commands.volumes"
@@ -47,6 +50,9 @@ _LAZY = {
     "history": Lazy(f"{_COMMANDS}.history:history", "List a volume's snapshots, backups and retained copies."),
     "discard": Lazy(f"{_COMMANDS}.history:discard", "Delete a snapshot or a retained copy."),
     "restore": Lazy(f"{_COMMANDS}.restore:restore", "Restore a volume from a backup, a snapshot or a retained copy."),
+    "restore-file": Lazy(f"{_COMMANDS}.target_contents:restore_file", "Copy one file from a backup to this machine."),
+    "protect": Lazy(f"{_COMMANDS}.target_contents:protect", "Protect a backup from expiry."),
+    "unprotect": Lazy(f"{_COMMANDS}.target_contents:unprotect", "Let a protected backup expire again."),
     "move": Lazy(f"{_COMMANDS}.move:move", "Move a volume and its tasks to another node."),
     "cancel": Lazy(f"{_COMMANDS}.move:cancel", "Cancel the operation in progress on a volume."),
     "target": Lazy(f"{_COMMANDS}.target:target", "Manage backup targets."),
@@ -112,24 +118,57 @@ def inspect(settings: Settings, cluster: bool, format_: str, names: Sequence[str
 @volume.command(
     "rm",
     help="Remove one or more volumes and their data. A volume that is in use cannot be removed. "
-    "A cluster volume's snapshots and copies are removed with it; its backups stay.",
+    "A cluster volume's snapshots and copies are removed with it; its backups stay. Typed at a shell's prompt, "
+    "the command asks before it removes a cluster volume that has data; in a script it warns.",
 )
 @_cluster_option
-@click.option("-f", "--force", is_flag=True, help="Do not fail if a volume does not exist")
+@click.option("-f", "--force", is_flag=True, help="Do not prompt, and do not fail if a volume does not exist")
 @click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, cluster: bool, force: bool, names: Sequence[str]) -> None:
+    def announce(notice: str) -> None:
+        if force or not _is_typed_at_a_prompt():
+            echo_warnings([notice])
+        else:
+            click.confirm(f"{escape_line(notice[0].upper() + notice[1:])} Continue?", abort=True, err=True)
+
     async def remove_one(name: str) -> None:
         try:
-            await VolumeLookup(settings, only_cluster=cluster).remove(name)
+            await VolumeLookup(settings, only_cluster=cluster).remove(name, announce=announce)
         except NotFound as error:
             if not force:
                 raise
             if settings.is_remote:  # a node may still have a local volume of this name
                 echo_warnings([error.message])
         click.echo(name)
+        if not (cluster or settings.is_remote):
+            echo_warnings(_lost_volume_warnings(settings, name))
 
     echo_each_failure(run(collect_failures(names, remove_one)))
+
+
+def _lost_volume_warnings(settings: Settings, name: str) -> list[str]:
+    from pyswarm.common.node.required_volumes import RequiredVolumes
+
+    if not (service := RequiredVolumes(settings.paths).lost_to(name)):
+        return []
+    return [
+        f"volume {name} had data of service {service}, whose next task will wait for it. `pyswarm why {service}` then "
+        f"lists the ways to get the data back. To start empty, run `pyswarm volume create {name}`."
+    ]
+
+
+def _is_typed_at_a_prompt() -> bool:
+    """Scripts from before there was a question must not wait for an answer, although they may have a terminal too.
+
+    Only an interactive shell makes a command the leader of a foreground process group in the shell's own session.
+    """
+    if sys.platform == "win32" or not (sys.stdin.isatty() and sys.stderr.isatty()):
+        return False
+    try:
+        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpid() != os.getsid(0)
+    except OSError:  # it is not this process's controlling terminal
+        return False
 
 
 @volume.command(help="Remove unused anonymous volumes. Volumes that hold a service's data are never removed.")
