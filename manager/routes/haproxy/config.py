@@ -234,7 +234,7 @@ def _routing_rules(protocol: str, port: int) -> str:
     lookup = f"concat(,txn.path,/?),map_beg({FILES_DIRECTORY}/{protocol}.map)"
     is_found = "{ var(txn.target) -m found }"
     return f"""\
-    log stderr format short daemon err
+    log stderr format raw daemon err
     log-format "request failed: status=%ST termination_state=%ts target=%[var(txn.target)] \
 host=%[var(txn.host),json(ascii)]"
     http-request set-var(txn.host) req.fhdr(host),field(1,:),rtrim(.),lower

@@ -111,4 +111,4 @@ def test_only_a_request_without_a_valid_response_is_logged(tmp_path: Path, capfd
         assert result.stdout.split()[1] == "502"
         asyncio.run(eventually(has_logged))
     (line,) = lines
-    assert line.endswith("request failed: status=502 termination_state=PH target=127.0.0.1:9000 host=a.test")
+    assert line == "request failed: status=502 termination_state=PH target=127.0.0.1:9000 host=a.test"
