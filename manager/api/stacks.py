@@ -108,10 +108,11 @@ class StackMethods:
                 new_id=self._entropy.new_id,
             )
             if any(spec.endpoint_spec.routes for spec in specs):
-                from pyswarm.manager.routes.settings import terms_notice  # most stacks have no route
+                from pyswarm.manager.routes.settings import certificate_notices  # most stacks have no route
 
                 first, *rest = outcome
-                outcome = (replace(first, warnings=(*first.warnings, *terms_notice(snapshot, specs))), *rest)
+                notices = certificate_notices(snapshot, plan, request.name)
+                outcome = (replace(first, warnings=(*first.warnings, *notices)), *rest)
             return with_service_logins(snapshot, plan, names, logins, now=self._clock.now()), outcome
 
         return decide

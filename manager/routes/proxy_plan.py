@@ -14,6 +14,7 @@ from pyswarm.manager.operations.services import changed_service, created_service
 from pyswarm.manager.orchestrator.in_place import effective_template, with_files_of
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.routes.certificates.pem import inspect_pem
+from pyswarm.manager.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.routes.checks import check_proxy_can_run
 from pyswarm.manager.routes.handover import pending_handovers, plain_http_backends, served_certificates
 from pyswarm.manager.routes.haproxy.config import Backend, render
@@ -55,7 +56,7 @@ def plan_proxy(snapshot: Snapshot, *, new_id: NewId) -> ProxyPlan:
     if not proxy.placeholder_pem:
         return ProxyPlan()
     payloads, settings = _Payloads(snapshot, new_id), with_defaults(proxy.spec)
-    certificates = dict(_certificates(snapshot, routes, payloads))
+    certificates = dict(_certificates(snapshot, with_shared_certificates(snapshot, routes), payloads))
     held = {route: handover.backend for route, handover in pending_handovers(snapshot).items()}
     backends = [held.get(route) or Backend(route, backend_address(service)) for route, service in routes]
     files = render(

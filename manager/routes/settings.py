@@ -1,7 +1,7 @@
 """The proxy's settings: their defaults, and the plan for `proxy update` (pure)."""
 
 import re
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -10,24 +10,17 @@ from msgspec.structs import replace
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.common.validation.problems import Problem, caught, negative, raise_if_any, size_problems
 from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.manager.routes.certificates.keys import names_outside_local_ca
+from pyswarm.manager.routes.certificates.sources import is_signed_locally, with_shared_certificates
 from pyswarm.manager.routes.checks import encrypted_network_of
 from pyswarm.manager.routes.haproxy.container import DEFAULT_IMAGE
 from pyswarm.manager.routes.network import ensure_proxy_network
 from pyswarm.manager.routes.proxy_service import proxy_node_count
-from pyswarm.manager.routes.table import all_routes, has_routes, proxy_settings, routed_services
+from pyswarm.manager.routes.table import ServiceRoute, all_routes, has_routes, proxy_settings, routed_services
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
-from pyswarm.proto.model.routes import (
-    DEFAULT_ACME_DIRECTORY,
-    DEFAULT_ACME_TERMS,
-    PROXY_NAME,
-    Proxy,
-    ProxySpec,
-    Route,
-    is_local_host,
-)
-from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.routes import DEFAULT_ACME_DIRECTORY, DEFAULT_ACME_TERMS, PROXY_NAME, Proxy, ProxySpec
 
 DEFAULT_REPLICAS: Final = 3
 SETTINGS_BYTES_MAX: Final = 64 * 1024
@@ -64,23 +57,42 @@ def update_proxy(snapshot: Snapshot, requested: ProxySpec, fields: Collection[st
     return Plan((record, *ensure_proxy_network(snapshot, is_encrypted=new.is_encrypted)), why="the proxy was updated")
 
 
-def terms_notice(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> tuple[str, ...]:
-    """Return a notice if these specs have the cluster's first route that needs an ACME server."""
-    routes = [route for spec in specs for route in spec.endpoint_spec.routes]
-    if not _needs_acme(routes) or _needs_acme([each.route for each in all_routes(snapshot)]):
-        return ()
+def certificate_notices(snapshot: Snapshot, plan: Plan, stack: str) -> tuple[str, ...]:
+    """Return what the user who deploys a stack with this plan must know about the CAs of its routes."""
+    after = snapshot.with_changes(plan.changes, version=snapshot.version + 1)
+    hosts = _automatic_hosts(after, [each for each in all_routes(after) if each.service.stack == stack])
+    local_hosts = {host for host in hosts if is_signed_locally(snapshot, host)}
+    is_first_order = bool(hosts - local_hosts) and not _uses_acme(snapshot)
+    return (*([_terms_notice(snapshot)] if is_first_order else ()), *_local_ca_notices(snapshot, local_hosts))
+
+
+def _automatic_hosts(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> set[str]:
+    shared = with_shared_certificates(snapshot, routes)
+    return {route.host for route, _ in shared if route.protocol == "https" and not route.certificate}
+
+
+def _uses_acme(snapshot: Snapshot) -> bool:
+    return not all(is_signed_locally(snapshot, host) for host in _automatic_hosts(snapshot, all_routes(snapshot)))
+
+
+def _terms_notice(snapshot: Snapshot) -> str:
     directory = with_defaults(proxy_settings(snapshot)).acme_directory
     if directory != DEFAULT_ACME_DIRECTORY:
-        return (f"certificates are ordered from {directory}, which means accepting its terms of service",)
+        return f"certificates are ordered from {directory}, which means accepting its terms of service"
     return (
         f"certificates are ordered from Let's Encrypt, which means accepting its terms: {DEFAULT_ACME_TERMS} "
-        "(`pyswarm proxy update --acme-directory URL` selects another CA)",
+        "(`pyswarm proxy update --acme-directory URL` selects another CA)"
     )
 
 
-def _needs_acme(routes: Collection[Route]) -> bool:
-    hosts = {route.host for route in routes if route.protocol == "https" and not is_local_host(route.host)}
-    return bool(hosts - {route.host for route in routes if route.certificate})
+def _local_ca_notices(snapshot: Snapshot, hosts: Collection[str]) -> Iterator[str]:
+    proxy = snapshot.find(Proxy, PROXY_NAME)
+    if proxy is not None and proxy.local_ca_pem and (names := names_outside_local_ca(proxy, hosts)):
+        more = f" and {len(names) - 1} more" if names[1:] else ""
+        yield (
+            f"the local CA's certificate is extended to {names[0]}{more}: clients that have the old one must replace "
+            "it with the output of `pyswarm proxy ca`"
+        )
 
 
 def _check_keeps_serving(snapshot: Snapshot, *, old: ProxySpec, new: ProxySpec) -> None:

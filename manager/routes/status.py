@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from pyswarm.common.values.routes import format_address, format_route
 from pyswarm.manager.explain.explanation import Explanation
 from pyswarm.manager.explain.restarts import utc_time
+from pyswarm.manager.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.routes.certificates.status import certificate_status
 from pyswarm.manager.routes.checks import check_proxy_can_run
 from pyswarm.manager.routes.handover import pending_handovers
@@ -47,7 +48,9 @@ def proxy_problem(snapshot: Snapshot) -> str:
 
 def with_route_facts(snapshot: Snapshot, explanation: Explanation, *, now: float) -> Explanation:
     """Add a service's routes to its explanation, those with a problem first."""
-    routes = [route for route, service in all_routes(snapshot) if service.id == explanation.id]
+    service = snapshot.service(explanation.id)
+    of_stack = [each for each in all_routes(snapshot) if service is not None and each.service.stack == service.stack]
+    routes = [each.route for each in with_shared_certificates(snapshot, of_stack) if each.service.id == explanation.id]
     statuses = [(route, certificate_status(snapshot, route, now=now)) for route in routes]
     shown = sorted(statuses, key=lambda each: not (each[1] and each[1].error))[:EXPLAINED_ROUTES_MAX]
     facts = [f"route {format_route(route)}: {_certificate_text(status, now)}" for route, status in shown]

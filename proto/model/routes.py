@@ -21,12 +21,25 @@ DEFAULT_ACME_DIRECTORY: Final = "https://acme-v02.api.letsencrypt.org/directory"
 DEFAULT_ACME_TERMS: Final = "https://letsencrypt.org/repository/"
 
 LOCAL_DOMAINS: Final = ("test", "localhost", "internal")
+PRIVATE_DOMAINS: Final = ("local", "lan", "home", "home.arpa", "corp", "intranet", "private", "localdomain")
+"""Outside the public DNS (RFC 6762 with its appendix G, RFC 8375), but a private ACME server may issue for them."""
+
 LOCAL_ISSUER: Final = "local"
 
 
 def is_local_host(host: str) -> bool:
-    """Return whether the local CA signs for this host, because no public CA would."""
+    """Return whether the local CA signs for this host, whichever ACME server is set."""
     return host.rpartition(".")[2] in LOCAL_DOMAINS
+
+
+def is_private_host(host: str) -> bool:
+    """Return whether no public CA issues for this host: it is under a local or private domain, or has no dot."""
+    is_single_label = bool(host) and "." not in host
+    return is_single_label or is_local_host(host) or any(is_in_domain(host, each) for each in PRIVATE_DOMAINS)
+
+
+def is_in_domain(host: str, domain: str) -> bool:
+    return f".{host}".endswith(f".{domain}")
 
 
 def is_lets_encrypt(directory: str) -> bool:

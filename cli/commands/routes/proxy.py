@@ -81,7 +81,7 @@ def inspect(settings: Settings, format_: str, pretty: bool) -> None:
         )
 
 
-@proxy.command(help="Display the certificate of the local CA, which signs .test, .localhost and .internal names.")
+@proxy.command(help="Display the certificate of the local CA, which signs private names such as shop.test.")
 @pass_settings
 def ca(settings: Settings) -> None:
     if not (pem := run_query(_read_proxy(settings)).local_ca_pem):

@@ -1,11 +1,12 @@
 """Generate the proxy's keys, and sign certificates with the local CA.
 
-Users add the local CA to their browsers, so it is unrelated to the cluster's root and can sign only for local names.
+Users add the local CA to their browsers, so it is unrelated to the cluster's root and can sign only for private names.
 """
 
 import base64
 import hashlib
 import json
+from collections.abc import Collection
 from ipaddress import ip_network
 from typing import Final
 
@@ -17,8 +18,9 @@ from msgspec.structs import replace
 
 from pyswarm.common.pki.pem_files import certificate_to_pem, key_to_pem
 from pyswarm.manager.ca.root import BACKDATE_SECONDS, certificate_time, key_from_pem, leaf_usage, new_key
-from pyswarm.proto.model.routes import LOCAL_DOMAINS, Proxy
+from pyswarm.proto.model.routes import LOCAL_DOMAINS, PRIVATE_DOMAINS, Proxy, is_in_domain
 
+_DOMAINS: Final = (*LOCAL_DOMAINS, *PRIVATE_DOMAINS)
 _CA_DAYS: Final = 20 * 365
 _LEAF_DAYS: Final = 90
 _PLACEHOLDER_HOST: Final = "placeholder.invalid"
@@ -41,10 +43,31 @@ def with_new_keys(proxy: Proxy, *, now: float) -> Proxy:
         proxy,
         account_key_pem=key_to_pem(account_key),
         account_thumbprint=_thumbprint(account_key),
-        local_ca_pem=_local_ca(ca_key, now),
+        local_ca_pem=_local_ca(ca_key, (), now),
         local_ca_key_pem=key_to_pem(ca_key),
         placeholder_pem=_placeholder(now),
     )
+
+
+def with_local_names(proxy: Proxy, hosts: Collection[str], *, now: float) -> Proxy:
+    """Reissue the local CA's certificate if it does not permit all `hosts`.
+
+    Its key and subject stay, so the certificate that clients have keeps working for the names that it permits.
+    """
+    if not names_outside_local_ca(proxy, hosts):
+        return proxy
+    key = key_from_pem(proxy.local_ca_key_pem)
+    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    return replace(proxy, local_ca_pem=_local_ca(key, hosts, now))
+
+
+def names_outside_local_ca(proxy: Proxy, hosts: Collection[str]) -> list[str]:
+    """Return those of the private names `hosts` that the local CA's name constraints do not permit."""
+    certificate = x509.load_pem_x509_certificate(proxy.local_ca_pem.encode())
+    constraints = certificate.extensions.get_extension_for_class(x509.NameConstraints).value
+    permitted = {name.value for name in constraints.permitted_subtrees or ()}
+    domains = permitted.intersection(_DOMAINS)
+    return sorted(host for host in hosts if host not in permitted and not any(is_in_domain(host, d) for d in domains))
 
 
 def sign_locally(proxy: Proxy, host: str, *, now: float) -> str:
@@ -63,12 +86,15 @@ def sign_locally(proxy: Proxy, host: str, *, now: float) -> str:
     return key_to_pem(key) + certificate_to_pem(certificate)
 
 
-def _local_ca(key: ec.EllipticCurvePrivateKey, now: float) -> str:
+def _local_ca(key: ec.EllipticCurvePrivateKey, hosts: Collection[str], now: float) -> str:
     # The suffix keeps the CAs of several clusters apart in one trust store.
     name = _name(f"pyswarm local CA {_thumbprint(key)[:8]}")
+    # No constraint means "any name without a dot". Permitting one also permits what is below it, as with `com`.
+    labels = sorted({host for host in hosts if "." not in host}.difference(_DOMAINS))
+    addresses = [x509.IPAddress(ip_network(everything)) for everything in ("0.0.0.0/0", "::/0")]
     constraints = x509.NameConstraints(
-        permitted_subtrees=[x509.DNSName(domain) for domain in LOCAL_DOMAINS],
-        excluded_subtrees=[x509.IPAddress(ip_network(everything)) for everything in ("0.0.0.0/0", "::/0")],
+        permitted_subtrees=[x509.DNSName(domain) for domain in (*_DOMAINS, *labels)],
+        excluded_subtrees=[*addresses, *(x509.DNSName(f".{label}") for label in labels)],
     )
     return certificate_to_pem(
         _builder(name, key, now=now, days=_CA_DAYS)

@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -13,7 +13,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.retry import retry
 from pyswarm.manager.routes.certificates.job_process import run_in_process
 from pyswarm.manager.routes.certificates.jobs import AcmeFailed, AcmeJob, AcmeOutcome, CertificateIssued, SelfTestFailed
-from pyswarm.manager.routes.certificates.keys import sign_locally, with_new_keys
+from pyswarm.manager.routes.certificates.keys import sign_locally, with_local_names, with_new_keys
 from pyswarm.manager.routes.certificates.pem import inspect_pem
 from pyswarm.manager.routes.certificates.records import (
     account_of,
@@ -23,6 +23,7 @@ from pyswarm.manager.routes.certificates.records import (
     store_certificate,
 )
 from pyswarm.manager.routes.certificates.schedule import next_job
+from pyswarm.manager.routes.certificates.sources import is_signed_locally
 from pyswarm.manager.routes.table import has_routes
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.conflict import Conflict
@@ -30,14 +31,7 @@ from pyswarm.manager.store.store import Overrun, Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import NotLeader, SwarmError, Unavailable
 from pyswarm.proto.model.objects import Object, Secret, Service
-from pyswarm.proto.model.routes import (
-    CERTIFICATE_LABEL,
-    LOCAL_ISSUER,
-    PROXY_NAME,
-    HostCertificate,
-    Proxy,
-    is_local_host,
-)
+from pyswarm.proto.model.routes import LOCAL_ISSUER, PROXY_NAME, HostCertificate, Proxy
 
 log = get_logger(__name__)
 
@@ -108,16 +102,17 @@ class _CertificateLoop:
             if has_routes(snapshot):
                 await self._writer.write([Update(with_new_keys(proxy, now=now))])
             return math.inf
-        plan = reconcile_records(snapshot, account_of(proxy), now=now)
+        busy_hosts = set(self._busy_hosts)  # a job that ends while the thread runs is still due in this snapshot
+        # Parsing users' certificates is too slow for the event loop.
+        plan = await asyncio.to_thread(reconcile_records, snapshot, account_of(proxy), now=now)
         if plan.changes:
             await self._writer.write_batch(plan.changes)
             return now
-        idle = [
-            each for each in snapshot.all(HostCertificate) if not each.unrouted_at and each.id not in self._busy_hosts
-        ]
+        idle = [each for each in snapshot.all(HostCertificate) if not each.unrouted_at and each.id not in busy_hosts]
         due = [record for record in idle if record.next_attempt_at <= now]
-        if local := [record for record in due if is_local_host(record.id)]:
-            await self._sign(proxy, local[:_LOCAL_BATCH], now)
+        local_hosts = {record.id for record in idle if is_signed_locally(snapshot, record.id)}
+        if local := [record for record in due if record.id in local_hosts]:
+            await self._sign(proxy, local[:_LOCAL_BATCH], local_hosts, now)
             return now
         if due and not is_proxy_running(snapshot):
             return now + _PROXY_POLL_SECONDS
@@ -125,8 +120,10 @@ class _CertificateLoop:
         later = [record.next_attempt_at for record in idle if record.next_attempt_at > now]
         return min([plan.recheck_at or math.inf, *later])
 
-    async def _sign(self, proxy: Proxy, records: Sequence[HostCertificate], now: float) -> None:
-        changes: list[Change] = []
+    async def _sign(self, proxy: Proxy, records: Sequence[HostCertificate], hosts: Collection[str], now: float) -> None:
+        """`hosts` are all that the local CA serves."""
+        extended = with_local_names(proxy, hosts, now=now)
+        changes: list[Change] = [] if extended == proxy else [Update(extended)]
         for record in records:
             bundle, secret_id = inspect_pem(sign_locally(proxy, record.id, now=now).encode()), self._entropy.new_id()
             changes += store_certificate(record, bundle, issuer=LOCAL_ISSUER, secret_id=secret_id, now=now).changes
@@ -157,9 +154,7 @@ class _CertificateLoop:
 def _is_relevant(object: Object | None) -> bool:
     if isinstance(object, Service):
         return bool(object.spec.endpoint_spec.routes) or object.spec.name == PROXY_NAME
-    if isinstance(object, Secret):
-        return CERTIFICATE_LABEL in object.spec.labels
-    return isinstance(object, Proxy | HostCertificate)
+    return isinstance(object, Proxy | HostCertificate | Secret)
 
 
 def _log_failed_write(error: SwarmError) -> None:

@@ -10,6 +10,7 @@ from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.routes.certificates.jobs import AcmeAccount, AcmeFailed, AcmeJob, AcmeOutcome, CertificateIssued
 from pyswarm.manager.routes.certificates.pem import CertificateBundle, inspect_pem
 from pyswarm.manager.routes.certificates.schedule import after_attempt, after_issuance, without_failures
+from pyswarm.manager.routes.certificates.sources import is_signed_locally, with_shared_certificates
 from pyswarm.manager.routes.table import all_routes
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -18,10 +19,11 @@ from pyswarm.proto.model.objects import Secret, Service
 from pyswarm.proto.model.routes import (
     CERTIFICATE_LABEL,
     DEFAULT_ACME_DIRECTORY,
+    LOCAL_ISSUER,
     PROXY_NAME,
     HostCertificate,
     Proxy,
-    is_local_host,
+    is_private_host,
 )
 from pyswarm.proto.model.spec import SecretSpec, payload_ids_of
 from pyswarm.proto.model.states import TaskState
@@ -45,7 +47,7 @@ def account_of(proxy: Proxy) -> AcmeAccount:
 
 def can_obtain(host: str) -> bool:
     """HTTP-01 validates only a single name."""
-    return is_local_host(host) or (bool(host) and not host.startswith("*"))
+    return is_private_host(host) or (bool(host) and not host.startswith("*"))
 
 
 def is_proxy_running(snapshot: Snapshot) -> bool:
@@ -57,12 +59,17 @@ def reconcile_records(snapshot: Snapshot, account: AcmeAccount, *, now: float) -
     """Follow the routes and the ACME settings, and collect garbage. The changes are independent of each other."""
     hosts = {
         route.host
-        for route, _ in all_routes(snapshot)
+        for route, _ in with_shared_certificates(snapshot, all_routes(snapshot))
         if route.protocol == "https" and not route.certificate and can_obtain(route.host)
     }
-    digest = hashlib.sha256("\0".join((account.directory, account.email, account.ca_pem)).encode()).hexdigest()[:16]
+    settings = "\0".join((account.directory, account.email, account.ca_pem))
+    acme_digest = hashlib.sha256(settings.encode()).hexdigest()[:16]
+
+    def digest_of(host: str) -> str:
+        return LOCAL_ISSUER if is_signed_locally(snapshot, host) else acme_digest
+
     new_hosts = sorted(host for host in hosts if snapshot.find(HostCertificate, host) is None)
-    changes: list[Change] = [Create(HostCertificate(id=host, settings_digest=digest)) for host in new_hosts]
+    changes: list[Change] = [Create(HostCertificate(id=host, settings_digest=digest_of(host))) for host in new_hosts]
     removal_times = []
     for stored in snapshot.all(HostCertificate):
         record = replace(stored, unrouted_at=0.0 if stored.id in hosts else stored.unrouted_at or now)
@@ -73,12 +80,8 @@ def reconcile_records(snapshot: Snapshot, account: AcmeAccount, *, now: float) -
             removal_times.append(record.unrouted_at + RETENTION_SECONDS)
         if record.secret_id and snapshot.secret(record.secret_id) is None:
             record = replace(record, secret_id="", issuer="", expires_at=0.0, renew_at=0.0, next_attempt_at=0.0)
-        if record.settings_digest != digest and not is_local_host(record.id):
-            # The CA still counts the failed validations, so the backoff continues after one immediate attempt.
-            record = replace(without_failures(record), failed_orders=record.failed_orders)
-            record = replace(record, settings_digest=digest, next_attempt_at=0.0)
-            if record.order is None or record.order.directory != account.directory:
-                record = replace(record, order=None, ordered_at=0.0)
+        if record.settings_digest != (digest := digest_of(record.id)):
+            record = _after_new_settings(replace(record, settings_digest=digest), account)
         if record != stored:
             changes.append(Update(record))
     return Plan(tuple(changes), min(removal_times, default=None)) + _delete_unused_secrets(snapshot, now)
@@ -108,6 +111,17 @@ def store_certificate(
     spec = SecretSpec(name=_SECRET_PREFIX + secret_id, labels={CERTIFICATE_LABEL: record.id}, data=bundle.pem)
     record = after_issuance(record, bundle, secret_id=secret_id, issuer=issuer, now=now)
     return Plan((Create(Secret(id=secret_id, spec=spec)), Update(record)))
+
+
+def _after_new_settings(record: HostCertificate, account: AcmeAccount) -> HostCertificate:
+    if record.settings_digest == LOCAL_ISSUER:
+        # Clients may trust only the CA of the certificate that the host holds, so that one serves until its renewal.
+        return replace(without_failures(record), order=None, next_attempt_at=record.renew_at)
+    # The CA still counts the failed validations, so the backoff continues after one immediate attempt.
+    record = replace(without_failures(record), failed_orders=record.failed_orders, next_attempt_at=0.0)
+    if record.order is None or record.order.directory != account.directory:
+        return replace(record, order=None, ordered_at=0.0)
+    return record
 
 
 def _check_issued(issued: CertificateIssued, host: str, now: float) -> CertificateBundle | AcmeFailed:

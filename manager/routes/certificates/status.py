@@ -3,28 +3,30 @@
 from pyswarm.manager.operations.secrets import newest_secret
 from pyswarm.manager.routes.certificates.pem import inspect_pem
 from pyswarm.manager.routes.certificates.records import can_obtain, is_proxy_running
+from pyswarm.manager.routes.certificates.sources import is_signed_locally
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model.routes import PROXY_NAME, CertificateStatus, HostCertificate, Route, is_local_host
+from pyswarm.proto.model.routes import LOCAL_ISSUER, PROXY_NAME, CertificateStatus, HostCertificate, Route
 
 _PROXY_START_SECONDS = 30.0
 """Waiting this long for the proxy is part of a normal first deploy."""
 
 
 def certificate_status(snapshot: Snapshot, route: Route, *, now: float) -> CertificateStatus | None:
-    """Return None for a plain-HTTP route."""
+    """Return None for a plain-HTTP route. `route` is one of `with_shared_certificates`."""
     if route.protocol != "https":
         return None
     if route.certificate:
         return _secret_status(snapshot, route, now)
-    source = "local" if is_local_host(route.host) else "acme"
+    record = snapshot.find(HostCertificate, route.host)
+    holds_acme = record is not None and record.issuer not in ("", LOCAL_ISSUER)
+    source = "local" if is_signed_locally(snapshot, route.host) and not holds_acme else "acme"
     if not can_obtain(route.host):
         return CertificateStatus(
             source,
             error="a certificate can be ordered only for a single host name",
             remedy="Give the route your own with `certificate: SECRET`.",
         )
-    record = snapshot.find(HostCertificate, route.host)
     if record is None:
         return CertificateStatus(source)
     is_overdue = now >= max(record.next_attempt_at, record.updated_at) + _PROXY_START_SECONDS

@@ -3,14 +3,16 @@
 from functools import partial
 
 from lib.builders import a_service, counting_ids
-from lib.route_api import PROXY, routed
+from lib.route_api import PROXY, certificate_secret, routed
 from lib.shapes.parts import NOW, Work, nodes_for, reconciled, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.reconcile import reconcile
+from pyswarm.manager.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.routes.checks import check_routes
 from pyswarm.manager.routes.network import with_proxy_network
 from pyswarm.manager.routes.proxy_plan import plan_proxy
+from pyswarm.manager.routes.table import all_routes
 from pyswarm.manager.routes.writes import prepare_proxy_network
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.model.objects import Secret, Service
@@ -35,6 +37,14 @@ def _(size: int) -> Work:
     records = [HostCertificate(f"h{n}.shop.test", secret_id=f"c{n}") for n in range(size)]
     stored = snapshot_of([PROXY], services, secrets, records, nodes_for(size))
     return partial(plan_proxy, prepare_proxy_network(stored, [services[0].spec])[0], new_id=counting_ids().__next__)
+
+
+@shape(with_shared_certificates, "half the services of a stack name a wildcard, which the others share")
+def _(size: int) -> Work:
+    secret = Secret("tls", version=1, spec=certificate_secret("shop_tls", "*.shop.test"))
+    specs = [routed(f"shop_s{n}", f"h{n}.shop.test", certificate="shop_tls" * (n % 2)) for n in range(size)]
+    stored = snapshot_of([PROXY, secret], [Service(spec.name, spec=spec) for spec in specs])
+    return partial(with_shared_certificates, stored, all_routes(stored))
 
 
 @shape(reconcile, "each slot has a replaced task with open connections")

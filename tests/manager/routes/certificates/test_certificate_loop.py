@@ -6,6 +6,7 @@ from itertools import pairwise
 import pytest
 from lib.builders import a_cluster, a_revision, a_service, a_task
 from lib.fakes.strict_ca.limits import Limits
+from lib.route_api import PROXY
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.routes.certificates import jobs, loop, schedule
-from pyswarm.manager.routes.certificates.keys import sign_locally
+from pyswarm.manager.routes.certificates.keys import names_outside_local_ca, sign_locally
 from pyswarm.manager.routes.certificates.status import certificate_status
 from pyswarm.manager.store.changes import Create, Delete, Update
 from pyswarm.manager.store.formats import FORMAT
@@ -369,3 +370,66 @@ async def test_a_lost_secret_is_replaced():
     await world.write(Delete("secret", world.record().secret_id))
     await world.lead(10)
     assert world.store.view.secret(world.record().secret_id)
+
+
+@pytest.mark.parametrize("host", ["nas.local", "app.lan", "myserver", "tv.home.arpa", "*.app.lan"])
+@on_a_virtual_clock
+async def test_a_private_name_gets_its_certificate_from_the_local_ca(host):
+    world = await World.routing(host)
+    await world.lead(10)
+    assert (world.jobs, world.record(host).issuer) == ([], "local")
+    assert certificate_status(world.store.view, Route(host), now=world.now()).source == "local"
+    assert not names_outside_local_ca(world.proxy, [host])
+
+
+@on_a_virtual_clock
+async def test_a_private_acme_server_gets_the_orders_for_private_names():
+    world = await World.routing("app.lan", "*.app.lan", "shop.test")
+    # Once a server has issued for the name, it renews without --acme-ca too.
+    for ca_pem, seconds in (("root", 10), ("", 100 * DAY)):
+        await world.configure(acme_ca_pem=ca_pem)
+        await world.lead(seconds)
+        assert world.record("app.lan").issuer == "https://one.invalid"
+    assert {job.host for job in world.jobs} == {"app.lan"}
+
+
+@on_a_virtual_clock
+async def test_a_private_name_keeps_another_cas_certificate_until_its_renewal():
+    world = await World.routing("app.lan")
+    await world.configure(acme_ca_pem="root")
+    await world.lead(10)
+    held = world.record("app.lan").secret_id
+    await world.configure(acme_directory="")
+    await world.lead(59 * DAY)
+    assert world.record("app.lan").secret_id == held
+    assert certificate_status(world.store.view, Route("app.lan"), now=world.now()).source == "acme"
+    await world.lead(2 * DAY)
+    assert (world.record("app.lan").issuer, len(world.order_times)) == ("local", 1)
+
+
+@on_a_virtual_clock
+async def test_a_private_name_whose_orders_failed_before_an_upgrade_is_signed_at_once():
+    world = await World.routing(HOST)
+    world.outcomes = {jobs.PlaceOrder: jobs.AcmeFailed("rate-limited", "too many", "Wait.", DAY)}
+    await world.lead(10)
+    await world.write(Create(replace(world.record(), id="nas.local", version=0)))
+    await world.route(Route("nas.local"))
+    await world.lead(1)
+    assert (world.record("nas.local").issuer, world.record("nas.local").error) == ("local", "")
+
+
+@on_a_virtual_clock
+async def test_a_host_is_ordered_once_the_secret_that_it_shared_no_longer_covers_it():
+    def own(host):
+        return Create(Secret("own", spec=SecretSpec("own", data=sign_locally(PROXY, host, now=1e9).encode())))
+
+    world = await World.routing()
+    await world.write(own("*.own.example"))
+    await world.route(Route("a.own.example", certificate="own"), Route("b.own.example"))
+    async with asyncio.TaskGroup() as group:
+        group.create_task(world.lead(20))
+        await elapse(10)
+        assert not world.jobs
+        await world.write(Delete("secret", "own"))
+        await world.write(own("a.own.example"))
+    assert world.record("b.own.example").secret_id

@@ -1,0 +1,92 @@
+"""Decide where a host's certificate comes from if its routes name none (pure).
+
+In this order: a user's secret that a related route names, the local CA, the ACME server.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from pyswarm.manager.operations.secrets import newest_secret
+from pyswarm.manager.routes.certificates.pem import inspect_pem
+from pyswarm.manager.routes.table import ServiceRoute, proxy_settings
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.routes import (
+    DEFAULT_ACME_DIRECTORY,
+    HostCertificate,
+    Route,
+    is_lets_encrypt,
+    is_local_host,
+    is_private_host,
+)
+
+_Offer = tuple[str, str, str]
+"""A stack, one of its services or "" for all, and a name in a certificate that they may use."""
+
+
+def is_signed_locally(snapshot: Snapshot, host: str) -> bool:
+    """A private name is left to an ACME server that is private too: one with its own root, or that issued for it."""
+    if not is_private_host(host):
+        return False
+    settings = proxy_settings(snapshot)
+    directory = settings.acme_directory or DEFAULT_ACME_DIRECTORY
+    if is_local_host(host) or host.startswith("*") or is_lets_encrypt(directory):
+        return True
+    record = snapshot.find(HostCertificate, host)
+    return not settings.acme_ca_pem and (record is None or record.issuer != directory)
+
+
+def with_shared_certificates(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> list[ServiceRoute]:
+    """Fill in the secret of another route for each host that it covers, unless the host holds a certificate already.
+
+    Nothing is shared between stacks, so `routes` may be those of one. It parses those stacks' keys, which is slow.
+    """
+    waiting = [each for each in routes if _lacks_certificate(snapshot, each.route)]
+    stacks = {service.stack for _, service in waiting}
+    offers = dict(_offers(snapshot, [each for each in routes if each.service.stack in stacks]))
+    shared = {
+        route.host: secret
+        for route, service in waiting
+        for name in (f"*.{route.host.partition('.')[2]}", route.host)
+        for user in ("", service.spec.name)
+        if (secret := offers.get((service.stack, user, name)))
+    }
+    return [
+        ServiceRoute(replace(route, certificate=shared[route.host]), service)
+        if route.host in shared and route.protocol == "https"
+        else ServiceRoute(route, service)
+        for route, service in routes
+    ]
+
+
+def _lacks_certificate(snapshot: Snapshot, route: Route) -> bool:
+    if route.protocol != "https" or route.certificate:
+        return False
+    record = snapshot.find(HostCertificate, route.host)
+    return record is None or not record.secret_id
+
+
+def _offers(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> Iterator[tuple[_Offer, str]]:
+    """Yield who may use each secret for which names.
+
+    A user who is limited to a stack can change only those services whose own specs name no secret from outside it.
+    """
+    for service in {service.spec.name: service for _, service in routes}.values():
+        named = {route.host: route.certificate for route in service.spec.endpoint_spec.routes if route.certificate}
+        owners = {}
+        for secret_name in sorted(set(named.values())):
+            if (secret := newest_secret(snapshot, secret_name)) is None:
+                continue
+            try:
+                names = inspect_pem(secret.spec.data).names
+            except InvalidArgument:
+                continue  # status.py reports it for the route that names it
+            owners[secret_name] = secret.spec.labels.get(STACK_LABEL, "")
+            user = "" if owners[secret_name] == service.stack else service.spec.name
+            yield from (((service.stack, user, name), secret_name) for name in names)
+        # A wildcard route's certificate already answers the handshakes for all names below it, which are its stack's.
+        for host, secret_name in named.items():
+            if host.startswith("*") and owners.get(secret_name) == "":
+                yield (service.stack, "", host), secret_name
