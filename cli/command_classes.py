@@ -60,6 +60,20 @@ class CommandGroup(click.Group):
         return complete_group(ctx, incomplete, {name: self.commands[name] for name in self.list_commands(ctx)})
 
 
+def without_separator(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> tuple[str, ...]:
+    """A callback for the command in `exec TARGET -- COMMAND`, as kubectl users write it.
+
+    Click stops parsing at the target. Not for `run`, where `--` after the image is an argument of its entrypoint.
+    """
+    if ctx.resilient_parsing or "--" not in words:
+        return words
+    if words == ("--",):
+        raise click.MissingParameter(ctx=ctx, param=param)
+    if words[0] != "--" and words[0].startswith("-"):
+        raise click.UsageError(f"Options come first: put {words[0]} before the name.", ctx)
+    return words[1:] if words[0] == "--" else words
+
+
 def _normalize(words: Sequence[str], options: dict[str, click.Option], *, is_mixed: bool) -> Iterator[str]:
     """Yield the arguments with options in Click's syntax. Option values and unknown arguments are left unchanged."""
     rest = iter(words)

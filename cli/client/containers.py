@@ -67,7 +67,7 @@ class ContainersClient:
         response = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
         container = await lookup_container(name, response.containers, self._find_task)
         if container is None:
-            raise _no_such_container(name)
+            raise NoSuchContainer(name)
         return container
 
     async def _find_task(self, reference: str) -> "TaskMatch | None":
@@ -259,12 +259,13 @@ def resolve_container_id(name: str, names: Mapping[str, str]) -> str:
     """Resolve `name` to a container id, given `names` by id. Raises NotFound, InvalidArgument."""
     match = resolve(name, [named_candidate(id, full_name) for id, full_name in names.items()])
     if match is None:
-        raise _no_such_container(name)
+        raise NoSuchContainer(name)
     return match.id
 
 
-def _no_such_container(name: str) -> NotFound:
-    return NotFound(f"no such container: {name}", remedy="`pyswarm container ls -a` lists those on this node.")
+class NoSuchContainer(NotFound):
+    def __init__(self, name: str) -> None:
+        super().__init__(f"no such container: {name}", remedy="`pyswarm container ls -a` lists those on this node.")
 
 
 def _container(message: pb.Container, standalone: local_pb2.StandaloneContainer | None = None) -> StoredContainer:

@@ -1,6 +1,7 @@
 """`pyswarm lab up|down|ls|exec|dashboard|kill|partition|heal`: a thin command-line wrapper around `lab.py`."""
 
 import os
+import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -9,6 +10,7 @@ from typing import Any
 
 import click
 
+from pyswarm.cli.command_classes import without_separator
 from pyswarm.cli.commands.dashboard import dashboard_options
 from pyswarm.common.platforms import require_linux
 from pyswarm.deploy.lab import demo
@@ -36,6 +38,8 @@ def _translate_errors(command: Callable[..., Any]) -> Callable[..., Any]:
             return command(*args, **kwargs)
         except (LabNotFound, CommandFailed, RuntimeError, ValueError, TimeoutError) as error:
             raise click.ClickException(str(error)) from error
+        except subprocess.CalledProcessError as error:
+            raise click.ClickException(f"{error}\n{error.stderr or ''}".strip()) from error
 
     return run
 
@@ -115,7 +119,7 @@ def ls(name: str, form: str, quiet: bool) -> None:
 )
 @_name
 @click.argument("host")
-@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED, callback=without_separator)
 @_translate_errors
 def execute(name: str, host: str, command: tuple[str, ...]) -> None:
     machine = Lab.load(name).host(host)
@@ -151,7 +155,9 @@ def kill(name: str, host: str) -> None:
 @click.argument("host")
 @_translate_errors
 def partition(name: str, host: str) -> None:
-    Lab.load(name).host(host).partition()
+    machine = Lab.load(name).host(host)
+    machine.require_running()
+    machine.partition()
     click.echo(f"{host} is cut off")
 
 
@@ -160,5 +166,7 @@ def partition(name: str, host: str) -> None:
 @click.argument("host")
 @_translate_errors
 def heal(name: str, host: str) -> None:
-    Lab.load(name).host(host).heal()
+    machine = Lab.load(name).host(host)
+    machine.require_running()
+    machine.heal()
     click.echo(f"{host} is connected")

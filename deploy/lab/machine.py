@@ -126,10 +126,14 @@ class LabHost:
 
     def command(self, arguments: Sequence[str]) -> list[str]:
         """Return the command line that runs `arguments` on this host."""
+        flags = ["--pid", "--mount", "--net", "--uts", "--ipc"]
+        return ["nsenter", "--target", str(self.require_running().pid), *flags, "--", *arguments]
+
+    def require_running(self) -> ProcessHandle:
+        """Return the host's first process. Raises RuntimeError if the host is down."""
         if self.init is None or not self.init.is_running:
             raise RuntimeError(f"host {self.name} is down; `pyswarm lab up` starts it again")
-        flags = ["--pid", "--mount", "--net", "--uts", "--ipc"]
-        return ["nsenter", "--target", str(self.init.pid), *flags, "--", *arguments]
+        return self.init
 
     def run(
         self,

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 import pytest
+from click.testing import CliRunner
 
 from pyswarm.deploy.lab.cli import execute, lab
 from pyswarm.deploy.lab.lab import Lab
@@ -18,6 +19,7 @@ from pyswarm.proto.errors import FailedPrecondition
             "m1 pyswarm service create --name web image", "lab", "pyswarm service create --name web image", id="a name"
         ),
         pytest.param("--name two m1 pyswarm node ls --help", "two", "pyswarm node ls --help", id="help"),
+        pytest.param("m1 -- ls -- -l", "lab", "ls -- -l", id="a separator"),
     ],
 )
 def test_arguments_after_the_host_belong_to_the_remote_command(words: str, name: str, command: str) -> None:
@@ -38,3 +40,14 @@ def test_a_python_that_cannot_run_a_node_makes_no_lab(tmp_path: Path, monkeypatc
     with pytest.raises(FailedPrecondition, match=r"built without os\.pidfd_open"):
         Lab.create("trial", managers=1, workers=0, labs=tmp_path)
     assert Lab.names(tmp_path) == []
+
+
+@pytest.mark.parametrize("command", ["partition", "heal"])
+def test_a_host_that_is_off_is_named_as_the_cause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    stopped = Lab.create("trial", managers=1, workers=0, labs=tmp_path)
+    monkeypatch.setattr(Lab, "load", lambda _name: stopped)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    result = CliRunner().invoke(lab, [command, "m1"])
+    assert (result.exit_code, result.output) == (1, "Error: host m1 is down; `pyswarm lab up` starts it again\n")

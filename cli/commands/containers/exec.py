@@ -11,7 +11,7 @@ import click
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.terminal import raw_terminal, terminal_size
-from pyswarm.cli.command_classes import Command
+from pyswarm.cli.command_classes import Command, without_separator
 from pyswarm.cli.commands.containers.pending import find_when_started
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
@@ -49,6 +49,10 @@ exec_options = all_of(
 )
 """Shared with `service exec`. `exec_config` takes all of their values but `detach_keys`."""
 
+command_argument = click.argument(
+    "command", metavar="COMMAND [ARG...]", nargs=-1, required=True, type=click.UNPROCESSED, callback=without_separator
+)
+
 
 @click.command(
     "exec",
@@ -61,7 +65,7 @@ exec_options = all_of(
 )
 @exec_options
 @click.argument("name", metavar="CONTAINER")
-@click.argument("command", metavar="COMMAND [ARG...]", nargs=-1, required=True, type=click.UNPROCESSED)
+@command_argument
 @pass_settings
 def execute(settings: Settings, /, detach_keys: str, name: str, command: Sequence[str], **flags: Any) -> int:
     keys = DetachKeys(parse_keys(detach_keys))

@@ -3,6 +3,9 @@
 from collections.abc import Callable
 from typing import TypeVar
 
+import click
+
+from pyswarm.cli.client.containers import NoSuchContainer
 from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.settings import Settings
@@ -22,6 +25,10 @@ def on_container_or_task(settings: Settings, name: str, *, local: Callable[[], T
         return remote(name)
     try:
         return local()
+    except NoSuchContainer as error:
+        if not may_name_task(name) and settings.paths.node_file.exists():
+            error.remedy = f"{error.remedy} {_service_hint()} on a manager."
+        raise
     except TaskNotHere as error:
         if not _is_behind_relay(settings, error.node_id):
             raise
@@ -36,8 +43,16 @@ def _require_task_name(settings: Settings, name: str) -> None:
     try:
         require_local_node(settings)
     except FailedPrecondition as error:
-        error.remedy = f"To reach a task from here, give its id or SERVICE.SLOT. For a container: {error.remedy}"
+        error.remedy = (
+            f"{_service_hint()}. To reach a task from here, give its id or SERVICE.SLOT. "
+            f"For a container: {error.remedy}"
+        )
         raise
+
+
+def _service_hint() -> str:
+    """Each command that falls back to a task has a namesake under `service`."""
+    return f"If that is a service, use `pyswarm service {click.get_current_context().command.name}`"
 
 
 def _is_behind_relay(settings: Settings, node_id: str) -> bool:

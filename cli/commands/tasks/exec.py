@@ -6,7 +6,7 @@ from typing import Any
 import click
 
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.containers.exec import exec_config, exec_options
+from pyswarm.cli.commands.containers.exec import command_argument, exec_config, exec_options
 from pyswarm.cli.commands.shared import container_option
 from pyswarm.cli.commands.tasks.streams import execute_in_task
 from pyswarm.cli.settings import Settings, pass_settings
@@ -32,7 +32,7 @@ from pyswarm.proto.errors import InvalidArgument
 @container_option
 @exec_options
 @click.argument("target", metavar="SERVICE|TASK")
-@click.argument("command", metavar="COMMAND [ARG...]", nargs=-1, required=True, type=click.UNPROCESSED)
+@command_argument
 @pass_settings
 def execute(
     settings: Settings,

@@ -57,6 +57,20 @@ def test_exec_passes_flags_output_and_status(pyswarm: Any, relay: FakeRelay, tar
     assert request.exec.env == ["A=b"]
 
 
+@pytest.mark.parametrize(("words", "args"), [("-- ls -l", "ls -l"), ("rm -- -f", "rm -- -f"), ("-- -- x", "-- x")])
+def test_exec_drops_the_separator_before_the_command(pyswarm: Any, relay: FakeRelay, words: str, args: str):
+    relay.script = responding(opened(), exited(0))
+    pyswarm.ok("service", "exec", "web.1", *words.split())
+    assert relay.requests[0].exec.args == args.split()
+
+
+@pytest.mark.parametrize("command", ["exec", "service exec"])
+@pytest.mark.parametrize(("words", "error"), [("--", "Missing argument"), ("-it -- sh", "put -it before")])
+def test_exec_explains_a_misplaced_separator(pyswarm: Any, relay: FakeRelay, command: str, words: str, error: str):
+    assert error in pyswarm.run(*command.split(), "web.1", *words.split()).err
+    assert not relay.requests
+
+
 @pytest.mark.parametrize("command", ["exec web.1 sh", "attach --no-stdin web.1"])
 @pytest.mark.parametrize(
     ("ending", "cause"),
@@ -208,7 +222,14 @@ def test_container_commands_on_a_manager_reach_other_nodes_only(pyswarm: Any, ma
         assert pyswarm.ok("logs", "web.1") == "ready\n"
         for name in ("web", "web.2", "web.3", "web.4"):
             assert f"no such container: {name}\n" in pyswarm.fails("exec", name, "x")
+        for words in ("exec web x", "logs web", "top web", "attach web", "cp web:/a -"):
+            assert f"`pyswarm service {words.split()[0]}`" in pyswarm.fails(*words.split())
+        assert "pyswarm service exec" not in pyswarm.fails("exec", "web.4", "x")
     assert [request.target for request in relay.requests] == ["t1"]
+
+
+def test_exec_with_a_services_name_on_another_machine_points_to_service_exec(pyswarm: Any):
+    assert "`pyswarm service exec`" in pyswarm.fails("--host", "127.0.0.1:1", "exec", "web", "sh")
 
 
 def test_lines_survive_any_chunking():
