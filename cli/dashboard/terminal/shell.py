@@ -15,7 +15,13 @@ from pyswarm.cli.client.relay import RelayClient, RelayStream, sending
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, ResourceExhausted, SwarmError
 from pyswarm.proto.v1.runtime_pb2 import ExecConfig, ExecInput, TerminalSize
 
-SHELL: Final = ("sh", "-c", "command -v bash > /dev/null && exec bash; exec sh")
+SHELL: Final = (
+    "sh",
+    "-c",
+    # The page sends UTF-8. Without a locale, bash takes those bytes for keys; without iutf8, erasing removes one byte.
+    '[ -n "$LC_ALL$LC_CTYPE$LANG" ] || export LANG=C.UTF-8; stty iutf8 2> /dev/null; '
+    "command -v bash > /dev/null && exec bash; exec sh",
+)
 OPEN_SECONDS: Final = 10.0
 HANG_UP_SECONDS: Final = 2.0
 UNACKNOWLEDGED_BYTES_MAX: Final = 256 * 1024

@@ -4,6 +4,7 @@ import asyncio
 import json
 import random
 import shlex
+import subprocess
 from collections.abc import AsyncIterator
 from contextlib import nullcontext
 from pathlib import Path
@@ -103,6 +104,15 @@ def test_any_text_is_a_usable_message_or_is_refused():
             assert shlex.quote(message.task) == message.task
             assert message.task[0] != "-"
     assert outcomes == {shell.Open, shell.Resize, shell.Ack, InvalidArgument}
+
+
+@pytest.mark.parametrize(
+    ("locale", "expected"),
+    [({}, "2 C.UTF-8"), ({"LANG": "C"}, "6 C"), ({"LC_ALL": "C"}, "6"), ({"LC_CTYPE": "C"}, "6")],
+)
+def test_the_shell_reads_utf8_unless_the_container_sets_a_locale(locale: dict[str, str], expected: str):
+    typed, environment = "text=中文; echo ${#text} $LANG".encode(), {"PATH": "/usr/bin:/bin", **locale}
+    assert subprocess.check_output(shell.SHELL, input=typed, env=environment).decode().strip() == expected
 
 
 class ClosedSocket:
