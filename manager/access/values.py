@@ -19,7 +19,7 @@ SHORT_VALUE_CHARACTERS: Final = 3
 SEARCH_STEPS_MAX: Final = 2_000_000
 """Values times characters. Beyond that, the commands are hidden without a search."""
 
-_HEADER: Final = re.compile(r"""--header '([^:']*+):(?:[^']++|'"'"')*+'""")
+_HEADER: Final = re.compile(r"""--header '([^:\s]*+):[^']*+(?:'"'"'[^']*+)*'""")
 """As a manifest's `preStop.httpGet` is translated (common/kubernetes/pod/lifecycle.py), quoted by `shlex`."""
 
 _TOKEN: Final = re.compile(r"\S+")
