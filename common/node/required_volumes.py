@@ -9,21 +9,14 @@ from collections.abc import Mapping
 from typing import Final
 
 import msgspec
-from msgspec import Struct
 
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.stored_paths import path_exists
+from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.proto.paths import NodePaths
 
 REMOVALS_MAX: Final = 1000
 """How many removals are remembered at least, the most recent ones."""
-
-
-class RequiredVolume(Struct, frozen=True, omit_defaults=True):
-    """`service` has written the volume on this node; or an earlier service of its name has, if it `is_inherited`."""
-
-    service: str
-    is_inherited: bool = False
 
 
 class RequiredVolumes:

@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.common.node.required_volumes import RequiredVolume
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
+from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.dispatcher.volume_jobs import arriving_images, encoded_jobs_on, relocated_volumes_on
 from pyswarm.manager.operations.registry_logins import logins_for

@@ -6,10 +6,10 @@ The node checks them before it creates a volume for a container (`common/node/re
 from collections.abc import Iterator
 from itertools import count, takewhile
 
-from pyswarm.common.node.required_volumes import RequiredVolume
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
+from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.scheduler.volume_holds import name_on_node
 from pyswarm.manager.scheduler.volume_locations import volume_location_id
 from pyswarm.manager.scheduler.volume_placement import (

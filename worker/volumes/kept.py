@@ -9,7 +9,8 @@ from pathlib import Path
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.kept_volumes import read_kept_volumes, write_kept_volumes
-from pyswarm.common.node.required_volumes import RequiredVolume, RequiredVolumes
+from pyswarm.common.node.required_volumes import RequiredVolumes
+from pyswarm.common.values.required_volume import RequiredVolume
 
 log = get_logger(__name__)
 

@@ -10,8 +10,8 @@ from typing import Any, Final
 from google.protobuf.message import Message
 from msgspec import Struct
 
-from pyswarm.common.node.required_volumes import RequiredVolume
 from pyswarm.common.template.placeholders import with_newer_field_checks
+from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.dispatcher.assignments import AssignedTask, AssignmentDiff
 from pyswarm.manager.dispatcher.sent_networks import NOTHING, PendingUpdate
 from pyswarm.proto.codec.messages import to_message

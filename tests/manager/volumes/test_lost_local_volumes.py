@@ -4,9 +4,9 @@ import pytest
 from lib.volume_world import LOCAL, NFS, VolumeWorld, mounting, read_only
 from msgspec.structs import replace
 
-from pyswarm.common.node.required_volumes import RequiredVolume
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.common.rules.task_waits import lost_volume_reason
+from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.access.rights import UNRESTRICTED
 from pyswarm.manager.api.node_storage import visible_volumes
 from pyswarm.manager.api.volumes import list_volumes

@@ -12,7 +12,8 @@ from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node import required_volumes
-from pyswarm.common.node.required_volumes import RequiredVolume, RequiredVolumes
+from pyswarm.common.node.required_volumes import RequiredVolumes
+from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import MountType, TaskState

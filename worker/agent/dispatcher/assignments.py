@@ -14,7 +14,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from pyswarm.common.log import get_logger
-from pyswarm.common.node.required_volumes import RequiredVolume
+from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.proto.codec.messages import check_understood, from_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.logins import Login

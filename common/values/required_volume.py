@@ -1,0 +1,10 @@
+"""What the managers tell a node about a `local` volume that it must have. `node/required_volumes.py` stores it."""
+
+from msgspec import Struct
+
+
+class RequiredVolume(Struct, frozen=True, omit_defaults=True):
+    """`service` has written the volume on this node; or an earlier service of its name has, if it `is_inherited`."""
+
+    service: str
+    is_inherited: bool = False
