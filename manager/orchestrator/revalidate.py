@@ -112,11 +112,14 @@ def first_part(changes: Sequence[Change], service_id: str, then: Snapshot) -> tu
 def affects_decisions(old: Task, new: Task) -> bool:
     """Whether a change of a task may change what is decided about its service.
 
-    Progress towards RUNNING does not, and that is most of what agents report.
+    Progress towards RUNNING does not, and that is most of what agents report. What a task listens on does if its
+    update awaits a port.
     """
     if old.version == new.version:
         return False
     if not (_is_starting(old) and _is_starting(new)):
+        return True
+    if new.port_wait is not None and new.status.listeners != old.status.listeners:
         return True
     return replace(new, status=old.status, version=old.version, updated_at=old.updated_at) != old
 

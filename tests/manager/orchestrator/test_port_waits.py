@@ -11,6 +11,7 @@ from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, port_problem
 from pyswarm.manager.dispatcher.assignments import assignments_of, difference
 from pyswarm.manager.explain.networks import networks_of_service
 from pyswarm.manager.orchestrator.port_waits import LOOPBACK_SECONDS
+from pyswarm.manager.orchestrator.revalidate import affects_decisions
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import Listeners
 from pyswarm.proto.model.routes import Route
@@ -129,6 +130,15 @@ def test_a_held_task_is_released_on_its_node_when_the_old_task_is_lost() -> None
     world.run_for(5)
     assert [each.task.id for each in difference(sent, assignments_of(world.snapshot, new.node_id)).update] == [new.id]
     assert running_listeners(world) == [LOOPBACK]
+
+
+def test_the_leader_decides_again_when_a_held_task_reports_its_listeners() -> None:
+    world = updating(web(), always(LOOPBACK))
+    world.run_for(5)
+    (held,) = world.fresh("web")
+    before = replace(held, version=held.version - 1, status=replace(held.status, listeners=None))
+    assert affects_decisions(before, held)
+    assert not affects_decisions(replace(before, status=replace(held.status, message="starting")), held)
 
 
 def test_a_second_broken_version_fails_too_after_the_old_task_has_stopped() -> None:
