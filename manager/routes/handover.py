@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.common.values.routes import format_address
 from pyswarm.manager.routes.haproxy.config import Backend, current_target, parse_certificate_list, parse_route_maps
 from pyswarm.manager.routes.network import PROXY_NETWORK, attached_services, backend_address
@@ -41,6 +42,7 @@ def pending_handovers(snapshot: Snapshot) -> dict[Route, Handover]:
     maps = parse_route_maps(_proxy_files(snapshot))
     by_address = {address: each for each in attached_services(snapshot) if (address := backend_address(each))}
     ready_tasks = cache(partial(_ready_tasks, snapshot))
+    serves_port = cache(partial(_serves_port, snapshot))
     handovers = {}
     for route, service in all_routes(snapshot):
         address, port = current_target(maps, route)
@@ -49,6 +51,7 @@ def pending_handovers(snapshot: Snapshot) -> dict[Route, Handover]:
             continue
         # Tasks join the network in a rolling update, and the first of them must not get the load of all.
         is_ready = ready_tasks(service.id).attached and not ready_tasks(service.id).unattached
+        is_ready = is_ready and serves_port(service.id, route.target_port)
         if not is_ready and ready_tasks(previous.id).attached:
             handovers[route] = Handover(Backend(replace(route, target_port=port), address), previous, service)
     return handovers
@@ -94,6 +97,13 @@ def _proxy_files(snapshot: Snapshot) -> dict[str, bytes]:
     proxy = proxy_service(snapshot)
     configs = () if proxy is None else map(snapshot.config, payload_ids_of(proxy.spec.task_template))
     return {each.spec.labels[PROXY_LABEL]: each.spec.data for each in configs if each is not None}
+
+
+def _serves_port(snapshot: Snapshot, service_id: str, port: int) -> bool:
+    service = snapshot.service(service_id)
+    assert service is not None
+    problem = port_problem(service, snapshot.tasks_of_service(service_id), only_port=port)
+    return problem is None or problem.unserving < problem.running
 
 
 def _ready_tasks(snapshot: Snapshot, service_id: str) -> _ReadyTasks:

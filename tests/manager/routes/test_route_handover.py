@@ -23,10 +23,10 @@ from pyswarm.manager.routes.ownership import PROXY_LABEL
 from pyswarm.manager.routes.proxy_plan import plan_proxy
 from pyswarm.manager.routes.status import with_route_facts
 from pyswarm.manager.routes.writes import with_requested_specs
-from pyswarm.manager.store.changes import Create
+from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import HOST, PROXY_NETWORK_ID, NetworkReference
-from pyswarm.proto.model.objects import Secret, Task, TaskStatus
+from pyswarm.proto.model.objects import Listeners, Secret, Task, TaskStatus
 from pyswarm.proto.model.routes import HostCertificate
 from pyswarm.proto.model.spec import Placement, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import FailureAction, TaskState
@@ -103,6 +103,20 @@ def test_a_broken_service_gets_its_route_only_when_the_previous_one_stops(world:
     world.round()
     update_proxy(world)
     assert target(world.snapshot) == "shop_green:9000"
+
+
+def test_a_route_does_not_move_to_a_service_that_does_not_serve_its_port(world: World) -> None:
+    def listen(listeners: Listeners) -> None:
+        tasks = world.running("shop_green")
+        world.apply([Update(replace(task, status=replace(task.status, listeners=listeners))) for task in tasks])
+        update_proxy(world)
+
+    deploy(world, IDLE_BLUE, GREEN)
+    world.settle()
+    listen(Listeners(loopback_ports=(8000,)))
+    assert target(world.snapshot) == "shop_blue:8000"
+    listen(Listeners((8000,)))
+    assert target(world.snapshot) == "shop_green:8000"
 
 
 def test_an_automatic_rollback_does_not_remove_a_route_that_the_previous_service_still_serves(world: World) -> None:
