@@ -69,6 +69,10 @@ def intern_strings(task: Task, version: int, *, old: Task | None, node_id: str, 
     `like` is another task of the same entry; tasks that are assigned or created together often have the same status.
     """
     status = like.status if like is not None and like.status == task.status else task.status
+    if status.listeners is not None:
+        status = replace(status, listeners=_intern(status.listeners))
+    if task.port_wait is not None:
+        task = replace(task, port_wait=_intern(task.port_wait))
     if old is None or old.service_id != task.service_id:
         return replace(task, version=version, status=status)
     return replace(task, version=version, id=old.id, service_id=old.service_id, node_id=node_id, status=status)

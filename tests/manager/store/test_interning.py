@@ -7,7 +7,7 @@ from pyswarm.manager.store.apply import EMPTY, Entry, State, apply_entry, encode
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.digest import tally
 from pyswarm.manager.store.snapshot_codec import decode_state_chunks, encode_state_chunks
-from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.objects import Listeners, PortWait, Service, TaskStatus
 from pyswarm.proto.model.spec import LogDriver, Placement, RestartPolicy
 from pyswarm.proto.model.states import TaskState
 
@@ -29,6 +29,17 @@ def test_equal_spec_parts_are_shared_between_services() -> None:
     web, api = state.view.services()
     assert web.spec.task_template.placement is api.spec.task_template.placement
     assert web.spec.task_template != api.spec.task_template
+
+
+def test_tasks_share_their_listeners_and_awaited_ports() -> None:
+    state = EMPTY
+    for id in ("t1", "t2"):
+        status = TaskStatus(TaskState.RUNNING, message=id, listeners=Listeners((80,)))
+        state = after(
+            state, Create(msgspec.structs.replace(a_task(id, version=0), status=status, port_wait=PortWait((80,))))
+        )
+    one, other = state.view.tasks()
+    assert (one.status.listeners is other.status.listeners, one.port_wait is other.port_wait) == (True, True)
 
 
 def test_events_hold_the_stored_objects_and_not_their_decoded_copies() -> None:
