@@ -9,7 +9,7 @@ from pyswarm.cli.view.routes import RouteOverview, certificate_problems, certifi
 def port_findings(problems: Iterable[tuple[str, str]]) -> Iterator[Finding]:
     for service_name, problem in problems:
         message, _, remedy = problem.partition("\n")
-        yield Finding("service ports", "warning", f"service {service_name}: {message}", remedy)
+        yield Finding("services", "warning", f"service {service_name}: {message}", remedy)
 
 
 def route_findings(overview: RouteOverview, now: float) -> Iterator[Finding]:

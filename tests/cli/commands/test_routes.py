@@ -58,8 +58,8 @@ def listing(proxy_problem: str = "", **certificate: Any) -> pb.ListRoutesRespons
 
 @pytest.fixture
 def routes(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedRoutes]:
-    async def converge_at_once(*_arguments: Any, **_options: Any) -> None:
-        pass
+    async def converge_at_once(*_arguments: Any, **_options: Any) -> list[str]:
+        return []
 
     monkeypatch.setattr(following, "follow", converge_at_once)
     monkeypatch.setattr(deployed, "POLL_SECONDS", 0.0)
@@ -192,6 +192,18 @@ def test_older_managers_are_named_as_the_cause(pyswarm: Any, routes: ScriptedRou
             monkeypatch.setitem(access._known_rules, method, access.CLOSED)
     for command in ("route ls", "proxy ca", "proxy inspect", "proxy update --replicas=1"):
         assert "until all managers are upgraded" in pyswarm.fails(*command.split())
+
+
+def test_route_ls_warns_once_of_a_port_that_is_not_served(pyswarm: Any, routes: ScriptedRoutes):
+    problem = "nothing listens on 8000; the task listens on 80"
+    statuses = [
+        pb.RouteStatus(
+            route={"host": host, "target_port": 8000}, service_name="web", port_problem=f"{problem}\nFix it."
+        )
+        for host in ("shop.test", "www.shop.test")
+    ]
+    routes.script = [pb.ListRoutesResponse(routes=statuses)]
+    assert pyswarm.run("route", "ls").err == f"Warning: service web: {problem}\n  Fix it.\n"
 
 
 def test_doctor_warns_of_each_host_with_a_problem_and_is_silent_without_routes():
