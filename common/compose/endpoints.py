@@ -29,29 +29,40 @@ def ports_of(service: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
     """Return the service's published ports. Raises InvalidStackFile."""
     nodes = [node for node in service.items("ports") if not is_route(node)]
     entries = [(node, port) for node in nodes for port in _ports(service, node, warnings)]
-    ports = latest(entries, lambda p: (p.published_port, p.protocol) if p.published_port else None)
+    kept = latest([(entry[0], entry) for entry in entries], lambda entry: _identity(entry[1]))
+    for node, _ in kept:
+        _check_address(service, node)
+    ports = [port for _, port in kept]
     # Files list a port twice for IPv4 and IPv6. Each entry without a published number gets a port of its own.
     return tuple({port if port.published_port else index: port for index, port in enumerate(ports)}.values())
+
+
+def _identity(port: PortConfig) -> tuple[int, str] | None:
+    return (port.published_port, port.protocol) if port.published_port else None
 
 
 def _ports(service: Section, node: Node, warnings: Warnings) -> tuple[PortConfig, ...]:
     if isinstance(node, Table):
         return _long_ports(Section(node, service.name("ports")), warnings)
-    address, text = without_address(service.text_of("ports", node))
-    _check_address(node, service.name("ports"), address)
+    _, text = without_address(service.text_of("ports", node))
     try:
         return parse_short_port(text)
     except InvalidArgument as error:
         raise failure(node.location, f"{service.name('ports')}: {error.message}", error.remedy) from error
 
 
-def _check_address(node: Node, path: str, address: str) -> None:
+def _check_address(service: Section, node: Node) -> None:
+    path = service.name("ports")
+    if isinstance(node, Table):
+        address = Section(node, path).text("host_ip")
+    else:
+        address, _ = without_address(service.text_of("ports", node))
     if address not in ANY_ADDRESSES:
         raise failure(
             node.location,
             f"{path}: a port cannot be published only on {address}: it would be open on every address of every node",
-            "If only other services connect to it, remove the entry; `pyswarm port-forward` reaches it from your "
-            "machine. Otherwise restrict the port with a firewall, then remove the address.",
+            "If only other services connect to it, remove the entry; `pyswarm service port-forward` reaches it "
+            "from your machine. Otherwise restrict the port with a firewall, then remove the address.",
         )
 
 
@@ -61,8 +72,6 @@ def _long_ports(port: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
         protocol = check_protocol(port.text("protocol") or "tcp")
     except InvalidArgument as error:
         raise failure(port.location, f"{port.name('protocol')}: {error.message}", error.remedy) from error
-    if (host_ip := port.get("host_ip")) is not None:
-        _check_address(host_ip, port.path, port.text("host_ip"))
     config = PortConfig(
         name=port.text("name"),
         protocol=protocol,

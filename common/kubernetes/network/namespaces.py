@@ -13,7 +13,7 @@ from pyswarm.common.kubernetes.kinds import WORKLOAD_KINDS
 from pyswarm.common.kubernetes.objects import Manifest, Manifests
 
 _HOST_NAME = re.compile(r"(?<![a-z0-9-])(?P<service>[a-z0-9-]{1,63}+)\.(?P<namespace>[a-z0-9-]{1,63}+)\.svc(?![\w-])")
-_BASE64 = re.compile(r"(?:[A-Za-z0-9+/]{4})*+(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
+_BASE64 = re.compile(r"[A-Za-z0-9+/]*+={0,2}")
 
 
 def warn_of_other_namespaces(manifests: Manifests) -> None:
@@ -39,7 +39,7 @@ def _texts(manifest: Manifest) -> Iterator[tuple[FilePosition, str]]:
         for scalar in () if node is None else _scalars(node):
             if (manifest.kind, field) != ("Secret", "data"):
                 yield scalar.location, scalar.text
-            elif _BASE64.fullmatch(encoded := "".join(scalar.text.split())):
+            elif _BASE64.fullmatch(encoded := "".join(scalar.text.split())) and len(encoded) % 4 == 0:
                 yield scalar.location, base64.b64decode(encoded).decode(errors="replace")
 
 

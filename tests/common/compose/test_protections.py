@@ -96,3 +96,10 @@ def test_other_bridge_options_are_ignored(option: str) -> None:
 @pytest.mark.parametrize("keys", ["userns_mode: host", "userns_mode: ''", "network_mode: ''"])
 def test_a_value_that_restricts_nothing_changes_nothing(keys: str) -> None:
     assert (parsed(keys).services, parsed(keys).warnings) == (parsed("").services, ())
+
+
+def test_an_address_does_not_count_if_a_later_file_replaces_its_port() -> None:
+    base = "services: {web: {image: a, ports: ['127.0.0.1:8080:80']}}"
+    files = [("base", base), ("production", "services: {web: {ports: ['8080:80']}}")]
+    (web,) = parse_stack(files, stack="s", environment={}).services
+    assert [port.published_port for port in web.endpoint_spec.ports] == [8080]
