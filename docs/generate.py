@@ -93,7 +93,7 @@ def _cell(text: str) -> str:
 
 _STACK_FILES = """# Stack file keys
 
-A stack file is a Compose file, version 3 or without a version. Keys follow the Compose specification, except for
+A stack file is a Compose file; its `version` has no effect. Keys follow the Compose specification, except for
 pyswarm's [extensions](#extensions). An ignored key causes a warning, and a refused key stops the deploy before
 anything is changed. [Compose files](../guides/compose-files.md) has examples.
 Privileges and devices need [a node that allows them](container-security.md#what-services-may-have).
