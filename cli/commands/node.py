@@ -29,7 +29,6 @@ from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_nodes
-from pyswarm.cli.view.node_changes import stranded_service_warnings
 from pyswarm.cli.view.nodes import node_columns, node_pretty, node_row, node_warnings
 from pyswarm.common.docker_api.cluster.node_json import node_json
 from pyswarm.proto.errors import NotFound, SwarmError
@@ -232,10 +231,10 @@ def _set_role(settings: Settings, names: Sequence[str], role: Role, *, detach: b
             async def write_one(name: str) -> tuple[str, Node]:
                 return name, await _change(client, name, lambda spec: replace(spec, role=role))
 
-            connected = await client.node("self")
-            ordered = _connected_manager_last(connected, names) if role is Role.WORKER else names
+            connected_id = (await client.info()).node_id
+            ordered = await _connected_manager_last(client, names) if role is Role.WORKER else names
             written, failures = await run_for_each(ordered, write_one)
-            errors = {} if detach else await _wait_for_role(client, [node for _, node in written], role, connected.id)
+            errors = {} if detach else await _wait_for_role(client, [node for _, node in written], role, connected_id)
         for name, before in written:
             if before.id not in errors:
                 click.echo(_role_message(name, before, role))
@@ -256,8 +255,11 @@ async def _wait_for_role(
         return await wait_for_roles(client, changed, is_leaving=is_leaving)
 
 
-def _connected_manager_last(connected: Node, names: Sequence[str]) -> Sequence[str]:
+async def _connected_manager_last(client: ControlClient, names: Sequence[str]) -> Sequence[str]:
     """Sort the connected manager last: once demoted, it no longer serves requests."""
+    if len(names) < 2:
+        return names
+    connected = await client.node("self")
     return sorted(names, key=lambda name: name in ("self", connected.id, connected.description.hostname))
 
 
@@ -273,6 +275,7 @@ def _role_message(name: str, before: Node, role: Role) -> str:
 
 async def _change(client: ControlClient, name: str, change: Callable[[NodeSpec], NodeSpec]) -> Node:
     """Apply `change` to the node's spec, write it if it differs, and return the node as it was before."""
+    from pyswarm.cli.view.node_changes import stranded_service_warnings
 
     async def write(current: Node) -> Node:
         spec = change(current.spec)

@@ -1,4 +1,4 @@
-"""What a change of a node's spec has yet to achieve, and which services it leaves without a node (pure)."""
+"""Which services a change of a node's spec leaves without a node (pure)."""
 
 from collections.abc import Iterator, Sequence
 
@@ -10,23 +10,7 @@ from pyswarm.common.rules.host_data import movable_host_paths
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import NodeSpec
-from pyswarm.proto.model.states import Availability, NodeState, Role, TaskState
-
-
-def pending_role_change(node: Node) -> str:
-    """Return what the node's role waits for, with a remedy; "" if it has the role in its spec."""
-    name = node_name(node)
-    if node.spec.role is Role.MANAGER and node.manager_status is None:
-        return (
-            f"{name} is not a manager yet: it has to get its certificate, copy the cluster's state and join the "
-            f"others. Run `pyswarm info` on a manager and on {name} for the cause."
-        )
-    if node.spec.role is Role.WORKER and node.role is Role.MANAGER:
-        return (
-            f"{name} is not a worker yet: the leader has to remove it from the managers. "
-            "`pyswarm raft status` shows whether they can make changes."
-        )
-    return ""
+from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
 
 def stranded_service_warnings(node: Node, spec: NodeSpec, listed: TaskList, nodes: Sequence[Node]) -> Iterator[str]:

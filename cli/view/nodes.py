@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 
-from pyswarm.cli.view.node_changes import pending_role_change
 from pyswarm.cli.view.pretty import Field, render_fields, rfc3339
 from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
@@ -11,7 +10,7 @@ from pyswarm.common.values.units import format_bytes, format_nano_cpus
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.resources import Resources, platform_text
-from pyswarm.proto.model.states import NodeState, Reachability
+from pyswarm.proto.model.states import NodeState, Reachability, Role
 
 NODE_COLUMNS = (
     Column("ID", lambda row: f"{row['ID']} {'*' if row['Self'] else ' '}", "ID"),
@@ -129,6 +128,22 @@ def node_warnings(nodes: Sequence[Node]) -> list[str]:
         if more <= 0
         else [*warnings[:_WARNINGS_SHOWN], f"and {more} more: run `pyswarm node inspect` to see each node's warnings"]
     )
+
+
+def pending_role_change(node: Node) -> str:
+    """Return what the node's role waits for, with a remedy; "" if it has the role in its spec."""
+    name = node.description.hostname or node.id
+    if node.spec.role is Role.MANAGER and node.manager_status is None:
+        return (
+            f"{name} is not a manager yet: it has to get its certificate, copy the cluster's state and join the "
+            f"others. Run `pyswarm info` on a manager and on {name} for the cause."
+        )
+    if node.spec.role is Role.WORKER and node.role is Role.MANAGER:
+        return (
+            f"{name} is not a worker yet: the leader has to remove it from the managers. "
+            "`pyswarm raft status` shows whether they can make changes."
+        )
+    return ""
 
 
 def network_problems(node: Node) -> list[str]:
