@@ -62,7 +62,15 @@ def cluster_report(name: str, state: str, *problems: str, **status: Any) -> Volu
 
 
 CLUSTER_VOLUMES = (
-    cluster_report("orders", "in use", used_bytes=12 << 30, standby_node_name="w2", standby_age_seconds=40.2),
+    cluster_report(
+        "orders",
+        "in use",
+        used_bytes=12 << 30,
+        standby_node_name="w2",
+        standby_age_seconds=40.2,
+        pool={"capacity_bytes": 200 << 30, "used_bytes": 60 << 30},
+        next_snapshot_at=NOW + 60,
+    ),
     cluster_report(
         "mail",
         "unavailable",

@@ -101,6 +101,8 @@ def test_only_cluster_volumes_have_an_availability_and_a_standby():
         "volume_available": [[1], [0], [1], []],
         "volume_standby_overdue": [[0], [1], [1], []],
         "volume_standby_age_seconds": [[40.2], [720], [], []],
+        "volume_pool_used_bytes": [[60 << 30], [], [], []],
+        "volume_snapshot_overdue": [[0], [], [], []],
         "volume_used_bytes": [[12 << 30], [], [45 << 30], []],
     }.items():
         assert [values(readings, metric, volume=name) for name in names] == expected

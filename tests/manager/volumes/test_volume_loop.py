@@ -7,10 +7,12 @@ from typing import Any
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node
+from lib.pool_world import database
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
+from pyswarm.manager.api.needs import NeedsServicer, PathQueries
 from pyswarm.manager.api.volumes import VolumesServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Plan
@@ -21,10 +23,19 @@ from pyswarm.manager.volumes import loop, schedule, transitions
 from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.manager.volumes.jobs import jobs_on
 from pyswarm.manager.volumes.reports import VolumeReportsServicer
-from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationPhase, OperationVolume, VolumeOperation
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.volumes import (
+    ClusterVolume,
+    ManagedVolume,
+    OperationKind,
+    OperationPhase,
+    OperationVolume,
+    VolumeOperation,
+)
 from pyswarm.proto.rpc.identity import Caller, set_caller
+from pyswarm.proto.v1 import needs_pb2, types_pb2, volumes_pb2
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
-from pyswarm.proto.v1 import volumes_pb2
 
 
 class Leader:
@@ -150,3 +161,22 @@ async def test_a_cluster_volume_is_created_updated_reported_and_removed_through_
         (job,) = jobs_on(leader.store.view, "a")
         await leader.report("a", job)
         assert (job.action, leader.store.view.count("volume")) == (pb.VolumeJob.DESTROY, 0)
+
+
+async def test_the_servicers_compare_a_new_limit_with_the_reported_use():
+    async with leading() as leader:
+        volume = ManagedVolume("v", name="pg", node_id="a", cluster=ClusterVolume(copy_id="c", epoch=1))
+        await leader.writer.write([Create(volume)])
+        report = pb.PoolReport(volumes=[pb.PoolVolumeReport(volume_id="v", used_bytes=2 << 30)])
+        leader.pools.add(leader.store.view, "a", report, now=leader.clock.now())
+        parts = {"store": leader.store, "writer": leader.writer, "clock": leader.clock, "pools": leader.pools}
+        volumes = VolumesServicer(consensus=leader.consensus, entropy=SeededEntropy(3), **parts)
+        set_caller(Caller(node_id="a"))
+        change = volumes_pb2.UpdateClusterVolumeRequest(name="pg", options={"limit-bytes": "1G"})
+        with pytest.raises(FailedPrecondition, match="uses 2GiB"):
+            await volumes.UpdateClusterVolume(change, None)
+
+        needs = NeedsServicer(leader.store, PathQueries(lambda *_: False, SeededEntropy(4)), leader.pools)
+        spec = to_message(database("pg", limit_bytes="1G"), types_pb2.ServiceSpec)
+        response = await needs.ListUnmetNeeds(needs_pb2.ListUnmetNeedsRequest(services=[spec]), None)
+        assert any("uses 2GiB" in warning for warning in response.warnings)

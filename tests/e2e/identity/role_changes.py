@@ -1,0 +1,31 @@
+"""`node promote` and `node demote` return when the role has changed, or name the external CA that prevents it."""
+
+import os
+from pathlib import Path
+
+import pytest
+from lib.cluster import Cluster
+from lib.pki.cfssl import Cfssl
+
+from pyswarm.deploy.lab.lab import running_lab
+from pyswarm.deploy.lab.topology import GATEWAY
+
+
+@pytest.mark.timeout(300)
+def test_role_changes_are_awaited(tmp_path_factory: pytest.TempPathFactory, tmp_path: Path):
+    with running_lab(f"r{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("r")) as lab:
+        cluster = Cluster(lab)
+        cluster.pyswarm("node", "promote", "w1", "w2", on="m1")
+        assert sorted(cluster.managers_of("m1")) == ["m1", "w1", "w2"]
+        assert "Warning" not in lab.host("m1").run("pyswarm", "node", "demote", "w2", "m1").stderr
+        cluster.until(lambda: cluster.managers_of("w1") == ["w1"], "one manager to be left")
+
+        with Cfssl(tmp_path / "cfssl", address=GATEWAY, enter=lab.host("w1").switch.command()) as cfssl:
+            cluster.pyswarm("ca", "--rotate", *cfssl.flags, on="w1", timeout_seconds=120)
+            cfssl.stop()
+            error = cluster.refused("node", "promote", "w2", on="w1")
+            assert f"w2 is not a manager yet: the external CA {cfssl.url}" in error
+            cfssl.start()
+            cluster.until(lambda: "w2" in cluster.managers_of("w1"), "the promotion to complete", 90)
+            cluster.pyswarm("node", "demote", "w1", on="w2")
+            assert cluster.managers_of("w2") == ["w2"]
