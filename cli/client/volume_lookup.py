@@ -4,7 +4,7 @@ As in Docker, a volume of this node hides a cluster volume of the same name. The
 it is needed.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -62,23 +62,23 @@ class VolumeLookup:
                     return cluster_volume_json(info)
         raise self._not_found(name)
 
-    async def remove(self, name: str, *, announce: Callable[[str], None]) -> None:
-        """`announce` gets what the removal of a cluster volume would delete, and can raise to prevent it."""
+    async def remove(self, name: str, *, is_announced: bool) -> str:
+        """Return "" once it is removed. A cluster volume with data stays unless `is_announced`: return the notice."""
         if not self._only_cluster:
             with suppress(NotFound):
                 async with connect_runtime(self._settings) as runtime:
                     await runtime.remove_volume(name)
-                return
+                return ""
         if self._asks_managers():
             from pyswarm.cli.client.volumes import connect_volumes
             from pyswarm.cli.view.volume_removal import removal_notice
 
             async with connect_volumes(self._settings) as client:
                 if info := await client.cluster.find(name):
-                    if notice := removal_notice(info, now=SYSTEM_CLOCK.now()):
-                        announce(notice)
+                    if not is_announced and (notice := removal_notice(info, now=SYSTEM_CLOCK.now())):
+                        return notice
                     await client.cluster.remove(info.volume.name)
-                    return
+                    return ""
         raise self._not_found(name)
 
     def _asks_managers(self) -> bool:

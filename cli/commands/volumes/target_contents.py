@@ -93,7 +93,7 @@ def restore(
     async def start(client: VolumesClient) -> VolumeOperation:
         request = pb.RestoreTargetVolumeRequest(
             backup=_selector(target, name, id),
-            new_name=new_name,
+            new_name=new_name or "",
             to_node=await client.resolve_self(to_node),
             may_replace=may_replace,
             node=await client.resolve_self(node),

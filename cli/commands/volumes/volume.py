@@ -126,25 +126,32 @@ def inspect(settings: Settings, cluster: bool, format_: str, names: Sequence[str
 @click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, cluster: bool, force: bool, names: Sequence[str]) -> None:
-    def announce(notice: str) -> None:
-        if force or not _is_typed_at_a_prompt():
-            echo_warnings([notice])
-        else:
-            click.confirm(f"{escape_line(notice[0].upper() + notice[1:])} Continue?", abort=True, err=True)
-
-    async def remove_one(name: str) -> None:
+    failures = []
+    for name in names:
         try:
-            await VolumeLookup(settings, only_cluster=cluster).remove(name, announce=announce)
-        except NotFound as error:
-            if not force:
-                raise
-            if settings.is_remote:  # a node may still have a local volume of this name
-                echo_warnings([error.message])
-        click.echo(name)
-        if not (cluster or settings.is_remote):
-            echo_warnings(_lost_volume_warnings(settings, name))
+            _remove_one(settings, name, only_cluster=cluster, force=force)
+        except SwarmError as error:
+            failures.append(error)
+    echo_each_failure(failures)
 
-    echo_each_failure(run(collect_failures(names, remove_one)))
+
+def _remove_one(settings: Settings, name: str, *, only_cluster: bool, force: bool) -> None:
+    """The question is asked outside the event loop, where Ctrl-C interrupts it."""
+    try:
+        if notice := run(VolumeLookup(settings, only_cluster=only_cluster).remove(name, is_announced=False)):
+            if force or not _is_typed_at_a_prompt():
+                echo_warnings([notice])
+            else:
+                click.confirm(f"{escape_line(notice[0].upper() + notice[1:])} Continue?", abort=True, err=True)
+            run(VolumeLookup(settings, only_cluster=True).remove(name, is_announced=True))
+    except NotFound as error:
+        if not force:
+            raise
+        if settings.is_remote:  # a node may still have a local volume of this name
+            echo_warnings([error.message])
+    click.echo(name)
+    if not (only_cluster or settings.is_remote):
+        echo_warnings(_lost_volume_warnings(settings, name))
 
 
 def _lost_volume_warnings(settings: Settings, name: str) -> list[str]:

@@ -19,7 +19,7 @@ from pyswarm.common.restic.commands import BackupPass
 from pyswarm.common.restic.repository import Repository, repository_password
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.model.volumes import Backup, BackupTarget, ManagedVolume
+from pyswarm.proto.model.volumes import Backup, BackupTarget, ClusterVolume, ManagedVolume
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
@@ -204,3 +204,10 @@ def test_a_viewer_sees_no_files_and_an_operator_none_of_a_removed_volume(pyswarm
     assert "operator" in pyswarm.fails("volume", "restore-file", "bank_db", "latest", "whose", **viewer)
     assert browse(pyswarm, "bank_db", "latest", **operator)
     assert "was removed" in pyswarm.fails("volume", "restore-file", "shop_old", "latest", "whose", **operator)
+
+
+def test_a_script_removes_a_cluster_volume_with_a_warning_and_no_question(pyswarm: Any, site: Site) -> None:
+    site.cluster.write(Create(ManagedVolume("v9", name="orders", cluster=ClusterVolume(copy_id="c1", epoch=1))))
+    result = pyswarm.run("volume", "rm", "--cluster", "orders")
+    assert (result.status, result.out) == (0, "orders\n")
+    assert "permanently deletes its data. It has no backup." in result.err
