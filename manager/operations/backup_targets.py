@@ -55,7 +55,7 @@ def remove_target(snapshot: Snapshot, name: str) -> Plan:
     if volumes := sorted({volume.name for volume in snapshot.all(ManagedVolume) if volume.policy.target == name}):
         raise FailedPrecondition(
             f"backup target {name} is in use by the backup policy of {listed('volume', volumes)}",
-            remedy=f"Turn those backups off first: `pyswarm volume update --backup '' {volumes[0]}`, or remove the "
+            remedy=f"Turn those backups off first: `pyswarm volume update --backup off {volumes[0]}`, or remove the "
             "label pyswarm.backup from the stack file.",
         )
     operations = [each for each in snapshot.all(VolumeOperation) if each.target == name and not each.is_finished]
