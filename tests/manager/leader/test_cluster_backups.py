@@ -24,7 +24,8 @@ from pyswarm.proto.model.volumes import BackupStatus, BackupTarget, ManagedVolum
 async def test_a_new_volume_is_backed_up_to_every_target_that_is_not_paused(monkeypatch: pytest.MonkeyPatch) -> None:
     uploads: asyncio.Queue[str] = asyncio.Queue()
 
-    async def upload(target: BackupTarget, *_: object) -> None:
+    async def upload(target: BackupTarget, *_: object, is_manual: bool) -> None:
+        assert not is_manual
         uploads.put_nowait(target.id)
         if target.id == "broken":
             raise Unavailable("no route", remedy="Fix it.")

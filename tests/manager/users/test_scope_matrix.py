@@ -152,6 +152,14 @@ NEED_TASKS = {"NodeStorage.GetNodeStorage", "Relay.Authorize", "Relay.ListProces
 NEED_VOLUMES = {"Volumes.ListManagedVolumes"}
 """tests/manager/api/test_volumes.py calls it in and out of a scope."""
 
+NEED_BACKUPS = {
+    "TargetBackups.ListBackupFiles",
+    "TargetBackups.ListTargetBackups",
+    "TargetBackups.ListTargetVolumes",
+    "TargetBackups.ReadBackupFile",
+}
+"""tests/cli/commands/test_target_browsing.py calls them in and out of a scope."""
+
 NEED_ROUTES = {"Routes.ListRoutes"}
 """tests/manager/routes/test_routes_api.py calls it with routes in and out of a scope."""
 
@@ -186,7 +194,7 @@ async def respond(channel: grpc.aio.Channel, method: MethodDescriptor, request: 
 
 
 def test_every_method_for_scoped_users_is_covered():
-    assert SCOPED.keys() == REQUESTS.keys() | WITHOUT_STACK | NEED_TASKS | NEED_VOLUMES | NEED_ROUTES
+    assert SCOPED.keys() == REQUESTS.keys() | WITHOUT_STACK | NEED_TASKS | NEED_VOLUMES | NEED_BACKUPS | NEED_ROUTES
 
 
 @pytest.mark.parametrize("target", ["leader", "follower"])
