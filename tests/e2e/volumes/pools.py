@@ -105,9 +105,7 @@ def _check_snapshots(cluster: Cluster) -> None:
 
 def _check_filling(cluster: Cluster) -> None:
     assert not cluster_status(cluster, "shop_data").problems
-    cluster.pyswarm(
-        "service", "exec", "shop_logger", *["dd", "if=/dev/zero", "of=/logs/a", "bs=1M", "count=840", "conv=fsync"]
-    )
+    cluster.pyswarm("service", "exec", "shop_logger", "sh", "-c", FILL)
     cluster.until(lambda: "shop_logs (8" in str(cluster_status(cluster, "shop_data").problems), "the pool's problem")
     cluster.pyswarm("service", "exec", "shop_db", "sh", "-c", "echo second >> /data/rows && sync /data/rows")
     (volume,) = json.loads(run(cluster, "volume", "inspect", "shop_data"))
