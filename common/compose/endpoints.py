@@ -1,10 +1,11 @@
 """Parse a service's `ports`, in short and long syntax. The routes among them are in routes.py."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
+from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.common.compose.document import Node, Table, failure
+from pyswarm.common.compose.document import FilePosition, Node, Table, failure
 from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.known_keys import PORT
 from pyswarm.common.compose.merge import latest
@@ -25,16 +26,37 @@ from pyswarm.proto.model.states import PublishMode
 _PUBLISH_MODES = {"ingress": PublishMode.INGRESS, "host": PublishMode.HOST}
 
 
+class RestrictedPort(Struct, frozen=True):
+    """A port that a file limits to one address. A service's ports are open on all addresses."""
+
+    port: PortConfig
+    address: str
+    location: FilePosition
+
+
 def ports_of(service: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
     """Return the service's published ports. Raises InvalidStackFile."""
-    nodes = [node for node in service.items("ports") if not is_route(node)]
-    entries = [(node, port) for node in nodes for port in _ports(service, node, warnings)]
-    kept = latest([(entry[0], entry) for entry in entries], lambda entry: _identity(entry[1]))
-    for node, _ in kept:
-        _check_address(service, node)
-    ports = [port for _, port in kept]
+    entries = _entries(service, warnings)
+    for each in _restricted(service, entries):
+        warnings.add(
+            each.location,
+            f"{service.name('ports')}:",
+            f"the address {each.address} is ignored: the port is published on every address of the node; "
+            "use a firewall to restrict access",
+        )
     # Files list a port twice for IPv4 and IPv6. Each entry without a published number gets a port of its own.
-    return tuple({port if port.published_port else index: port for index, port in enumerate(ports)}.values())
+    return tuple({port if port.published_port else index: port for index, (_, port) in enumerate(entries)}.values())
+
+
+def restricted_ports_of(service: Section) -> tuple[RestrictedPort, ...]:
+    return _restricted(service, _entries(service, Warnings()))
+
+
+def _entries(service: Section, warnings: Warnings) -> Sequence[tuple[Node, PortConfig]]:
+    """Return each port with its entry, without those that a later file replaces."""
+    nodes = [node for node in service.items("ports") if not is_route(node)]
+    entries = [(node, (node, port)) for node in nodes for port in _ports(service, node, warnings)]
+    return latest(entries, lambda entry: _identity(entry[1]))
 
 
 def _identity(port: PortConfig) -> tuple[int, str] | None:
@@ -51,19 +73,16 @@ def _ports(service: Section, node: Node, warnings: Warnings) -> tuple[PortConfig
         raise failure(node.location, f"{service.name('ports')}: {error.message}", error.remedy) from error
 
 
-def _check_address(service: Section, node: Node) -> None:
-    path = service.name("ports")
+def _restricted(service: Section, entries: Iterable[tuple[Node, PortConfig]]) -> tuple[RestrictedPort, ...]:
+    ports = (RestrictedPort(port, _address(service, node), node.location) for node, port in entries)
+    return tuple(each for each in ports if each.address not in ANY_ADDRESSES)
+
+
+def _address(service: Section, node: Node) -> str:
     if isinstance(node, Table):
-        address = Section(node, path).text("host_ip")
-    else:
-        address, _ = without_address(service.text_of("ports", node))
-    if address not in ANY_ADDRESSES:
-        raise failure(
-            node.location,
-            f"{path}: a port cannot be published only on {address}: it would be open on every address of every node",
-            "If only other services connect to it, remove the entry; `pyswarm service port-forward` reaches it "
-            "from your machine. Otherwise restrict the port with a firewall, then remove the address.",
-        )
+        return Section(node, service.name("ports")).text("host_ip")
+    address, _ = without_address(service.text_of("ports", node))
+    return address
 
 
 def _long_ports(port: Section, warnings: Warnings) -> tuple[PortConfig, ...]:

@@ -18,6 +18,7 @@ from pyswarm.common.compose.document import (
     failure,
     raise_together,
 )
+from pyswarm.common.compose.endpoints import RestrictedPort, restricted_ports_of
 from pyswarm.common.compose.file_warnings import Warnings
 from pyswarm.common.compose.interpolation import Interpolation, UnreadVariables
 from pyswarm.common.compose.known_keys import SERVICE, TOP
@@ -49,6 +50,7 @@ class StackFile(Struct, frozen=True):
     `external_networks` must already exist; each comes with the position that names it. `implies_networks`: the files
     have no `networks`. `document` is the merged files, with their positions. `on_default_network` are the services
     that name no network. `expected_networks` tell which of the external ones must be internal or encrypted.
+    `restricted_ports` are by the services' full names.
     """
 
     services: tuple[ServiceSpec, ...]
@@ -61,6 +63,7 @@ class StackFile(Struct, frozen=True):
     document: Table | None = None
     on_default_network: frozenset[str] = frozenset()
     expected_networks: tuple[NetworkSpec, ...] = ()
+    restricted_ports: Mapping[str, tuple[RestrictedPort, ...]] = {}
 
 
 def _no_file_access(file: str) -> str:
@@ -140,6 +143,7 @@ def _stack_of(
         top.table,
         frozenset(stack_service_name(stack, name) for name in networks.on_default),
         networks.expected,
+        {stack_service_name(stack, name): restricted_ports_of(services.section(name)) for name in names},
     )
 
 

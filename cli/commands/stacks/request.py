@@ -15,6 +15,7 @@ from pyswarm.cli.commands.stacks.networks import adapt_networks
 from pyswarm.cli.commands.stacks.privileges import adapt_to_node_policies
 from pyswarm.cli.records import ServiceRow
 from pyswarm.common.compose import StackFile
+from pyswarm.common.compose.document import failure
 from pyswarm.common.compose.refusals import locating_refusals
 from pyswarm.common.specs.content_policy import ContentPolicy, content_policy
 from pyswarm.proto.errors import InvalidArgument, Reason
@@ -56,11 +57,28 @@ async def policy_of(client: ControlClient, request: StackRequest) -> ContentPoli
 
 async def adapt_to_cluster(client: ControlClient, request: StackRequest, rows: Sequence[ServiceRow]) -> StackFile:
     """Return the stack as this cluster can run it; `rows` are its current services."""
+    _check_restricted_ports(request.parsed, rows)
     parsed = await adapt_networks(client, request.parsed, rows)
     if request.is_from_manifests:
         return replace(parsed, on_default_network=frozenset(spec.name for spec in parsed.services))  # pods name none
     # Privileges are left out only for Compose files, which earlier versions deployed without them.
     return await adapt_to_node_policies(client, parsed)
+
+
+def _check_restricted_ports(parsed: StackFile, rows: Sequence[ServiceRow]) -> None:
+    """Refuse to open a port that the file limits to one address. One that is open already stays, with its warning."""
+    published = {row.service.spec.name: row.service.spec.endpoint_spec.ports for row in rows}
+    for name, ports in parsed.restricted_ports.items():
+        for each in ports:
+            if each.port not in published.get(name, ()):
+                raise failure(
+                    each.location,
+                    f"service {name} cannot publish a port only on {each.address}: "
+                    "it would be open on every address of every node",
+                    "If only other services connect to it, remove the entry; "
+                    f"`pyswarm service port-forward {name} {each.port.target_port}` reaches it from your machine. "
+                    "Otherwise restrict the port with a firewall, then remove the address.",
+                )
 
 
 @contextmanager

@@ -47,11 +47,6 @@ def test_every_ignored_key_is_known_to_protect_nothing() -> None:
         ("network_mode: tunnel", "would run outside the network tunnel", "networks: [tunnel]"),
         ("network_mode: none, ports: ['80:80']", "none cannot be combined with ports", "Remove ports"),
         ("network_mode: none, networks: [default]", "none cannot be combined with networks", "Remove networks"),
-        ("ports: ['127.0.0.1:5432:5432']", "only on 127.0.0.1", "remove the entry"),
-        ("ports: ['100.64.0.7::5432']", "only on 100.64.0.7", "firewall"),
-        ("ports: ['[::1]:80:80']", "only on ::1", "firewall"),
-        ("ports: ['::1:80:80']", "only on ::1", "firewall"),
-        ("ports: [{target: 80, host_ip: 127.0.0.1}]", "only on 127.0.0.1", "firewall"),
         ("userns_mode: auto", "userns_mode is not supported", "user:"),
         ("security_opt: [seccomp=gone.json]", "gone.json: No such file", "default profile"),
         ("security_opt: [seccomp=broken.json]", "seccomp", "default profile"),
@@ -101,5 +96,7 @@ def test_a_value_that_restricts_nothing_changes_nothing(keys: str) -> None:
 def test_an_address_does_not_count_if_a_later_file_replaces_its_port() -> None:
     base = "services: {web: {image: a, ports: ['127.0.0.1:8080:80']}}"
     files = [("base", base), ("production", "services: {web: {ports: ['8080:80']}}")]
-    (web,) = parse_stack(files, stack="s", environment={}).services
+    stack = parse_stack(files, stack="s", environment={})
+    assert (stack.restricted_ports, stack.warnings) == ({"s_web": ()}, ())
+    (web,) = stack.services
     assert [port.published_port for port in web.endpoint_spec.ports] == [8080]

@@ -57,3 +57,35 @@ def test_an_existing_network_must_be_as_closed_as_the_file_says(
         assert result.status == 1
         assert f"network open exists and is not {lack}" in result.err
         assert deploy(pyswarm, tmp_path, "", top % "closed").status == 0
+
+
+@pytest.mark.parametrize(
+    ("entry", "address"),
+    [
+        ("'127.0.0.1:5432:5432'", "127.0.0.1"),
+        ("'100.64.0.7::5432'", "100.64.0.7"),
+        ("'[::1]:80:80'", "::1"),
+        ("'::1:80:80'", "::1"),
+        ("{target: 80, host_ip: 127.0.0.1}", "127.0.0.1"),
+    ],
+)
+def test_a_port_for_one_address_is_not_opened(pyswarm: Any, tmp_path: Path, entry: str, address: str) -> None:
+    with live_manager(pyswarm.paths.manager_socket) as live:
+        live.upgrade()
+        result = deploy(pyswarm, tmp_path, f"ports: [{entry}]")
+        assert result.status == 1
+        assert f"s_web cannot publish a port only on {address}" in result.err
+        assert "firewall" in result.err
+        assert live.snapshot.count("service") == 0
+
+
+@pytest.mark.parametrize("port", ["5432:5432", ":5432"])
+def test_a_port_that_an_earlier_release_opened_stays_with_a_warning(pyswarm: Any, tmp_path: Path, port: str) -> None:
+    with live_manager(pyswarm.paths.manager_socket) as live:
+        live.upgrade()
+        assert deploy(pyswarm, tmp_path, f"ports: ['0.0.0.0:{port}']").status == 0
+        result = deploy(pyswarm, tmp_path, f"ports: ['127.0.0.1:{port}']")
+        assert result.status == 0
+        assert "the address 127.0.0.1 is ignored" in result.err
+        assert "is unchanged" in result.out
+        assert deploy(pyswarm, tmp_path, f"ports: ['127.0.0.1:{port}', '127.0.0.1:81:81']").status == 1
