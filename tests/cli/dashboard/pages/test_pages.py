@@ -139,6 +139,14 @@ def test_backup_problems_are_on_the_overview_and_the_volumes_page() -> None:
     assert "No volume has backups" in show(BROKEN, "/volumes").text
 
 
+def test_a_route_whose_port_is_not_served_is_a_problem() -> None:
+    cluster = samples.healthy_cluster()
+    overview = sample_routes(cluster.view.now)
+    reports = tuple(replace(each, port_problem="nothing listens on 8000\nFix it.") for each in overview.routes)
+    text = show(replace(cluster, routes=replace(overview, routes=reports)), "/routes?show=problems").text
+    assert re.search(r"shop.example shop_web:8000 Not serving Valid .*? nothing listens on 8000. Fix it.", text)
+
+
 def test_routes_show_their_expiry_and_their_problems_are_on_the_overview() -> None:
     cluster = samples.healthy_cluster()
     assert RoutesQuery() not in needs(cluster.view, Request())
