@@ -26,9 +26,8 @@ from pyswarm.manager.store.formats import AUDIT_FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.owners import RemovedUser
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.model.users import User
+from pyswarm.proto.model.users import RemovedUser, User
 from pyswarm.proto.rpc.access import rule_of
 from pyswarm.proto.rpc.identity import CALLER_KEY, Caller, current_caller, host_of
 

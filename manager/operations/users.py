@@ -21,8 +21,7 @@ from pyswarm.proto.errors import (
     Reason,
     ResourceExhausted,
 )
-from pyswarm.proto.model.owners import RemovedUser
-from pyswarm.proto.model.users import Invitation, User, UserKey, UserSpec
+from pyswarm.proto.model.users import Invitation, RemovedUser, User, UserKey, UserSpec
 
 USERS_MAX: Final = 1000
 REMOVED_MAX: Final = 1000

@@ -18,8 +18,7 @@ from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import STACK_LABEL, Revision, Service, VolumeHome
-from pyswarm.proto.model.owners import VolumeOwner
-from pyswarm.proto.model.volumes import ManagedVolume
+from pyswarm.proto.model.volumes import ManagedVolume, VolumeOwner
 
 GUESTS_MAX: Final = 32
 

@@ -30,12 +30,11 @@ from pyswarm.proto.model.objects import (
     Task,
     VolumeHome,
 )
-from pyswarm.proto.model.owners import RemovedUser, VolumeOwner
 from pyswarm.proto.model.routes import HostCertificate, Proxy
 from pyswarm.proto.model.spec import PortConfig, mounts_of, payload_ids_of
 from pyswarm.proto.model.states import PublishMode, TaskState
-from pyswarm.proto.model.users import User
-from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, VolumeOperation
+from pyswarm.proto.model.users import RemovedUser, User
+from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, VolumeOperation, VolumeOwner
 
 Kind = Literal[
     "cluster",

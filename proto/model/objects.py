@@ -10,7 +10,6 @@ from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.logins import StoredLogin
 from pyswarm.proto.model.networks import DataPath, NetworkSpec, NetworkTrouble, Subnet, VirtualAddress
-from pyswarm.proto.model.owners import RemovedUser, VolumeOwner
 from pyswarm.proto.model.resources import GenericResource, Platform, Resources
 from pyswarm.proto.model.routes import HostCertificate, Proxy
 from pyswarm.proto.model.spec import (
@@ -24,8 +23,8 @@ from pyswarm.proto.model.spec import (
 )
 from pyswarm.proto.model.states import JobState, NodeState, Reachability, Role, RotationPhase, TaskState, UpdateState
 from pyswarm.proto.model.strict import Struct
-from pyswarm.proto.model.users import User
-from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, VolumeOperation
+from pyswarm.proto.model.users import RemovedUser, User
+from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, VolumeOperation, VolumeOwner
 
 STACK_LABEL = "com.docker.stack.namespace"
 """Service label naming the stack it belongs to (Docker's own, so that existing tooling reads it)."""

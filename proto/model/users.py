@@ -91,3 +91,14 @@ class User(Struct, frozen=True, omit_defaults=True, gc=False, tag="user"):
 
     def has_key(self, key_id: str) -> bool:
         return any(key.id == key_id for key in self.keys)
+
+
+class RemovedUser(Struct, frozen=True, omit_defaults=True, gc=False, tag="removed_user"):
+    """The name and keys of a removed user, for the audit records of later attempts. It has the user's id."""
+
+    id: str
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    name: str = ""
+    key_ids: tuple[str, ...] = ()

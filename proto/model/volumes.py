@@ -300,3 +300,20 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
         if self.phase is OperationPhase.REVERTING:
             return self.kind is OperationKind.MOVE
         return OperationPhase.STOPPING <= self.phase <= OperationPhase.ACTIVATING
+
+
+class VolumeOwner(Struct, frozen=True, omit_defaults=True, gc=False, tag="owner"):
+    """The stack that owns a volume, of any driver and on all nodes. `stack` is empty for a service outside any stack.
+
+    Its id is the volume's name, with the placeholders that differ between tasks. `service_id` is a service of that
+    stack that mounts the volume for writing, while there is one. `guests` are the names of services of other stacks
+    that have mounted the volume while the owner did.
+    """
+
+    id: str
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    stack: str = ""
+    service_id: str = ""
+    guests: tuple[str, ...] = ()

@@ -15,8 +15,7 @@ from pyswarm.manager.ownership.volume_owners import record_owners
 from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.owners import VolumeOwner
-from pyswarm.proto.model.volumes import ManagedVolume
+from pyswarm.proto.model.volumes import ManagedVolume, VolumeOwner
 
 
 async def test_the_leader_records_owners_once_all_managers_can_store_them_and_keeps_them() -> None:

@@ -27,7 +27,6 @@ from pyswarm.proto.model.objects import (
     Service,
     Task,
 )
-from pyswarm.proto.model.owners import RemovedUser, VolumeOwner
 from pyswarm.proto.model.routes import HostCertificate, Proxy
 from pyswarm.proto.model.spec import (
     ContainerSpec,
@@ -39,8 +38,8 @@ from pyswarm.proto.model.spec import (
     TaskSpec,
 )
 from pyswarm.proto.model.states import TaskState
-from pyswarm.proto.model.users import Invitation, User
-from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, VolumeOperation
+from pyswarm.proto.model.users import Invitation, RemovedUser, User
+from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, VolumeOperation, VolumeOwner
 from pyswarm.proto.v1 import backup_targets_pb2, types_pb2, volumes_pb2
 
 OF_VOLUMES = {
