@@ -95,6 +95,8 @@ def _given_up(name: str, policy: RestartPolicy, last: Task, decision: RestartDec
         cause, change = "--restart-condition on-failure, and it exited with status 0", "--restart-condition any"
     else:
         cause, change = f"{_limit(policy)} is used up", "--restart-max-attempts 0"
+    if last.state is TaskState.COMPLETE and policy.condition is not RestartCondition.ANY:
+        start_again = f"Nothing, if it is meant to run once. Otherwise run `pyswarm service update --force {name}`"
     return EmptySlot(cause, decision.why, f"{start_again}; add `{change}` to always restart it.", is_given_up=True)
 
 

@@ -49,6 +49,17 @@ def test_the_setting_that_gave_a_slot_up_is_named(policy: RestartPolicy, ending:
     assert "`pyswarm service update --force web`" in " ".join(explain(world.snapshot, "web", []).remedies)
 
 
+@pytest.mark.parametrize("policy", [NEVER, ON_FAILURE])
+def test_a_step_that_has_succeeded_is_not_described_as_broken(policy: RestartPolicy):
+    world = World(nodes=1)
+    world.create(a_service_spec("migrate", restart=policy))
+    world.settle()
+    world.end(*world.running("migrate"))
+    world.settle()
+    (remedy,) = explain(world.snapshot, "migrate", []).remedies
+    assert remedy.startswith("Nothing, if it is meant to run once.")
+
+
 def test_a_task_that_was_lost_with_its_node_and_is_not_restarted_is_explained():
     world = World(nodes=2)
     world.create(a_service_spec("web", restart=NEVER))
