@@ -126,12 +126,11 @@ def test_a_vanished_local_volume_is_lost_until_it_is_restored_or_given_up(shop: 
 
 def test_the_copy_of_a_move_is_advised_first_and_a_machine_that_joins_again_is_recognized(shop: Shop):
     cluster = shop.cluster
-    shop.deploy("{driver: cluster, driver_opts: {standby: 1h}}")
+    shop.deploy("{driver: cluster}")  # a standby could catch up before the destination is killed
     source = shop.node()
     destination = "w2" if source == "w1" else "w1"
     shop.add("first")
     shop.run("volume", "backup", VOLUME)
-    cluster.until(lambda: cluster_status(cluster, VOLUME).HasField("standby_age_seconds"), "the first round")
     shop.add("second")
     shop.run("node", "update", "--availability", "drain", "--wait", source)
     cluster.lab.kill(destination)
