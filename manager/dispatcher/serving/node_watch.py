@@ -129,8 +129,11 @@ class NodeWatch:
             if self._after_outage or (node.status.state is NodeState.UNKNOWN and not is_silent(node))
         ]
         self._liveness.expect(expected, now=self._now(), after_outage=unheard)
+        # Without stored announcements the cluster is being upgraded, so any manager may be restarting.
+        has_announcements = can_store(self._store.view, "NodeStatus.is_restarting")
         for node in expected.values():
-            if node.status.is_restarting and node.id not in self._ends and not self._after_outage:
+            is_restarting = node.status.is_restarting if has_announcements else node.manager_status is not None
+            if is_restarting and node.id not in self._ends and not self._after_outage:
                 self._liveness.pause(node.id, now=self._now())
         async with asyncio.TaskGroup() as group:
             if self._after_outage:

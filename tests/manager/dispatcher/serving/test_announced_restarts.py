@@ -37,7 +37,8 @@ async def is_down_after(leader: Leader, seconds: float) -> bool:
 
 
 @on_a_virtual_clock
-@pytest.mark.parametrize(("stored_format", "has_new_leader"), [(3, True), (3, False), (2, False)])
+@pytest.mark.parametrize("has_new_leader", [True, False])
+@pytest.mark.parametrize("stored_format", [3, 2])
 async def test_the_node_gets_the_time_for_a_restart_and_no_more(stored_format: int, has_new_leader: bool):
     async with a_manager_in_format(stored_format) as leader:
         await announce_and_stop(leader)
