@@ -185,8 +185,8 @@ JOBS ?= 4
 nemesis: test-prerequisites
 	@$(PY) tests/e2e/nemesis.py --rounds $(ROUNDS) --managers $(MANAGERS) --jobs $(JOBS) $(OPTIONS)
 
-# Half-broken nodes on a lab: each must be repaired or reported within 30 s. The short form, for CI, has one fault of each
-# kind but clocks, which `make test-long` covers.
+# Half-broken nodes on a lab: each must be repaired or reported within 30 s. The short form has one fault of each kind
+# but clocks, which `make test-long` covers.
 .PHONY: nemesis-gray nemesis-gray-short
 nemesis-gray: test-prerequisites
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/e2e/nemesis.py --gray --rounds 17 $(OPTIONS)
