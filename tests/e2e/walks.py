@@ -146,6 +146,8 @@ def test_the_readme_can_be_typed_in_order(site: Callable[..., Site], tmp_path: P
     (tmp_path / example).write_text(as_here((ROOT / example).read_text()))
     readme = (ROOT / "README.md").read_text().partition("## Five minutes")[2].partition("\n## ")[0]
     for line in re.findall(r"^(?:openssl .*\| )?pyswarm .*", as_here(readme), re.MULTILINE):
+        if line.startswith("pyswarm deploy "):
+            continue  # an alternative to init and join, for other machines; tests/cloud covers it
         if line.startswith("pyswarm join "):
             for name in ("w1", "w2"):
                 here.join(name, "worker", to="m1")
