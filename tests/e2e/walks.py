@@ -59,6 +59,7 @@ class Site(Cluster):
         var = host.state / "var"
         host.run("mount", "-t", "tmpfs", "-o", "size=256m", "disk", str(var))
         host.run("mkdir", "-p", str(var / "lib/pyswarm"), str(var / "log/pyswarm"))
+        self.restart(name)  # the new disk hides what the daemons have created so far
 
     @contextmanager
     def full_disk(self, name: str) -> Iterator[None]:
