@@ -69,7 +69,7 @@ class AccessApi:
     def __init__(self) -> None:
         self.store = Store()
         consensus, clock = SingleNodeConsensus(self.store), FakeClock()
-        self.consensus = consensus
+        self.consensus, self._clock = consensus, clock
         self._leaders_writer = Writer(consensus, self.store, clock=clock, entropy=SYSTEM_ENTROPY)
         self._recorded_services: tuple[Service, ...] = ()
         self.writer = Writer(consensus, self.store, clock=clock, entropy=SYSTEM_ENTROPY, authorize=authorize_caller)
@@ -85,6 +85,7 @@ class AccessApi:
         return api
 
     def act_as(self, spec: UserSpec | None) -> None:
+        self._clock.advance(0.001)  # who created a service first decides who owns its volume
         if spec is None:
             set_caller(Caller(is_local=True))
         else:
