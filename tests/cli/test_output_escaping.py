@@ -154,6 +154,7 @@ RAW_WRITERS = {
     "cli/commands/images/commit_export.py",  # an archive
     "cli/commands/shared.py",  # templates
     "cli/commands/usage.py",  # clears the screen
+    "cli/commands/volumes/target_contents.py",  # a file from a backup, never to a terminal
     "cli/output.py",
     "cli/progress/reporter.py",  # the redrawn progress
     "cli/view/logs.py",  # logs

@@ -102,8 +102,8 @@ async def test_a_task_gets_no_connection_before_its_program_listens(
 ):
     monkeypatch.setattr(listening, "WAIT_SECONDS_MAX", 3600)
     looks: list[object] = []
-    look = socket_tables._listening_ports
-    monkeypatch.setattr(socket_tables, "_listening_ports", lambda tables: looks.append(tables) or look(tables))
+    look = socket_tables._listening_sockets
+    monkeypatch.setattr(socket_tables, "_listening_sockets", lambda tables: looks.append(tables) or look(tables))
     with socket.socket(family) as program:
         program.bind(("127.0.0.1" if family is socket.AF_INET else "::1", 0))
         _publishing(driven, program.getsockname()[1])
