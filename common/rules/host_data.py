@@ -29,9 +29,9 @@ _NAMED_PIPES: Final = "/\\\\.\\pipe\\"
 _OF_ONE_TASK: Final = (".Task.ID", ".Task.Name")
 
 
-def host_data_paths(template: TaskSpec) -> frozenset[str]:
+def host_data_paths(task: TaskSpec) -> frozenset[str]:
     """Return the host paths that tasks write and that may hold data, with their placeholders."""
-    if not (mounts := mounts_of(template)):
+    if not (mounts := mounts_of(task)):
         return frozenset()
     paths = (claim.key.removeprefix("path ") for claim in claims_of(mounts, {}) if claim.scope is Scope.HOST_PATH)
     return frozenset(filter(_may_hold_data, paths))

@@ -32,7 +32,7 @@ from pyswarm.common.docker_api.top import top_json
 from pyswarm.common.node_config import parse as node_settings
 from pyswarm.common.pki import external_ca, invitation, join_token, pem_files, unlock_key
 from pyswarm.common.restic import output as restic_output
-from pyswarm.common.restic import repository, retention
+from pyswarm.common.restic import repository, retention, store_requests
 from pyswarm.common.rules import platforms, windows
 from pyswarm.common.specs import (
     affinity,
@@ -189,6 +189,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
         f"AZURE_ACCOUNT_KEY={text}"
     ),
     "common/restic/retention.py:parse_keep": retention.parse_keep,
+    "common/restic/store_requests.py:is_plain_word": store_requests.is_plain_word,
     "common/values/cloud_registries.py:parse_cloud_registry": cloud_registries.parse_cloud_registry,
     "common/values/detach_keys.py:parse_keys": parse_keys,
     "common/values/logins.py:parse_registry": logins.parse_registry,
