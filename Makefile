@@ -115,7 +115,7 @@ test-quick: test-prerequisites
 test-e2e: test-prerequisites
 	@$(PYTEST) -q tests/e2e
 
-# Every end-to-end suite that `make test` and `make test-long` leave out. A failing suite does not stop the others.
+# The end-to-end suites that have targets of their own. A failing suite does not stop the others.
 E2E_SUITES = test-upgrade test-volumes test-routes test-kubernetes test-identity test-operations test-windows walks
 .PHONY: test-e2e-all
 test-e2e-all:
@@ -171,9 +171,10 @@ screenshot: long-prerequisites
 	@deploy/install-prerequisites.sh fonts-inter
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/screenshot.py
 
-# Both simulators with new seeds, and both modes of the nemesis in full: about half an hour.
+# The tests that are too slow for CI, both simulators with new seeds, and both modes of the nemesis in full.
 .PHONY: test-thorough
-test-thorough:
+test-thorough: long-prerequisites
+	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m thorough
 	@$(MAKE) sim sim-cluster SEED=$$(date +%s)
 	@$(MAKE) nemesis OPTIONS='--chunk 50 --minutes 10'
 	@$(MAKE) nemesis-gray
@@ -186,7 +187,7 @@ nemesis: test-prerequisites
 	@$(PY) tests/e2e/nemesis.py --rounds $(ROUNDS) --managers $(MANAGERS) --jobs $(JOBS) $(OPTIONS)
 
 # Half-broken nodes on a lab: each must be repaired or reported within 30 s. The short form has one fault of each kind
-# but clocks, which `make test-long` covers.
+# but clocks, which tests/e2e/test_clones_and_clocks.py covers.
 .PHONY: nemesis-gray nemesis-gray-short
 nemesis-gray: test-prerequisites
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/e2e/nemesis.py --gray --rounds 17 $(OPTIONS)

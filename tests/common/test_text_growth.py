@@ -14,6 +14,7 @@ def test_every_parser_is_tried() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.thorough
 @pytest.mark.parametrize("parser", PARSERS)
 def test_steps_grow_with_the_text(parser: str) -> None:
     assert {what: found for what, found in growth_of(parser).items() if found > GROWTH_MAX} == {}

@@ -11,6 +11,8 @@ from lib.host_faults import clone_host, enable_clock_offset, remove_host, set_cl
 
 from pyswarm.deploy.lab.lab import Lab
 
+pytestmark = pytest.mark.thorough
+
 DAY = 24 * 3600.0
 MANAGERS = ["m1", "m2", "m3"]
 

@@ -2,10 +2,13 @@
 
 from pathlib import Path
 
+import pytest
 from lib.cluster import Cluster
 from lib.host_faults import advance_clock_at_boot
 
 from pyswarm.deploy.lab.lab import running_lab
+
+pytestmark = pytest.mark.thorough
 
 
 def test_recovers_from_expired_certificates_even_with_one_manager_left(tmp_path: Path):

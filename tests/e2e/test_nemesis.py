@@ -17,7 +17,7 @@ from lib.timeouts import TIMEOUT_SECONDS
 SECONDS = 18.0
 
 
-@pytest.mark.parametrize("managers", [3, 5])
+@pytest.mark.parametrize("managers", [3, pytest.param(5, marks=pytest.mark.thorough)])
 def test_client_histories_are_linearizable_under_manager_faults(
     managers: int, tmp_path_factory: pytest.TempPathFactory, record_property
 ):

@@ -19,6 +19,8 @@ from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.switch import BRIDGE
 from pyswarm.deploy.lab.topology import GATEWAY
 
+pytestmark = pytest.mark.thorough
+
 APP = f"""
 services:
   web:

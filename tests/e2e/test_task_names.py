@@ -13,6 +13,8 @@ from pyswarm.deploy.lab import images
 from pyswarm.deploy.lab.lab import Lab, running_lab
 from pyswarm.proto.paths import NodePaths
 
+pytestmark = pytest.mark.thorough
+
 SERVICES = {"db": "", "agent": "--mode global", "job": "--mode replicated-job"}
 """One task each, on m1."""
 
