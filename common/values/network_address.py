@@ -16,8 +16,8 @@ def _distance(subnet: str, subnet6: str) -> int:
     return int(IPv6Network(subnet6).network_address) - int(IPv4Network(subnet).network_address)
 
 
-def unmapped_address(text: str) -> IPv4Address | IPv6Address:
-    """Parse an address to classify it: `::ffff:127.0.0.1` becomes `127.0.0.1`. Raises ValueError.
+def unmapped_address(text: str | bytes) -> IPv4Address | IPv6Address:
+    """Parse an address, also a packed one, to classify it: `::ffff:127.0.0.1` becomes `127.0.0.1`. Raises ValueError.
 
     Whether `is_loopback`, `is_link_local` and the like look into an IPv4-mapped address depends on Python's version.
     """

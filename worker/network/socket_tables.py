@@ -3,9 +3,9 @@
 import socket
 import struct
 from collections.abc import Collection, Iterable, Iterator
-from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 
+from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.model.objects import Listeners
 
 _TCP_LISTEN = "0A"
@@ -35,9 +35,8 @@ def listeners_of(sockets: Iterable[tuple[bytes, int]]) -> Listeners:
     reachable: set[int] = set()
     on_loopback: set[int] = set()
     for packed, port in sockets:
-        address = ip_address(packed)
-        mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None  # how Java binds 127.0.0.1
-        (on_loopback if (mapped or address).is_loopback else reachable).add(port)
+        # Java binds 127.0.0.1 as an IPv4-mapped address.
+        (on_loopback if unmapped_address(packed).is_loopback else reachable).add(port)
     return Listeners(tuple(sorted(reachable)), tuple(sorted(on_loopback - reachable)))
 
 
