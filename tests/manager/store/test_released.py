@@ -3,6 +3,7 @@
 `released/7de8cba` is of the version of that commit: `pyswarm backup` of a cluster of one manager and one worker, with
 replicated and global services, jobs, a schedule, a stack, a secret and configs, and the key that opens it.
 `released/7e450e6c` is the same cluster after an upgrade to that version, with a stack on overlay networks added.
+`released/f4c4e27c` adds a route with its proxy, a cluster volume with a backup target, a StatefulSet and a user.
 """
 
 from pathlib import Path
@@ -16,15 +17,32 @@ from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.member.restore import restore
 from pyswarm.manager.raft.disk.recovery import replay_state
 from pyswarm.manager.sealing.keys import open_sealer
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.paths import NodePaths
 
-RELEASED = Path(__file__).with_name("released") / "7de8cba"
+RELEASED = Path(__file__).with_name("released")
 
 SERVICES = {"full": 3, "nightly": 0, "everywhere": 2, "sums": 0, "web_web": 6, "keeper": 1}
 """How many tasks of each ran."""
 
 FORMAT_2_SERVICES = SERVICES | {"shop_front": 2, "shop_db": 1}
+FORMAT_3_SERVICES = FORMAT_2_SERVICES | {"kube_notes": 1, "vault_keep": 1, "pyswarm-proxy": 2}
+
+each_release = pytest.mark.parametrize(
+    ("commit", "services"),
+    [("7de8cba", SERVICES), ("7e450e6c", FORMAT_2_SERVICES), ("f4c4e27c", FORMAT_3_SERVICES)],
+    ids=["format 1", "format 2", "format 3"],
+)
+
+
+def read_backup(commit: str) -> tuple[Store, list[bytes]]:
+    folder = RELEASED / commit
+    with BackupReader(folder / "cluster-backup", parse_key((folder / "backup.key").read_text())) as backup:
+        chunks = list(backup.chunks())
+    store = Store()
+    store.restore(backup.metadata.version, chunks)
+    return store, chunks
 
 
 def untyped_records(stream: bytes) -> list[bytes]:
@@ -41,17 +59,11 @@ def untyped_records(stream: bytes) -> list[bytes]:
     return records[:-1]
 
 
-@pytest.mark.parametrize(
-    ("commit", "services"), [("7de8cba", SERVICES), ("7e450e6c", FORMAT_2_SERVICES)], ids=["format 1", "format 2"]
-)
+@each_release
 def test_the_state_is_written_with_exactly_the_fields_and_values_that_it_was_released_with(
     commit: str, services: dict[str, int]
 ) -> None:
-    folder = RELEASED.with_name(commit)
-    with BackupReader(folder / "cluster-backup", parse_key((folder / "backup.key").read_text())) as backup:
-        chunks = list(backup.chunks())
-    store = Store()
-    store.restore(backup.metadata.version, chunks)
+    store, chunks = read_backup(commit)
     released = untyped_records(b"".join(chunks))
     assert len(released) > sum(services.values())
     assert untyped_records(b"".join(store.snapshot())) == released
@@ -59,10 +71,13 @@ def test_the_state_is_written_with_exactly_the_fields_and_values_that_it_was_rel
     assert {service.spec.name: snapshot.running_of_service(service.id) for service in snapshot.services()} == services
 
 
-def test_a_cluster_is_restored_completely_from_the_released_state(tmp_path: Path) -> None:
+@each_release
+def test_a_cluster_is_restored_completely_from_the_released_state(
+    commit: str, services: dict[str, int], tmp_path: Path
+) -> None:
     options = {
-        "file": str(RELEASED / "cluster-backup"),
-        "key": (RELEASED / "backup.key").read_text(),
+        "file": str(RELEASED / commit / "cluster-backup"),
+        "key": (RELEASED / commit / "backup.key").read_text(),
         "raft_id": "r1",
         "advertise_addr": "10.0.0.9",
     }
@@ -73,10 +88,16 @@ def test_a_cluster_is_restored_completely_from_the_released_state(tmp_path: Path
     snapshot = store.view
     assert snapshot.cluster is not None
     assert snapshot.cluster.id == made["cluster_id"] == "1af6pl85t57rftmgwz2dc7hxn"
-    assert {service.spec.name for service in snapshot.services()} == SERVICES.keys()
+    assert {service.spec.name for service in snapshot.services()} == services.keys()
     assert [secret.spec.name for secret in snapshot.secrets_named("db-password")] == ["db-password.2"]
-    assert sorted(config.spec.name for config in snapshot.configs()) == ["app-conf", "tmpl"]
-    assert [stack.id for stack in snapshot.stacks()] == ["web"]
+    configs = {config.spec.name: config.spec.data for config in snapshot.configs()}
+    assert (configs["app-conf"], configs["tmpl"]) == (b"listen 80", b"{{.Service.Name}}")
+    assert "web" in {stack.id for stack in snapshot.stacks()}
+    assert all(secret.spec.data for secret in snapshot.secrets())
+    # The previous test shows that this state has every field and value of the file.
+    released = read_backup(commit)[0].view
+    for objects in (Snapshot.services, Snapshot.secrets, Snapshot.configs, Snapshot.stacks):
+        assert {each.id: each for each in objects(snapshot)} == {each.id: each for each in objects(released)}
     assert {node.id for node in snapshot.nodes()} == {"k231bz80kxqjuphffrgl3pdts", made["node_id"]}, (
         "the worker, and this"
     )
