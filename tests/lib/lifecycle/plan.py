@@ -1,0 +1,78 @@
+"""Turn a seed into the steps of a run (pure).
+
+The steps do not depend on what the cluster does, so a seed repeats them. They name nodes by their role, such as the
+database's node, because the scheduler's choices and the timing may differ between runs.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from random import Random
+
+from lib.lifecycle import actions, neighbours, outages
+from lib.lifecycle.actions import Action
+from lib.lifecycle.site import STORAGE
+from lib.lifecycle.terminal import Actor
+
+_OFTEN, _RARELY, _NEVER = 0.5, 0.1, 0.0
+
+_WEIGHTS_AND_OPERATOR_SHARES: dict[Action, tuple[int, float]] = {
+    actions.deploy: (8, _OFTEN),
+    actions.deploy_broken: (4, _OFTEN),
+    actions.roll_back: (4, _OFTEN),
+    actions.scale: (6, _OFTEN),
+    actions.restart: (4, _OFTEN),
+    actions.rebalance: (2, _OFTEN),
+    actions.rotate_secret: (5, _OFTEN),
+    actions.prune: (6, _OFTEN),
+    actions.back_up: (9, _RARELY),
+    actions.restore: (4, _RARELY),
+    actions.return_to_snapshot: (2, _RARELY),
+    actions.move: (9, _RARELY),
+    actions.drain: (4, _RARELY),
+    actions.leave: (3, _NEVER),
+    actions.remove_node: (2, _RARELY),
+    actions.rotate_root: (2, _RARELY),
+    actions.repair_workers: (4, _NEVER),
+    outages.redeploy: (3, _OFTEN),
+    outages.scale_to_zero: (3, _OFTEN),
+    outages.remove_volume: (2, _NEVER),
+    outages.power_off: (3, _RARELY),
+    outages.interrupt: (4, _NEVER),
+    outages.miss_root_rotation: (1, _NEVER),
+    outages.unmount_disk: (2, _RARELY),
+    outages.lose_disk: (3, _RARELY),
+    outages.lose_machine: (3, _RARELY),
+    neighbours.read_marker: (7, 0.8),
+    neighbours.read_what_neighbours_left: (1, _NEVER),
+}
+
+ACTIONS = {action.__name__: action for action in _WEIGHTS_AND_OPERATOR_SHARES}
+
+
+@dataclass(frozen=True)
+class Step:
+    """`seed` is for the action's own choices."""
+
+    action: str
+    actor: Actor
+    seed: int
+
+
+@dataclass(frozen=True)
+class Plan:
+    seed: int
+    storage: str
+    steps: tuple[Step, ...]
+
+
+def plan_of(seed: int, steps: int, *, only: Sequence[str] = ()) -> Plan:
+    """A shorter plan is the beginning of a longer one. Consecutive seeds take the kinds of storage in turn."""
+    random, names = Random(seed), list(only or ACTIONS)
+    weights = [_WEIGHTS_AND_OPERATOR_SHARES[ACTIONS[name]][0] for name in names]
+
+    def next_step() -> Step:
+        (name,) = random.choices(names, weights)
+        is_operator = random.random() < _WEIGHTS_AND_OPERATOR_SHARES[ACTIONS[name]][1]
+        return Step(name, Actor.OPERATOR if is_operator else Actor.ADMIN, random.getrandbits(32))
+
+    return Plan(seed, list(STORAGE)[seed % len(STORAGE)], tuple(next_step() for _ in range(steps)))

@@ -1,0 +1,92 @@
+"""Run one plan on a new lab, up to its first violation."""
+
+import os
+import shutil
+import tempfile
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+
+from lib.cluster import Cluster
+from lib.lifecycle import actions, neighbours
+from lib.lifecycle.actions import Turn
+from lib.lifecycle.plan import ACTIONS, Plan, Step
+from lib.lifecycle.removed_fixes import copy_of_sources
+from lib.lifecycle.terminal import Actor, Violation
+from lib.lifecycle.world import World
+from lib.release import install
+
+from pyswarm.deploy.lab.lab import Lab
+
+
+@dataclass
+class Report:
+    """`steps` counts those that passed. `failure` is a violation, or the traceback of any other error."""
+
+    plan: Plan
+    steps: int = 0
+    rows: int = 0
+    remedies: int = 0
+    failure: str = ""
+
+
+def run_plan(plan: Plan, save: Path, *, without_fix: str = "") -> Report:
+    """Write the transcript to the directory `save`, and after a failure also the hosts' logs."""
+    report = Report(plan)
+    shutil.rmtree(save, ignore_errors=True)
+    save.mkdir(parents=True)
+    with _lab(without_fix) as lab, (save / "transcript.txt").open("w") as transcript:
+        try:
+            _run_steps(World(Cluster(lab), plan.storage, transcript), report)
+        except Exception as error:  # noqa: BLE001 - reported with the seed, after the logs were saved
+            report.failure = str(error) if isinstance(error, Violation) else traceback.format_exc()
+            print(f"FAILED: {report.failure}", file=transcript)
+            for host in lab.hosts.values():
+                if (logs := host.state / "var/log/pyswarm").exists():
+                    shutil.copytree(logs, save / host.name)
+    return report
+
+
+@contextmanager
+def _lab(without_fix: str) -> Iterator[Lab]:
+    with tempfile.TemporaryDirectory(prefix="pyswarm-") as directory:
+        sources = copy_of_sources(Path(directory, "sources"), without_fix=without_fix)
+        lab = Lab.create(f"c{os.getpid():x}", managers=1, workers=3, labs=Path(directory, "l"))
+        try:
+            for host in lab.hosts.values():
+                install(sources, host)
+            lab.start_network()
+            lab.form_cluster()
+            yield lab
+        finally:
+            lab.down()
+
+
+def _run_steps(world: World, report: Report) -> None:
+    neighbours.deploy_neighbours(world)
+    neighbours.back_up_neighbours(world)
+    with world.site.writing():
+        world.recover()
+        for number, step in enumerate((Step(actions.back_up.__name__, Actor.ADMIN, 0), *report.plan.steps)):
+            world.terminal.note(f"=== step {number}: {step.action} by the {step.actor.value}")
+            _run_step(world, step)
+            report.steps, report.rows, report.remedies = number, world.ledger.acknowledged, world.remedies_followed
+
+
+def _run_step(world: World, step: Step) -> None:
+    """Every step begins and ends with a site that answers and has its rows."""
+    world.machines.emptied.clear()
+    if len(world.machines.usable_workers()) < 2:
+        world.machines.repair()
+        world.recover()
+    random, database = Random(step.seed), world.database_host()
+    others = [name for name in world.machines.usable_workers() if name != database]
+    other = others[int(random.random() * len(others))]
+    outcome = ACTIONS[step.action](Turn(world, step.actor, random, database, other))
+    if outcome is not None and outcome.is_plain_success:
+        world.check_success(outcome)
+    else:
+        world.recover()

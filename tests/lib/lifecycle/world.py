@@ -1,0 +1,176 @@
+"""One lab with the shop on it, and a user who follows remedies and checks the site after each step."""
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any, TextIO
+
+from lib.cluster import Cluster, records
+from lib.images.debian_image import debian_image, push_to_lab
+from lib.lifecycle.ledger import Ledger, Source
+from lib.lifecycle.machines import Machines
+from lib.lifecycle.remedies import Chore, Remedy, remedies_in
+from lib.lifecycle.site import DATABASE, DOMAIN, IMAGE, STACK, VOLUME, WEB, Site, stack_file
+from lib.lifecycle.terminal import MANAGER, Actor, Outcome, Terminal, Violation
+from lib.route_lab import RouteLab
+from lib.volume_lab import cluster_status
+
+TARGET = "offsite"
+OPERATORS_OTHER_STACK = "tools"
+
+_START_SECONDS = 30.0
+"""How long the site may take to answer after a success: PostgreSQL starts, or recovers from a backup."""
+
+_RECOVERY_SECONDS = 120.0
+_RETRY_SECONDS = 15.0
+"""How long the user waits for a remedy to work before trying it again."""
+
+_CONFIRMED_COMMANDS = {("volume", "restore"), ("volume", "failover")}
+
+
+class World:
+    def __init__(self, cluster: Cluster, storage: str, transcript: TextIO) -> None:
+        self.cluster = cluster
+        self.storage = storage
+        self.terminal = Terminal(cluster.lab, transcript)
+        self.machines = Machines(cluster, self.terminal)
+        self.ledger = Ledger()
+        self.backups: dict[str, Source] = {}
+        """By their ids."""
+        self.version = 1
+        self.key_file = cluster.lab.directory / "key"
+        self.remedies_followed = 0
+        self._move_copy: tuple[str, Source] | None = None
+        """The id of the node from which the volume moved last, and the copy there."""
+        routes = RouteLab(cluster)
+        self.image = push_to_lab(cluster.lab, debian_image(IMAGE), "shop:1")
+        self._create_operator_and_target()
+        self.key_file.write_text("key-0")
+        if not self.deploy(Actor.OPERATOR).has_succeeded:
+            raise Violation("the first deploy failed")
+        self.site = Site(routes.client(), self.ledger)
+
+    def _create_operator_and_target(self) -> None:
+        scope = (f"--stack={STACK}", f"--stack={OPERATORS_OTHER_STACK}", f"--domain={DOMAIN}")
+        created = self.terminal.require("user", "create", "operator", "--role=operator", *scope, "--credentials")
+        self.terminal.operator_credentials = created.strip()
+        directory = self.cluster.lab.directory
+        (directory / "backups").mkdir()
+        self.terminal.require(
+            "volume", "target", "create", f"--key-file={directory}/backup.key", TARGET, f"{directory}/backups"
+        )
+
+    # -- acting
+
+    def deploy(self, actor: Actor, *options: str, web: Mapping[str, Any] | None = None) -> Outcome:
+        file = stack_file(self.image, self.storage, self.key_file, version=f"v{self.version}", web=web or {})
+        return self.attempt(
+            "stack", "deploy", "-q", "--secrets=replace", *options, "-c-", STACK, actor=actor, stdin=file
+        )
+
+    def attempt(self, *arguments: str, actor: Actor = Actor.ADMIN, on: str = MANAGER, stdin: str = "") -> Outcome:
+        """Run a command. If it fails, follow the first remedy that it printed."""
+        outcome = self.terminal.run(*arguments, actor=actor, on=on, stdin=stdin)
+        if outcome.status and (remedy := next(self._usable_remedies(outcome), None)):
+            self._follow(remedy, outcome.host)
+        return outcome
+
+    def _usable_remedies(self, outcome: Outcome) -> Iterator[Remedy]:
+        machines = self.machines
+        for remedy in remedies_in(outcome.output):
+            if remedy.needs_disk_of in machines.destroyed | machines.emptied:
+                continue
+            if remedy.chore is Chore.MOUNT_DISK and not machines.has_unmounted_disk(remedy.host):
+                continue
+            if remedy.chore or machines.is_on(remedy.host or outcome.host):
+                yield remedy
+
+    def _follow(self, remedy: Remedy, host: str) -> None:
+        """The admin follows it, also for the operator."""
+        self.remedies_followed += 1
+        self.terminal.note("following the first remedy")
+        if remedy.chore is Chore.MOUNT_DISK:
+            self.machines.mount_disk(remedy.host)
+        elif remedy.chore is not None:
+            self.machines.switch_on(remedy.host)
+        else:
+            confirmation = ("--yes",) if remedy.arguments[:2] in _CONFIRMED_COMMANDS else ()
+            host = remedy.host or (host if remedy.arguments[0] == "leave" else MANAGER)
+            self.terminal.run(*remedy.arguments, *confirmation, on=host)
+
+    # -- where the data is
+
+    def database_host(self) -> str:
+        self.cluster.until(lambda: len(self.cluster.running(DATABASE)) == 1, "one task of the database", 60)
+        return self.cluster.running(DATABASE)[0].host
+
+    def history(self, kind: str) -> list[str]:
+        """Return the ids of the volume's backups, snapshots or copies."""
+        rows = records(self.terminal.require("volume", "history", "--format=json", VOLUME))
+        return [row["ID"] for row in rows if row["Type"] == kind]
+
+    def record_move(self, node_id: str, *, began: float) -> None:
+        self._move_copy = node_id, self.ledger.source(f"the copy that a move left on node {node_id}", at=began)
+
+    def sources_outside(self, host: str) -> list[Source]:
+        """Return the data that would be left if this host lost its disk now."""
+        sources = list(self.backups.values())
+        other_nodes = {id for name, id in self.machines.node_ids().items() if name != host}
+        if self._move_copy is not None and self._move_copy[0] in other_nodes:
+            sources.append(self._move_copy[1])
+        if self.storage == "standby":
+            asked_at, status = time.monotonic(), cluster_status(self.cluster, VOLUME)
+            if status.HasField("standby_age_seconds") and not status.problems:
+                sources.append(self.ledger.source("the standby", at=asked_at - status.standby_age_seconds))
+        return sources
+
+    def forget_copies(self) -> None:
+        """After a disk was lost or a recovery, the user no longer knows which retained copies exist."""
+        self._move_copy = None
+
+    # -- checking
+
+    def check_success(self, outcome: Outcome) -> None:
+        if not self._check_rows(within_seconds=_START_SECONDS):
+            command = " ".join(outcome.arguments)
+            raise Violation(f"`pyswarm {command}` succeeded, and the site is down: {self.site.last_failure}")
+
+    def check_identity(self, expected: str) -> None:
+        """Check that the tasks have a new version or secret. The proxy may take a moment to drop the old ones."""
+
+        def is_served() -> bool:
+            return all(expected in (self.site.identity() or "") for _ in range(4))
+
+        try:
+            self.cluster.until(is_served, expected, _START_SECONDS)
+        except TimeoutError:
+            raise Violation(f"the site runs {self.site.identity()} instead of {expected}") from None
+
+    def recover(self) -> None:
+        """Ask `why` and follow its first remedy, until the site answers."""
+        deadline, tried_at = time.monotonic() + _RECOVERY_SECONDS, dict[Remedy, float]()
+        while not self._check_rows(within_seconds=3):
+            if time.monotonic() > deadline:
+                raise Violation(f"no remedy brought the site back: {self.site.last_failure}")
+            for service in (DATABASE, WEB):
+                remedy = next(self._usable_remedies(self.terminal.run("why", service)), None)
+                if remedy is not None:
+                    if remedy not in tried_at or time.monotonic() - tried_at[remedy] > _RETRY_SECONDS:
+                        self._follow(remedy, MANAGER)
+                        tried_at[remedy] = time.monotonic()
+                    break
+
+    def _check_rows(self, *, within_seconds: float) -> bool:
+        """Return whether the site answers. Raises Violation if it does and lacks rows."""
+        deadline = time.monotonic() + within_seconds
+        while True:
+            read_at, stored = time.monotonic(), self.site.rows()
+            if stored is not None:
+                break
+            if read_at > deadline:
+                return False
+            time.sleep(0.3)
+        if missing := self.ledger.missing(stored, read_at=read_at):
+            lost = f"{len(missing)} rows are lost ({missing[0]} to {missing[-1]})"
+            raise Violation(f"{lost}; the site must have {self.ledger.required_of}")
+        self.ledger.accept(stored)
+        return True
