@@ -54,4 +54,6 @@ async def passed_over(
 
 def _has_requirements(spec: ServiceSpec) -> bool:
     template = spec.task_template
+    if spec.endpoint_spec.ports or spec.endpoint_spec.routes:
+        return True
     return bool(spec.mode.is_per_node or mounts_of(template) or template.log_driver.name or task_privileges(template))

@@ -10,7 +10,12 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.doctor.apparmor_findings import apparmor_findings
-from pyswarm.cli.doctor.backup_findings import backup_findings, cluster_volume_findings, pool_findings
+from pyswarm.cli.doctor.backup_findings import (
+    backup_findings,
+    cluster_volume_findings,
+    older_agent_findings,
+    pool_findings,
+)
 from pyswarm.cli.doctor.cluster_findings import connectivity_findings, node_findings
 from pyswarm.cli.doctor.facts import Finding
 from pyswarm.cli.doctor.machine_findings import machine_findings
@@ -57,6 +62,7 @@ def doctor(
     findings += pool_findings(facts.pool)
     findings += backup_findings(facts.backups, now=SYSTEM_CLOCK.now())
     findings += cluster_volume_findings(facts.backups, facts.nodes_without_btrfs)
+    findings += older_agent_findings(facts.older_agents)
     findings += route_findings(facts.routes, SYSTEM_CLOCK.now())
     findings += port_findings(facts.port_problems)
     levels = Counter(finding.level for finding in findings)

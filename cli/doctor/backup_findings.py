@@ -31,13 +31,23 @@ def cluster_volume_findings(overview: BackupOverview, nodes_without_btrfs: Seque
         standbys = sum(info.standby_age_seconds is not None for info in volumes)
         yield Finding("volumes", "ok", f"cluster volumes: {len(volumes)}, with a standby: {standbys}")
     if volumes and nodes_without_btrfs:
-        names = ", ".join(nodes_without_btrfs[:5]) + (", ..." if nodes_without_btrfs[5:] else "")
         is_waiting = any(info.status.state == "new" and info.status.services for info in volumes)
         yield Finding(
             "btrfs",
             "warning" if is_waiting else "note",
-            f"these nodes cannot hold cluster volumes: {names}",
+            f"these nodes cannot hold cluster volumes: {_first_names(nodes_without_btrfs)}",
             "They need this version of pyswarm, a kernel with btrfs, and `apt install btrfs-progs`.",
+        )
+
+
+def older_agent_findings(node_names: Sequence[str]) -> Iterator[Finding]:
+    if node_names:
+        yield Finding(
+            "agents",
+            "warning",
+            f"these nodes run an older version of pyswarm: {_first_names(node_names)}",
+            "Upgrade them. Until then, a task there starts empty if its `local` volume has vanished, and an update "
+            "can converge although its ports are not served.",
         )
 
 
@@ -55,3 +65,7 @@ def pool_findings(pool: Pool) -> Iterator[Finding]:
         yield Finding("pool", "warning", message, "Run `apt install btrfs-progs`.")
     elif pool.volumes and not shortage:
         yield Finding("pool", "ok", f"cluster volumes with a copy on this node: {pool.volumes}")
+
+
+def _first_names(names: Sequence[str]) -> str:
+    return ", ".join(names[:5]) + (", ..." if names[5:] else "")

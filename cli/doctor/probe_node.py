@@ -24,7 +24,7 @@ from pyswarm.cli.view.backup_problems import BackupOverview
 from pyswarm.cli.view.routes import RouteOverview
 from pyswarm.common.node.apparmor import HostAppArmor
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
-from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, older_agents
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.pool_space import pool_usage
 from pyswarm.common.rules.silent_nodes import describe_silent_nodes
@@ -75,6 +75,7 @@ async def gather_facts(settings: Settings, remotes: Sequence[str], *, data_path_
             for each in nodes
             if not each.description.runtime and CLUSTER_VOLUMES not in each.description.features
         ),
+        older_agents=older_agents(nodes),
     )
 
 

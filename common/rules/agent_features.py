@@ -3,8 +3,10 @@
 Exclusive mounts have their own filter; see mount_claims.py.
 """
 
+from collections.abc import Sequence
 from typing import Final
 
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.windows import has_windows_paths
 from pyswarm.common.specs.in_place_directories import dynamic_directory, has_mounts_in_place
 from pyswarm.common.specs.volume_options import is_cluster_mount
@@ -13,7 +15,7 @@ from pyswarm.common.template.placeholders import has_placeholder, is_template
 from pyswarm.common.template.spec_texts import container_texts
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
-from pyswarm.proto.model.objects import Revision
+from pyswarm.proto.model.objects import Node, Revision
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, TaskSpec, containers_of
 from pyswarm.proto.model.states import MountType
 
@@ -79,12 +81,31 @@ USAGE_SAMPLES: Final = "usage-samples"
 VOLUME_JOBS: Final = "volume-jobs"
 """The node can back up, restore, send and receive volumes. No task needs this; volume operations do."""
 
+SERVED_PORTS: Final = "served-ports"
+"""The agent reports the ports on which its tasks listen. No task needs this; an update warns without it."""
+
+LOST_VOLUMES: Final = "lost-volumes"
+"""The node does not create a vanished `local` volume again. No task needs this; `doctor` warns without it."""
+
 CLUSTER_VOLUMES: Final = "cluster-volumes"
 """The node can have a pool for cluster volumes: it has btrfs and btrfs-progs."""
 
 _KERNEL_DOMAIN_LENGTH_MAX: Final = 64
 _NEW_PROBES: Final = frozenset({"HTTPS", "GRPC"})
 _TASK_VOLUME: Final = MountType.TASK
+
+
+def older_agents(nodes: Sequence[Node]) -> tuple[str, ...]:
+    """Return the names of the nodes that do not notice vanished volumes or ports that are not served."""
+    if not any(node.description.features for node in nodes):
+        return ()  # features are not stored while a manager is older than 0.3
+    return tuple(node_name(node) for node in nodes if predates(node, LOST_VOLUMES) or predates(node, SERVED_PORTS))
+
+
+def predates(node: Node, feature: str) -> bool:
+    """Whether a node has described itself without a feature that an upgrade gives it. Engine nodes never get these."""
+    description = node.description
+    return bool(description.engine_version) and not description.runtime and feature not in description.features
 
 
 def required_features(revision: Revision) -> tuple[str, ...]:

@@ -22,6 +22,7 @@ from pyswarm.manager.explain.host_paths import (
     paths_by_node,
     warnings_of,
 )
+from pyswarm.manager.explain.older_agents import unchecked_port_warnings
 from pyswarm.manager.explain.privileges import NodePolicies
 from pyswarm.manager.explain.unsupported import unsupported_warnings
 from pyswarm.manager.explain.volume_warnings import volume_warnings
@@ -114,6 +115,7 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
             volume_texts += await asyncio.to_thread(limit_warnings, snapshot, specs, self._pools)
         # Also with `only_volumes`, which is all that Docker's API asks for.
         unsupported = await asyncio.to_thread(unsupported_warnings, snapshot, specs)
+        unsupported += await asyncio.to_thread(unchecked_port_warnings, snapshot, specs)
         if request.only_volumes:
             return pb.ListUnmetNeedsResponse(warnings=[*unsupported, *volume_texts])
         # This may scan thousands of nodes per service, which is too slow for the event loop.

@@ -15,7 +15,9 @@ from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.rules.agent_features import (
     CLUSTER_VOLUMES,
+    LOST_VOLUMES,
     ROOT_ROTATION,
+    SERVED_PORTS,
     TASK_FEATURES,
     USAGE_SAMPLES,
     VOLUME_JOBS,
@@ -72,7 +74,16 @@ def describe_node(declared: DeclaredNode = NOTHING_DECLARED, data_path: DataPath
         engine_labels=declared.engine_labels,
         data_path=data_path,
         allowance=declared.allowance,
-        features=(EXCLUSIVE_MOUNTS, ROOT_ROTATION, USAGE_SAMPLES, VOLUME_JOBS, *TASK_FEATURES, *optional),
+        features=(
+            EXCLUSIVE_MOUNTS,
+            ROOT_ROTATION,
+            USAGE_SAMPLES,
+            VOLUME_JOBS,
+            LOST_VOLUMES,
+            SERVED_PORTS,
+            *TASK_FEATURES,
+            *optional,
+        ),
     )
 
 

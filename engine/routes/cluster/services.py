@@ -192,7 +192,8 @@ async def _pin_image(request: Request, spec: ServiceSpec, stored: ServiceSpec | 
 
 async def _manager_warnings(request: Request, spec: ServiceSpec) -> list[str]:
     """Return none on an error: either the managers are older, or the write that follows fails and reports it."""
-    if not mounts_of(spec.task_template) and not spec.mode.is_per_node:
+    has_ports = spec.endpoint_spec.ports or spec.endpoint_spec.routes
+    if not (mounts_of(spec.task_template) or spec.mode.is_per_node or has_ports):
         return []
     channel = request.node.channel(request.node.paths.manager_socket)
     stub = needs_pb2_grpc.NeedsStub(channel)
