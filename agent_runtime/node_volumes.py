@@ -12,6 +12,7 @@ from pyswarm.agent_runtime.container.mounts.anonymous_volumes import (
     containers_by_volume,
 )
 from pyswarm.agent_runtime.volume import ANONYMOUS_LABEL
+from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.agent_runtime.volume.origin import origin_of
 from pyswarm.agent_runtime.volume.plugins import Plugins, is_plugin_installed
 from pyswarm.agent_runtime.volume.volumes import Volume, Volumes, read_volume
@@ -34,7 +35,8 @@ class NodeVolumes:
 
     async def all(self) -> list[pb.Volume]:
         """Return every volume, named ones first."""
-        stored = await asyncio.to_thread(self._volumes.all)
+        with disk_errors("list the volumes", self._volumes.root):
+            stored = await asyncio.to_thread(self._volumes.all)
         users = self._users()
         return [*(self._named(volume, users) for volume in stored), *map(_message, self._unnamed())]
 
@@ -68,7 +70,8 @@ class NodeVolumes:
             request.name, request.labels[ANONYMOUS_LABEL] = os.urandom(32).hex(), ""
         raise_if_any(f"volume {request.name}", volume_problems(request.driver, request.options))
         origin = origin_of(request)
-        volume = await asyncio.to_thread(self._volumes.create, request.name, request.labels, origin)
+        with disk_errors(f"create volume {request.name}", self._volumes.root):
+            volume = await asyncio.to_thread(self._volumes.create, request.name, request.labels, origin)
         if origin.driver:
             try:
                 await asyncio.to_thread(self._plugins.create, request.name, origin)

@@ -87,8 +87,12 @@ class Volumes:
 
     def prepare(self) -> None:
         """Create the directory and load the existing volumes."""
-        self.root.mkdir(parents=True, exist_ok=True, mode=0o711)
+        self._create_root()
         self._origins = {volume.name: volume.origin for volume in self.all() if volume.origin.is_mounted}
+
+    def _create_root(self) -> None:
+        """The directory can also vanish under a running daemon. `check_not_lost` guards the names that were in it."""
+        self.root.mkdir(parents=True, exist_ok=True, mode=0o711)
 
     def leftovers(self) -> list[str]:
         """Return the temporary directories that a previous daemon left, to be erased."""
@@ -111,7 +115,7 @@ class Volumes:
 
     def all(self) -> list[Volume]:
         """Return every volume, by name."""
-        names = sorted(path.name for path in self.root.iterdir() if not path.name.startswith("."))
+        names = sorted(path.name for path in list_matching(self.root, "[!.]*"))
         return [volume for name in names if (volume := self.find(name)) is not None]
 
     def origin_of(self, name: str) -> VolumeOrigin:
@@ -210,6 +214,7 @@ class Volumes:
     def move_in(self, folder: Path, name: str) -> None:
         """Make a copy's directory a new volume. Raises OSError if the volume exists."""
         with self._lock:
+            self._create_root()
             folder.rename(self.root / name)
         self._after_creation(name, "")
 
@@ -299,6 +304,7 @@ class Volumes:
             return present
         volume = Volume(name, self._now(), dict(labels), dict(origin.options), origin.driver)
         temporary = self.root / f".new-{self._mark}"
+        self._create_root()
         temporary.mkdir(mode=0o711, exist_ok=True)
         write_volume(temporary, volume)
         temporary.rename(self.root / name)

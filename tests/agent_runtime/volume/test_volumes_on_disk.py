@@ -1,8 +1,9 @@
 """Volumes on the disk: removed while others list volumes and create containers with them, and after a power cut."""
 
 import asyncio
+import os
+import shutil
 import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,8 @@ from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.v1.runtime_pb2 import CreateVolumeRequest
 
 
 @pytest.fixture
@@ -52,13 +55,42 @@ def test_a_volume_whose_record_was_lost_in_a_power_cut_still_exists(volumes: Vol
 def test_a_volume_that_goes_while_all_are_listed_is_left_out(volumes: Volumes, monkeypatch: pytest.MonkeyPatch) -> None:
     volumes.create("going", {})
     volumes.create("staying", {})
-    directories = Path.iterdir
+    listdir = os.listdir
 
-    def then_one_goes(folder: Path) -> Iterator[Path]:
-        found = list(directories(folder))
+    def then_one_goes(folder: Path) -> list[str]:
+        names = listdir(folder)
         (folder / "going").rename(folder / ".going")
-        return iter(found)
+        return names
 
-    monkeypatch.setattr(Path, "iterdir", then_one_goes)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "listdir", then_one_goes)
+        assert [volume.name for volume in volumes.all()] == ["staying"]
 
-    assert [volume.name for volume in volumes.all()] == ["staying"]
+
+def test_a_vanished_directory_has_no_volumes_and_is_created_again(volumes: Volumes) -> None:
+    volumes.create("lost", {})
+    shutil.rmtree(volumes.root)
+    assert volumes.all() == []
+    volumes.create("new", {})
+    assert ([volume.name for volume in volumes.all()], volumes.root.stat().st_mode & 0o777) == (["new"], 0o711)
+
+
+def test_a_restored_copy_becomes_a_volume_although_the_directory_has_vanished(volumes: Volumes) -> None:
+    volumes.create("data", {})
+    volumes.move_out("data", copy := volumes.root.with_name("copy"))
+    volumes.root.rmdir()
+    volumes.move_in(copy, "data")
+    assert [volume.name for volume in volumes.all()] == ["data"]
+
+
+async def test_an_unreadable_disk_and_a_link_to_an_unmounted_one_are_named(volumes: Volumes) -> None:
+    host: Any = None
+    node = NodeVolumes(volumes, Plugins(""), Inventory(SYSTEM_CLOCK), host)
+    (volumes.root / "data/volume.json").mkdir(parents=True)
+    with pytest.raises(FailedPrecondition, match="failed to list the volumes"):
+        await node.all()
+    shutil.rmtree(volumes.root)
+    volumes.root.symlink_to("unmounted")
+    with pytest.raises(FailedPrecondition, match="failed to create volume data"):
+        await node.create(CreateVolumeRequest(name="data"))
+    assert not volumes.root.with_name("unmounted").exists()
