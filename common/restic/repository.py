@@ -32,8 +32,7 @@ _URL_REMEDY: Final = (
     "Write s3:HOST/BUCKET[/PREFIX], azure:CONTAINER:/[PREFIX], or the absolute path of a directory that is mounted on "
     "every node."
 )
-_S3_URL: Final = re.compile(r"s3:(?:https?://|//)?[A-Za-z0-9.:\[\]_-]+/[A-Za-z0-9._-]{3,}(?:/[^?#%\s]*)?")
-_AZURE_URL: Final = re.compile(r"azure:[a-z0-9-]{3,63}:/[^?#\s]*")
+_S3_SCHEME: Final = re.compile(r"s3:(?:https?://|//)?")
 _QUOTED_VALUE: Final = re.compile(r"""(?:"([^"]*)"|'([^']*)')(?:\s+#.*)?""")
 
 
@@ -75,12 +74,41 @@ def check_target_url(url: str) -> None:
             "the target's URL must not contain a user name, password or token",
             remedy="Remove it from the URL, and give it with the target's credentials.",
         )
-    if not (url.startswith("/") or _S3_URL.fullmatch(url) or _AZURE_URL.fullmatch(url)):
-        raise InvalidArgument("the target's URL is not an S3 bucket, Azure container or directory", remedy=_URL_REMEDY)
+    if problem := _syntax_problem(url):
+        raise InvalidArgument(f"the target's URL {problem}", remedy=_URL_REMEDY)
     if ".." in url.split("/"):
         raise InvalidArgument('the target\'s URL must not contain ".."', remedy=_URL_REMEDY)
     if url.startswith("s3://") and "." not in (host := url.split("/")[2]) and ":" not in host:
         raise InvalidArgument("restic's S3 URLs start with the host, not with the bucket", remedy=_URL_REMEDY)
+
+
+def _syntax_problem(url: str) -> str:
+    if scheme := _S3_SCHEME.match(url):
+        return _s3_problem(url[scheme.end() :])
+    if url.startswith("azure:"):
+        return _azure_problem(url.removeprefix("azure:"))
+    return "" if url.startswith("/") else "is not an S3 bucket, Azure container or directory"
+
+
+def _s3_problem(location: str) -> str:
+    host, _, path = location.partition("/")
+    bucket, _, prefix = path.partition("/")
+    if not re.fullmatch(r"[A-Za-z0-9.:\[\]_-]+", host):
+        return "does not start with a valid host"
+    if not bucket:
+        return "lacks the bucket after the host"
+    if not re.fullmatch(r"[A-Za-z0-9._-]{3,}", bucket):
+        return "has an invalid bucket: its name needs at least 3 letters, digits, dots, hyphens or underscores"
+    return 'has white space, "#" or "%" in its prefix' if re.search(r"[#%\s]", prefix) else ""
+
+
+def _azure_problem(location: str) -> str:
+    container, separator, prefix = location.partition(":/")
+    if not separator:
+        return 'lacks ":/" after the container'
+    if not re.fullmatch(r"[a-z0-9-]{3,63}", container):
+        return "has an invalid container: Azure's names have 3 to 63 lowercase letters, digits and hyphens"
+    return 'has white space or "#" in its prefix' if re.search(r"[#\s]", prefix) else ""
 
 
 def parse_credentials(content: bytes | str) -> dict[str, str]:

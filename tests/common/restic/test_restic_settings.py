@@ -31,6 +31,29 @@ def test_other_urls_are_refused_without_being_quoted(url: str) -> None:
     assert "hunter2" not in str(raised.value)
 
 
+@pytest.mark.parametrize(
+    ("url", "reason"),
+    [
+        ("azure:c:/p", "3 to 63"),
+        ("azure:Hunter2:/", "lowercase"),
+        ("azure:box", 'lacks ":/"'),
+        ("azure:box:prod", 'lacks ":/"'),
+        ("azure:box:/a b", "prefix"),
+        ("s3:host", "lacks the bucket"),
+        ("s3:https://host/", "lacks the bucket"),
+        ("s3:host/b", "at least 3"),
+        ("s3:ho st/bucket", "host"),
+        ("s3:host/bucket/100%", "prefix"),
+        ("backups", "not an S3 bucket"),
+    ],
+)
+def test_a_refused_url_has_its_reason(url: str, reason: str) -> None:
+    with pytest.raises(InvalidArgument) as raised:
+        check_target_url(url)
+    assert reason in raised.value.message
+    assert "Hunter2" not in str(raised.value)
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_credentials_are_read_as_editors_and_shells_write_them(encoding: str) -> None:
     text = "# keys\r\nexport AWS_ACCESS_KEY_ID='a #b' # id\r\n\r\n AWS_SECRET_ACCESS_KEY = c#d== # secret\r\n"
