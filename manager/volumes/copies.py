@@ -5,8 +5,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.manager.store.changes import Change, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, VolumeCopy
+from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, VolumeCopy, VolumeOperation
 
 _REPLACED_BY: Final = {
     OperationKind.MOVE: "moved to node ",
@@ -47,3 +48,26 @@ def without_copy(volume: ManagedVolume, copy_id: str) -> ManagedVolume:
 def name_of_node(snapshot: Snapshot, node_id: str) -> str:
     node = snapshot.node(node_id)
     return node_id if node is None else node_name(node)
+
+
+def is_only_for_cleanup(snapshot: Snapshot, volume: ManagedVolume) -> bool:
+    """Whether a record holds nothing but copies to discard, as after a failed restore into a new `local` volume.
+
+    Such a record is no evidence that the volume exists.
+    """
+    blank = ManagedVolume(
+        volume.id, volume.version, volume.created_at, volume.updated_at, volume.name, volume.node_id, volume.node_name
+    )
+    operations = snapshot.found_by(VolumeOperation, "volume", volume.name)
+    return (
+        all(copy.state is CopyState.DISCARDING for copy in volume.copies)
+        and replace(volume, copies=()) == blank
+        and not any(each.volume_id == volume.id for operation in operations for each in operation.volumes)
+    )
+
+
+def write_after_cleanup(snapshot: Snapshot, volume: ManagedVolume) -> Change:
+    """Delete the record if the cleanup was all that it was still for."""
+    if not volume.copies and is_only_for_cleanup(snapshot, volume):
+        return Delete("volume", volume.id, volume.version)
+    return Update(volume)

@@ -16,7 +16,7 @@ from pyswarm.manager.volumes.cluster.jobs import PoolJob
 from pyswarm.manager.volumes.cluster.phases import after_activation
 from pyswarm.manager.volumes.cluster.results import after_comparison, after_pool_job, after_precopy, after_snapshot
 from pyswarm.manager.volumes.cluster.state import with_cluster
-from pyswarm.manager.volumes.copies import name_of_node, new_copy, with_copies, without_copy
+from pyswarm.manager.volumes.copies import name_of_node, new_copy, with_copies, without_copy, write_after_cleanup
 from pyswarm.manager.volumes.jobs import CleanupJob, OperationJob, assigned_jobs, copy_to_confirm, replaced_copy_id
 from pyswarm.manager.volumes.phases import (
     commit,
@@ -60,7 +60,7 @@ def apply_result(snapshot: Snapshot, node_id: str, result: pb.VolumeJobResult, *
         return after_pool_job(job, _after_failure(job.pending.retry, error, now) if error else None)
     if isinstance(job, CleanupJob):
         volume = _after_cleanup(job, result, error, now)
-        return Plan((Update(volume),), why=f"volume job {job.id}: {error or 'done'}")
+        return Plan((write_after_cleanup(snapshot, volume),), why=f"volume job {job.id}: {error or 'done'}")
     operation = job.operation
     if not error and job.action == pb.VolumeJob.SERVE:
         return Plan()

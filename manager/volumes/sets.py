@@ -26,6 +26,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.cluster.state import find_cluster_volume
 from pyswarm.manager.volumes.cluster_nodes import ClusterNodes
+from pyswarm.manager.volumes.copies import is_only_for_cleanup
 from pyswarm.proto.model.objects import Node, Service, Task, VolumeHome, revision_id
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, VolumeOperation
@@ -45,6 +46,8 @@ def nodes_with_volume(snapshot: Snapshot, name: str) -> dict[str, str]:
     location = None if find_cluster_volume(snapshot, name) else VolumeLocations(snapshot).of(name)
     nodes = {} if location is None else dict(location.node_names)
     for record in snapshot.found_by(ManagedVolume, "volume", name):
+        if record.copies and is_only_for_cleanup(snapshot, record):
+            continue
         node = data_node(snapshot, record.node_id)
         if node is not None:
             nodes[node.id] = node_name(node)

@@ -191,9 +191,12 @@ def restore_from_target(
 def _replaced_volume(snapshot: Snapshot, destination: RestoreDestination) -> ManagedVolume:
     volume = lookup.one_volume(snapshot, destination.name, destination.node)
     if not destination.may_replace:
+        # The managers do not learn of `volume rm` on a node.
+        state = "already exists" if volume.cluster else f"exists, or was removed, on node {volume.node_name}"
         raise AlreadyExists(
-            f"a volume {volume.name} already exists",
-            remedy="Restore beside it with --as NAME. Or give --replace, which keeps its data as a retained copy.",
+            f"a volume {volume.name} {state}",
+            remedy="Give --replace, which keeps any data that it has as a retained copy. Or restore beside it with "
+            "--as NAME.",
         )
     others = [each.name for each in lookup.whole_set(snapshot, volume)[1:]]
     if others and any(task.is_wanted for task in tasks_using(snapshot, [volume.name], volume.node_id)):

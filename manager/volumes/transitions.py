@@ -14,7 +14,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import cannot_have_started
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.cluster.state import is_cluster_operation, may_fail_over
-from pyswarm.manager.volumes.copies import name_of_node
+from pyswarm.manager.volumes.copies import name_of_node, write_after_cleanup
 from pyswarm.manager.volumes.jobs import can_run_jobs, target_problem
 from pyswarm.manager.volumes.phases import commit, enter, fail, is_beside, records_of
 from pyswarm.manager.volumes.sets import tasks_using
@@ -134,7 +134,7 @@ def tidy_volume(snapshot: Snapshot, volume_id: str, *, now: float) -> Plan:
     )
     tidied = replace(volume, copies=copies, unseal_retry=resumed(volume.unseal_retry, now))
     if tidied != volume:
-        return Plan((Update(tidied),), why=f"cleanup of volume {volume.name}")
+        return Plan((write_after_cleanup(snapshot, tidied),), why=f"cleanup of volume {volume.name}")
     retries = [volume.unseal_retry, *[copy.retry for copy in copies]]
     return Plan(recheck_at=min((retry.not_before for retry in retries if retry.not_before), default=None))
 

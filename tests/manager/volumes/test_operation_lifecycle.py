@@ -16,7 +16,8 @@ from pyswarm.manager.volumes.lookup import one_volume
 from pyswarm.manager.volumes.recovery import end_after_cluster_restore
 from pyswarm.manager.volumes.restore_request import restore
 from pyswarm.manager.volumes.results import apply_result
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.manager.volumes.target_contents import RestoreDestination, TargetVolume, restore_from_target
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition
 from pyswarm.proto.model.objects import Secret
 from pyswarm.proto.model.spec import Mount, SecretSpec
 from pyswarm.proto.model.states import MountType
@@ -55,6 +56,16 @@ class Cluster(VolumeWorld):
 
     def back_up(self) -> str:
         return self.request(requests.back_up, target="", is_live=False)
+
+    def restore_removed(self, to_node: str, *, may_replace: bool = False) -> None:
+        """Start to restore the volume `old`, which only the target has."""
+        destination = RestoreDestination("old", is_cluster=False, to_node=to_node, may_replace=may_replace)
+        source = ("offsite", TargetVolume("old", "v0"), "b1")
+        self.commit(restore_from_target(self.snapshot, *source, destination, now=self.clock.now(), new_id=self.new_id))
+
+    def records(self, name: str) -> list[str]:
+        """Return the node of each record of this name."""
+        return [record.node_id for record in self.snapshot.found_by(ManagedVolume, "volume", name)]
 
     def cancel(self, id: str) -> None:
         self.commit(transitions.cancel(self.snapshot, self.operation(id), now=self.clock.now()))
@@ -152,6 +163,57 @@ def test_a_restore_under_a_taken_name_fails_and_discards_its_copy():
     cluster.report("n1", VolumeJob.ACTIVATE, error="volume old already exists")
     assert (cluster.operation(id).phase, cluster.actions("n1")) == (OperationPhase.FAILED, [VolumeJob.DISCARD])
     assert not sets.nodes_with_volume(cluster.snapshot, "old")
+
+
+@pytest.mark.parametrize("is_removed", [False, True], ids=["discarded", "node removed"])
+def test_a_failed_restore_of_a_removed_volume_leaves_no_record(is_removed: bool):
+    cluster = Cluster()
+    cluster.restore_removed("n3")
+    cluster.report("n3", VolumeJob.FETCH, error="disk full")
+    if is_removed:
+        (record,) = cluster.snapshot.found_by(ManagedVolume, "volume", "old")
+        cluster.remove_node("n3")
+        cluster.commit(transitions.tidy_volume(cluster.snapshot, record.id, now=cluster.clock.now()))
+    else:
+        cluster.report("n3", VolumeJob.DISCARD)
+    assert not cluster.records("old")
+
+
+@pytest.mark.parametrize("node_id", ["n2", "n3"])
+def test_a_failed_restore_of_a_removed_volume_can_be_repeated_before_its_cleanup(node_id: str):
+    cluster = Cluster()
+    cluster.restore_removed("n3")
+    cluster.report("n3", VolumeJob.FETCH, error="disk full")
+    cluster.restore_removed(node_id)
+    with pytest.raises(AlreadyExists):
+        cluster.restore_removed("n4")
+    cluster.report("n3", VolumeJob.DISCARD)
+    cluster.report(node_id, VolumeJob.FETCH)
+    cluster.report(node_id, VolumeJob.ACTIVATE)
+    assert cluster.records("old") == [node_id]
+
+
+def test_a_failed_replacement_keeps_the_record_that_leads_a_service_to_a_restored_volume():
+    cluster = Cluster()
+    cluster.restore_removed("n3")
+    cluster.report("n3", VolumeJob.FETCH)
+    cluster.report("n3", VolumeJob.ACTIVATE)
+    cluster.restore_removed("n3", may_replace=True)
+    cluster.report("n3", VolumeJob.FETCH, error="disk full")
+    cluster.report("n3", VolumeJob.DISCARD)
+    cluster.run(mounting(replace(LOCAL, source="old"), name="audit"))
+    assert cluster.nodes_of("audit") == ["n3"]
+
+
+def test_the_managers_do_not_claim_that_a_local_volume_still_exists():
+    """They do not learn of `volume rm` on a node."""
+    cluster = Cluster()
+    cluster.restore_removed("n3")
+    cluster.report("n3", VolumeJob.FETCH)
+    cluster.report("n3", VolumeJob.ACTIVATE)
+    with pytest.raises(AlreadyExists, match="old exists, or was removed, on node n3") as raised:
+        cluster.restore_removed("n3")
+    assert "--replace" in raised.value.remedy
 
 
 def test_a_move_waits_for_its_task_and_takes_the_whole_set():
