@@ -1,13 +1,12 @@
 """Rows, JSON and text for `pyswarm user`."""
 
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from typing import Any, Final
 
 from pyswarm.cli.view.pretty import render_fields, rfc3339
 from pyswarm.cli.view.table import SHORT_ID, Row, column, natural
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.values.human import ago
+from pyswarm.common.values.human import ago, utc_time
 from pyswarm.proto.model.users import User
 
 USER_COLUMNS: Final = (
@@ -122,4 +121,4 @@ def _invited_until(user: User, now: float) -> float:
 
 
 def _minute(timestamp: float) -> str:
-    return f"{datetime.fromtimestamp(timestamp, UTC):%Y-%m-%d %H:%M} UTC" if timestamp else "never"
+    return utc_time(timestamp, with_seconds=False) if timestamp else "never"

@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID, PublicKeyAlgorithmOID
 
 from pyswarm.common.pki.pem_files import certificate_to_pem, key_to_pem, parse_certificates, parse_private_key
+from pyswarm.common.values.human import utc_time
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import ExternalCA, RootCA
 
@@ -133,11 +134,14 @@ def _time_problem(certificate: x509.Certificate, now: float) -> tuple[str, str] 
     begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     remedy = "Renew the CA certificate, or correct this machine's clock."
     if now < begin.timestamp():
-        return f"is not valid before {begin:%Y-%m-%d %H:%M} UTC", "Correct this machine's clock, or wait until then."
+        return (
+            f"is not valid before {utc_time(begin, with_seconds=False)}",
+            "Correct this machine's clock, or wait until then.",
+        )
     if now > end.timestamp():
-        return f"expired on {end:%Y-%m-%d %H:%M} UTC", remedy
+        return f"expired on {utc_time(end, with_seconds=False)}", remedy
     if now + REMAINING_SECONDS_MIN > end.timestamp():
-        return f"expires within a day, on {end:%Y-%m-%d %H:%M} UTC", remedy
+        return f"expires within a day, on {utc_time(end, with_seconds=False)}", remedy
     return None
 
 

@@ -1,4 +1,6 @@
-"""Human-readable durations and sizes, worded as Docker prints them."""
+"""Human-readable times, durations and sizes. The last two are worded as Docker prints them."""
+
+from datetime import UTC, datetime
 
 _MINUTE, _HOUR = 60, 3600
 _DAY_HOURS, _WEEK_HOURS, _MONTH_HOURS, _YEAR_HOURS = 24, 7 * 24, 30 * 24, 365 * 24
@@ -35,6 +37,12 @@ def length(seconds: float) -> str:
 def ago(timestamp: float, now: float) -> str:
     """Return how long before `now` the timestamp was. One in the future counts as now."""
     return f"{length(max(0.0, now - timestamp))} ago"
+
+
+def utc_time(moment: float | datetime, *, with_seconds: bool = True) -> str:
+    """Return a timestamp, or a time with a zone, as messages show it: `2026-01-31 23:59:59 UTC`."""
+    utc = moment.astimezone(UTC) if isinstance(moment, datetime) else datetime.fromtimestamp(moment, UTC)
+    return f"{utc:%Y-%m-%d %H:%M:%S} UTC" if with_seconds else f"{utc:%Y-%m-%d %H:%M} UTC"
 
 
 def size(count: int, digits: int = 3) -> str:

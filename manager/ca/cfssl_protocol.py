@@ -19,6 +19,7 @@ from msgspec import Struct
 from pyswarm.common.pki.external_ca import SIGN_PATH
 from pyswarm.common.pki.pem_files import X509_ERRORS, check_well_formed
 from pyswarm.common.printable import escape_line
+from pyswarm.common.values.human import utc_time
 from pyswarm.manager.ca.profile import Profile
 from pyswarm.manager.ca.root import certificate_time
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
@@ -187,4 +188,4 @@ def _extension(certificate: x509.Certificate, kind: type[_Extension]) -> _Extens
 
 
 def _format(time: datetime) -> str:
-    return f"{time:%Y-%m-%d %H:%M} UTC"
+    return utc_time(time, with_seconds=False)

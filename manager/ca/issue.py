@@ -6,6 +6,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from pyswarm.common.pki.pem_files import X509_ERRORS
+from pyswarm.common.values.human import utc_time
 from pyswarm.manager.ca.profile import Profile
 from pyswarm.manager.ca.root import BACKDATE_SECONDS, certificate_time, key_from_pem, leaf_usage
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
@@ -81,7 +82,7 @@ def _check_between(begin: float, client_time: float, end: float, *, now: float) 
 
 def _format_time(seconds: float) -> str:
     try:
-        return f"{certificate_time(seconds):%Y-%m-%d %H:%M:%S} UTC"
+        return utc_time(seconds)
     except (ValueError, OverflowError, OSError):
         # An unauthenticated client may send a value that is not a valid date.
         return f"{seconds:g} seconds since 1970"

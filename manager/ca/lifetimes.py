@@ -5,7 +5,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.pki.identity import expiry_of
-from pyswarm.manager.ca.root import certificate_time
+from pyswarm.common.values.human import utc_time
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Cluster
@@ -38,7 +38,7 @@ def ca_expiry_warnings(snapshot: Snapshot, *, now: float) -> list[str]:
         return []
     return [
         (
-            f"the cluster's CA certificate is valid until {certificate_time(end):%Y-%m-%d %H:%M} UTC, and nodes cannot "
+            f"the cluster's CA certificate is valid until {utc_time(end, with_seconds=False)}, and nodes cannot "
             "connect after that. Replace it with `pyswarm ca --rotate`."
         )
     ]

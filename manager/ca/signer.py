@@ -10,6 +10,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK, Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.identity import NodeIdentity
+from pyswarm.common.values.human import utc_time
 from pyswarm.manager.ca.issue import public_key_of, sign_locally
 from pyswarm.manager.ca.profile import Profile, node_profile
 from pyswarm.proto.errors import FailedPrecondition
@@ -66,7 +67,8 @@ class Signer:
         certificate = x509.load_pem_x509_certificate(root.certificate_pem.encode())
         if self._clock.now() >= certificate.not_valid_after_utc.timestamp():
             raise FailedPrecondition(
-                f"the cluster's CA certificate expired on {certificate.not_valid_after_utc:%Y-%m-%d %H:%M} UTC",
+                "the cluster's CA certificate expired on "
+                + utc_time(certificate.not_valid_after_utc, with_seconds=False),
                 remedy="Check this manager's clock. A cluster whose CA has expired must be created again.",
             )
         if not root.external_cas:

@@ -9,7 +9,6 @@ on success; it prints one JSON object with the node's ids and role, or the error
 import asyncio
 import socket
 import ssl
-import time
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
@@ -24,6 +23,7 @@ from pyswarm.common.pki.csr import check_issued, make_csr
 from pyswarm.common.pki.join_token import JoinToken, parse_join_token, root_digest, same_token
 from pyswarm.common.pki.roles import MANAGER_NAME
 from pyswarm.common.timeouts import repair_timeouts
+from pyswarm.common.values.human import utc_time
 from pyswarm.common.values.units import whole_number
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import (
@@ -215,20 +215,19 @@ def presented_certificate(host: str, port: int, address: str) -> bytes:
 def _check_clock(presented: bytes, clock: Clock) -> None:
     certificate = x509.load_pem_x509_certificate(presented)
     begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
-    shown = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(clock.now()))
+    shown = utc_time(clock.now())
     if clock.now() > end:
         raise FailedPrecondition(
             f"the manager's certificate expired on {certificate.not_valid_after_utc:%Y-%m-%d}, "
-            f"and this machine's clock says {shown} UTC",
+            f"and this machine's clock says {shown}",
             remedy="If the clock is correct, the managers were offline for a long time: they renew their certificates "
             "once a majority of them is running (check `pyswarm raft status` on one). Otherwise correct the clock "
             "(for example with chrony or systemd-timesyncd) and join again.",
         )
     if clock.now() < begin:
         raise FailedPrecondition(
-            f"this machine's clock says {shown} UTC, but the manager's certificate is valid "
-            f"from {certificate.not_valid_before_utc:%Y-%m-%d %H:%M:%S} "
-            f"to {certificate.not_valid_after_utc:%Y-%m-%d %H:%M:%S} UTC",
+            f"this machine's clock says {shown}, but the manager's certificate is valid "
+            f"from {utc_time(begin)} to {utc_time(end)}",
             remedy="Correct this machine's clock (for example with chrony or systemd-timesyncd) and join again.",
         )
 
