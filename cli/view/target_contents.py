@@ -97,3 +97,11 @@ def protection_line(listed: pb.TargetBackup, *, now: float) -> str:
     if backup.is_protected:
         return f"{subject} is protected from expiry."
     return f"{subject} is not protected: it can expire with the next scheduled backup."
+
+
+def ownership_hint(file: pb.BackupFile) -> str:
+    """A program that cannot read the file may not start again, and then `service cp` cannot repair that."""
+    return (
+        f"In the volume it had the owner {file.uid}:{file.gid} and the mode {file.permissions:04o}. "
+        "Set both before you put it back: `pyswarm service cp` copies those of the local file."
+    )

@@ -79,10 +79,13 @@ class TargetReader:
         # The latest backup of all could be that of a volume that was created empty after the wanted one was removed.
         raise InvalidArgument(
             f"backup target {self.target.id} has {len(volumes)} volumes {self._reference}: "
-            + ", ".join(volume.reference for volume in volumes[:_NAMED_MAX]),
+            + ", ".join(map(self._label, volumes[:_NAMED_MAX])),
             remedy=f"Name one of those, or give an ID from `pyswarm volume target browse {self.target.id} "
             f"{self._reference}`.",
         )
+
+    def _label(self, volume: TargetVolume) -> str:
+        return volume.reference if contents.record_of(self._snapshot, volume) else f"{volume.reference} (removed)"
 
     async def backup_of(self, volume: TargetVolume, backup_id: str) -> StoredBackup:
         return StoredBackup(volume, (await self._restic(volume).find_backup(backup_id))[0])
@@ -113,7 +116,8 @@ class TargetReader:
             raise InvalidArgument(
                 f"{contents.volume_path(path)!r} is {kind} in backup {backup.snapshot.short_id}",
                 remedy="Name a regular file. An admin can restore the whole backup beside the volume: "
-                "`pyswarm volume target restore --as NAME`.",
+                f"`pyswarm volume target restore --as NAME {self.target.id} {backup.volume.name} "
+                f"{backup.snapshot.short_id}`.",
             )
         return node
 

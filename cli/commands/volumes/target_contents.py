@@ -149,12 +149,13 @@ def _set_protection(settings: Settings, selector: pb.BackupSelector, *, is_prote
 def restore_file(settings: Settings, target: str, force: bool, name: str, id: str, path: str, destination: str) -> None:
     selector = _selector(target, name, id)
 
-    def download(output: BinaryIO) -> int:
-        async def copy(client: TargetBackupsClient) -> int:
-            size_bytes = 0
+    def download(output: BinaryIO) -> tuple[pb.BackupFile, int]:
+        async def copy(client: TargetBackupsClient) -> tuple[pb.BackupFile, int]:
+            original, size_bytes = pb.BackupFile(), 0
             async for chunk in client.read_file(selector, _checked_text(path)):
+                original.MergeFrom(chunk.file)
                 size_bytes += output.write(chunk.data)
-            return size_bytes
+            return original, size_bytes
 
         return _call(settings, copy)
 
@@ -168,8 +169,9 @@ def restore_file(settings: Settings, target: str, force: bool, name: str, id: st
         return
     file = _destination_file(destination, path)
     with _creating(file, may_replace=force) as output:
-        size_bytes = download(output)
+        original, size_bytes = download(output)
     echo_stderr(escape_line(f"Restored {path} ({size(size_bytes)}) to {file}."))
+    echo_stderr(view.ownership_hint(original))
 
 
 def _destination_file(destination: str, path: str) -> Path:
@@ -220,7 +222,8 @@ def _checked_text(text: str) -> str:
     except UnicodeEncodeError:
         raise InvalidArgument(
             f"{text!a} is not UTF-8, so restic cannot select it",
-            remedy="Restore the whole backup beside the volume: `pyswarm volume target restore --as NAME`.",
+            remedy="Restore the whole backup beside the volume: "
+            "`pyswarm volume target restore --as NAME TARGET VOLUME ID`.",
         ) from None
     return text
 

@@ -106,7 +106,8 @@ def test_a_target_lists_removed_volumes_and_the_backups_of_each_volume_of_a_name
     assert volumes >= {("shop_db", "v1", "exists"), ("shop_db", "v0", "removed"), ("shop_old", "v5", "removed")}
     assert "lost" not in str(volumes)
     assert [row["ID"] for row in browse(pyswarm, "shop_db")] == [site.ids["shop_db-v1"], site.ids["shop_db-v0"]]
-    assert "shop_db-v0, shop_db-v1" in pyswarm.fails("volume", "restore-file", "shop_db", "latest", "whose", "-")
+    ambiguous = pyswarm.fails("volume", "restore-file", "shop_db", "latest", "whose", "-")
+    assert "shop_db-v0 (removed), shop_db-v1\n" in ambiguous
     for volume, id in (("shop_db", site.ids["shop_db-v0"]), ("shop_db-v0", "latest")):
         assert pyswarm.ok("volume", "restore-file", volume, id, "whose", "-") == "shop_db-v0"
     assert "volume target restore TARGET shop_old" in pyswarm.fails("volume", "restore", "shop_old")
@@ -131,7 +132,7 @@ def test_file_names_stay_text(pyswarm: Any) -> None:
 
 def test_a_restored_file_is_private_and_replaces_nothing_unasked(pyswarm: Any) -> None:
     command, file = ("volume", "restore-file", "shop_wal", "latest"), Path("rows")
-    pyswarm.ok(*command, "sub/rows")
+    assert f"the owner {os.getuid()}:{os.getgid()} and the mode 0750" in pyswarm.run(*command, "sub/rows").err
     assert (file.read_bytes(), file.stat().st_mode & 0o7777) == (CONTENT, 0o600)
     assert "already exists" in pyswarm.fails(*command, "empty", "rows")
     Path("alias").symlink_to("rows")
@@ -148,6 +149,12 @@ def test_a_restored_file_is_private_and_replaces_nothing_unasked(pyswarm: Any) -
     assert (sorted(os.listdir()), file.read_bytes()) == (["alias", "rows"], CONTENT)
     pyswarm.ok(*command, "empty", "rows", "--force")
     assert file.read_bytes() == b""
+
+
+def test_the_advice_for_a_directory_is_a_whole_command_for_the_same_backup(pyswarm: Any, site: Site) -> None:
+    id = site.ids["shop_db-v0"]
+    error = pyswarm.fails("volume", "restore-file", "shop_db", id, "sub")
+    assert f"`pyswarm volume target restore --as NAME nas shop_db {id}`" in error
 
 
 def test_a_damaged_file_is_an_error_and_leaves_nothing(pyswarm: Any, site: Site) -> None:
