@@ -6,7 +6,6 @@ Which node a slot's data is on is decided in scheduler/volume_locations.py.
 """
 
 from collections.abc import Iterable, Iterator
-from datetime import UTC, datetime
 from enum import Enum
 from functools import cached_property, lru_cache
 from math import inf
@@ -14,6 +13,7 @@ from typing import Final, NamedTuple
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.task_waits import lost_volumes
+from pyswarm.common.values.human import utc_time
 from pyswarm.manager.scheduler.volume_locations import reattach_command
 from pyswarm.manager.scheduler.volume_relocation import data_node
 from pyswarm.manager.store.formats import can_store
@@ -110,7 +110,7 @@ def data_sources(snapshot: Snapshot, volume: ManagedVolume, *, standby_at: float
         # Without an ID, the node takes the repository's latest, which may be later than a restored cluster knows.
         is_newest = not any(each.is_reachable and each.data_at > backup.created_at for each in sources)
         command = f"pyswarm volume restore {volume.name}{'' if is_newest else f' {backup.id}'}"
-        made = f", of {_time(backup.created_at)}" if backup.id else ", if it has one"
+        made = f", of {utc_time(backup.created_at)}" if backup.id else ", if it has one"
         if backup.id or is_newest:
             advice = f"`{command}{_selector(snapshot, volume)}` continues from the latest backup{made}"
             sources.append(DataSource(SourceKind.BACKUP, backup.created_at, advice))
@@ -217,12 +217,12 @@ def _copies(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[DataSource]:
         subject = f"the copy on node {node_name(node)}, with the writes from before it was {copy.reason}"
         if not is_lost(node):
             command = f"pyswarm volume restore {volume.name} {copy.id}{_selector(snapshot, volume)}"
-            advice = f"`{command}` continues from {subject} at {_time(copy.created_at)}"
+            advice = f"`{command}` continues from {subject} at {utc_time(copy.created_at)}"
             yield DataSource(SourceKind.COPY, copy.created_at, advice)
             return
         if not has_unreachable:
             has_unreachable = True
-            advice = f"bring node {node_name(node)} back, which has a copy of {_time(copy.created_at)}"
+            advice = f"bring node {node_name(node)} back, which has a copy of {utc_time(copy.created_at)}"
             yield DataSource(SourceKind.COPY, copy.created_at, advice, is_reachable=False)
 
 
@@ -243,10 +243,6 @@ def _selector(snapshot: Snapshot, volume: ManagedVolume) -> str:
 
 def _node_of(volume: ManagedVolume) -> str:
     return volume.node_name or volume.node_id
-
-
-def _time(seconds: float) -> str:
-    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 class _Lookups:
