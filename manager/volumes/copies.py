@@ -51,16 +51,15 @@ def name_of_node(snapshot: Snapshot, node_id: str) -> str:
 
 
 def is_only_for_cleanup(snapshot: Snapshot, volume: ManagedVolume) -> bool:
-    """Whether a record holds nothing but copies to discard, as after a failed restore into a new `local` volume.
-
-    Such a record is no evidence that the volume exists.
+    """Whether a record holds nothing but copies to discard on its own node, as after a failed restore into a new
+    `local` volume. Such a record is no evidence that the volume exists.
     """
     blank = ManagedVolume(
         volume.id, volume.version, volume.created_at, volume.updated_at, volume.name, volume.node_id, volume.node_name
     )
     operations = snapshot.found_by(VolumeOperation, "volume", volume.name)
     return (
-        all(copy.state is CopyState.DISCARDING for copy in volume.copies)
+        {(copy.state, copy.node_id) for copy in volume.copies} == {(CopyState.DISCARDING, volume.node_id)}
         and replace(volume, copies=()) == blank
         and not any(each.volume_id == volume.id for operation in operations for each in operation.volumes)
     )
@@ -68,6 +67,7 @@ def is_only_for_cleanup(snapshot: Snapshot, volume: ManagedVolume) -> bool:
 
 def write_after_cleanup(snapshot: Snapshot, volume: ManagedVolume) -> Change:
     """Delete the record if the cleanup was all that it was still for."""
-    if not volume.copies and is_only_for_cleanup(snapshot, volume):
+    stored = snapshot.find(ManagedVolume, volume.id)
+    if not volume.copies and stored is not None and is_only_for_cleanup(snapshot, stored):
         return Delete("volume", volume.id, volume.version)
     return Update(volume)

@@ -46,7 +46,7 @@ def nodes_with_volume(snapshot: Snapshot, name: str) -> dict[str, str]:
     location = None if find_cluster_volume(snapshot, name) else VolumeLocations(snapshot).of(name)
     nodes = {} if location is None else dict(location.node_names)
     for record in snapshot.found_by(ManagedVolume, "volume", name):
-        if record.copies and is_only_for_cleanup(snapshot, record):
+        if is_only_for_cleanup(snapshot, record):
             continue
         node = data_node(snapshot, record.node_id)
         if node is not None:

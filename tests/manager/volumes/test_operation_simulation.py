@@ -18,6 +18,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import NodeStatus
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.volumes import (
+    Backup,
     CopyState,
     ManagedVolume,
     OperationKind,
@@ -46,7 +47,8 @@ class Simulation:
         self.now = self.leading_since = 1.0
         self.nodes = {"a": FakeNode(data=[0]), "b": FakeNode(), "c": FakeNode()}
         nodes = [replace(n, description=replace(n.description, features=(VOLUME_JOBS,))) for n in map(a_node, "abc")]
-        self.snapshot = Snapshot.of(*nodes, ManagedVolume("v", version=1, name="pg", node_id="a"), version=1)
+        volume = ManagedVolume("v", version=1, name="pg", node_id="a", backups=(Backup(id="b1"),))
+        self.snapshot = Snapshot.of(*nodes, volume, version=1)
         self.writes = [0]
         self.reports: list[tuple[str, VolumeJobResult]] = []
         self.has_restored = self.has_abandoned = False
