@@ -87,11 +87,11 @@ class Volumes:
 
     def prepare(self) -> None:
         """Create the directory and load the existing volumes."""
-        self._create_root()
+        self.create_root()
         self._origins = {volume.name: volume.origin for volume in self.all() if volume.origin.is_mounted}
 
-    def _create_root(self) -> None:
-        """The directory can also vanish under a running daemon. `check_not_lost` guards the names that were in it."""
+    def create_root(self) -> None:
+        """Create the directory, which can also vanish under a running daemon. `check_not_lost` guards its names."""
         self.root.mkdir(parents=True, exist_ok=True, mode=0o711)
 
     def leftovers(self) -> list[str]:
@@ -214,7 +214,7 @@ class Volumes:
     def move_in(self, folder: Path, name: str) -> None:
         """Make a copy's directory a new volume. Raises OSError if the volume exists."""
         with self._lock:
-            self._create_root()
+            self.create_root()
             folder.rename(self.root / name)
         self._after_creation(name, "")
 
@@ -304,7 +304,7 @@ class Volumes:
             return present
         volume = Volume(name, self._now(), dict(labels), dict(origin.options), origin.driver)
         temporary = self.root / f".new-{self._mark}"
-        self._create_root()
+        self.create_root()
         temporary.mkdir(mode=0o711, exist_ok=True)
         write_volume(temporary, volume)
         temporary.rename(self.root / name)

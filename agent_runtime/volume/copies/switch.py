@@ -116,6 +116,7 @@ class VolumeSwitch:
     def finish_retiring(self, copy_id: str) -> None:
         """Record that a volume has become this copy, or that there was nothing to retire."""
         self._copies.prepare()
+        self._volumes.create_root()
         self._sync()
         self._mark_retired(copy_id)
 

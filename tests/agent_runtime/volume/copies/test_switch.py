@@ -1,6 +1,7 @@
 """Sealing, activating and retiring survive a crash after each step, repetition, and orders that arrive late."""
 
 import os
+import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
@@ -169,3 +170,10 @@ async def test_only_unfinished_copies_are_leftovers(node: Node) -> None:
         assert await node.copies.find("c2") is None
     assert node.volumes.leftovers() == []
     assert await node.copies.find("c2") == (0, "abc")
+
+
+def test_a_volume_that_has_vanished_with_its_directory_counts_as_retired(node: Node) -> None:
+    shutil.rmtree(node.volumes.root)
+    node.switch.retire("db", "c1")
+    node.add("db", "new")
+    assert not node.switch.needs_retiring("db", "c1")
