@@ -36,7 +36,8 @@ class HostPathWarnings:
                 yield (
                     f"service {spec.name}: host path {name_list(data.paths)} was written on node "
                     f"{name_of_node(self._snapshot, data.node_id)}, which {state}. The next task starts on another "
-                    "node, with the files that are there. Copy the data first, unless the nodes share that path."
+                    "node, with the files that are there. Unless the nodes share that path, copy the data while the "
+                    "service is scaled to 0. A rollback does not move the task back; a constraint does."
                 )
 
     def _obstacle(self, spec: ServiceSpec, revision: Revision, data: HostData) -> str:

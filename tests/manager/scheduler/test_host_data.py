@@ -116,6 +116,10 @@ def test_an_update_that_excludes_the_node_is_announced():
     assert "host path /srv/pg was written on node n1, which does not take it (scheduling constraints" in warning
     world.run(mounting(BIND, on="n2"))
     assert world.nodes_of("db") == ["n2"]
+    assert "A rollback does not move the task back; a constraint does." in warning
+    for constraint, node_id in (("", "n2"), ("n1", "n1")):
+        world.run(mounting(BIND, on=constraint))
+        assert world.nodes_of("db") == [node_id]
 
 
 def test_a_drain_is_announced_and_moves_the_task():
