@@ -160,12 +160,7 @@ class UpgradeScenario:
 
     def upgrade(self, name: str) -> None:
         """Upgrade a host by the steps in the operators' guide."""
-        host = self.cluster.lab.host(name)
-        daemons = ["pyswarm-runtime", "pyswarm-worker", *(["pyswarm-manager"] if host.plan.is_manager else [])]
-        before = {daemon_pid(host, daemon) for daemon in daemons}
-        release.install(self.new, host)
-        host.run("kill", *host.run("pgrep", "--full", "pyswarm.worker.node").stdout.split())
-        self.cluster.until(lambda: before.isdisjoint(daemon_pid(host, each) for each in daemons), "its new daemons")
+        release.upgrade(self.new, self.cluster, name)
         self.cluster.until(lambda: "(3 of 3 managers in reach" in self.typed(NEW, "raft", "status"), "all managers")
         self.cluster.recover()
 

@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from lib.cluster import Cluster, daemon_pid
+
 from pyswarm.deploy.lab.machine import LabHost
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -48,6 +50,16 @@ def install(version: Path, host: LabHost) -> None:
     temporary = host.state / "installed.new"
     temporary.symlink_to(version)
     host.extra_environment["PYTHONPATH"] = str(temporary.rename(host.state / "installed"))
+
+
+def upgrade(version: Path, cluster: Cluster, name: str) -> None:
+    """Install a version on a running host, restart its daemons, and wait until all of them are new."""
+    host = cluster.lab.host(name)
+    daemons = ["pyswarm-runtime", "pyswarm-worker", *(["pyswarm-manager"] if host.plan.is_manager else [])]
+    before = {daemon_pid(host, daemon) for daemon in daemons}
+    install(version, host)
+    host.run("kill", *host.run("pgrep", "--full", "pyswarm.worker.node").stdout.split())
+    cluster.until(lambda: before.isdisjoint(daemon_pid(host, each) for each in daemons), "its new daemons")
 
 
 def command_line(version: Path) -> tuple[str, ...]:

@@ -154,3 +154,30 @@ def test_the_copy_of_a_move_is_advised_first_and_a_machine_that_joins_again_is_r
     cluster.until(lambda: "has only joined again" in cluster.pyswarm("why", SERVICE), "the machine to be noticed")
     shop.follow(shop.run("why", SERVICE), shop.run("volume", "ls", "--cluster"))
     assert shop.rows() == ["first", "second", "third"]
+
+
+def test_a_worker_that_missed_a_forced_rotation_keeps_its_volume_by_following_the_messages(shop: Shop):
+    cluster = shop.cluster
+    shop.deploy("{driver: cluster}")
+    node = shop.node()
+    shop.add("first")
+    shop.run("volume", "backup", VOLUME)
+    shop.add("second")
+    cluster.lab.kill(node)
+    cluster.until(lambda: cluster_status(cluster, VOLUME).state == "unavailable", "the node to be down")
+    advice = shop.run("ca", "--rotate", "--force")
+    assert "(`pyswarm node rm`), run `pyswarm leave --force` there, and join it again" in advice
+    assert shop.run("node", "rm", node, check=False).splitlines()[1].startswith(f"Bring node {node} back")
+
+    host = cluster.lab.boot(node)
+    remedy = "Run `pyswarm leave --force` on the node, and have it join again."
+    cluster.until(lambda: remedy in host.run("pyswarm", "info", check=False).stdout, "the node to find the cause")
+    shop.run("leave", "--force", on=node)
+    (join,) = re.findall(r"pyswarm (join .+)", shop.run("join-token", "worker"))
+    shop.run(*join.split(), on=node)
+    cluster.until(lambda: "has only joined again" in cluster.pyswarm("why", SERVICE), "the machine to be noticed")
+    shop.follow(shop.run("why", SERVICE), shop.run("volume", "ls", "--cluster"), shop.run("doctor"))
+    assert (shop.rows(), shop.node()) == (["first", "second"], node)
+    shop.run("volume", "backup", VOLUME)
+    status = cluster_status(cluster, VOLUME)
+    assert (status.state, list(status.problems)) == ("in use", [])
