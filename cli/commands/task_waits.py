@@ -156,7 +156,7 @@ async def _not_placed(client: ControlClient, node_id: str, report: Report) -> Re
     # The history limit may have removed the stopped tasks, so their services are not known.
     listed, node = await client.tasks(), await client.node(node_id)
     name = node.spec.name or node.description.hostname or node.id
-    latest = {(t.service_id, t.slot): t for t in sorted(listed.tasks, key=lambda t: t.attempt) if t.node_id}
+    latest = {(t.service_id, t.slot): t for t in sorted(listed.tasks, key=lambda t: t.created_at) if t.node_id}
 
     def was_on_node(task: Task) -> bool:
         previous = latest.get((task.service_id, task.slot))

@@ -8,16 +8,17 @@ from pyswarm.cli.records import TaskList
 from pyswarm.common.rules.constraints import satisfies
 from pyswarm.common.rules.host_data import movable_host_paths
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.spec import NodeSpec
-from pyswarm.proto.model.states import Availability, NodeState, TaskState
+from pyswarm.proto.model.spec import NodeSpec, ServiceSpec, mounts_of
+from pyswarm.proto.model.states import Availability, NodeState, TaskState, VolumePolicy
 
 
 def stranded_service_warnings(node: Node, spec: NodeSpec, listed: TaskList, nodes: Sequence[Node]) -> Iterator[str]:
     """Yield a warning for each service whose task the new spec stops, and that no other active node can run
-    or that leaves data in a host path behind.
+    or whose data stays behind.
 
-    `listed` has the node's tasks. Resources and volumes can keep further services from running elsewhere.
+    `listed` has the node's tasks. Resources can keep further services from running elsewhere.
     """
     changed, name = _with_spec(node, spec), node_name(node)
     others = [
@@ -41,11 +42,23 @@ def stranded_service_warnings(node: Node, spec: NodeSpec, listed: TaskList, node
                 f"service {service.name} has no other node, and stops because {cause}. "
                 f"Undo this change, or make another node available{needs}."
             )
+        elif volumes := _awaited_volumes(service):
+            yield (
+                f"service {service.name} waits because {cause}, and its local volume {', '.join(volumes)} stays there. "
+                f"Undo this change, or move the data: `pyswarm volume move {volumes[0]} --to NODE`."
+            )
         elif paths := movable_host_paths(service):
             yield (
                 f"service {service.name} moves because {cause}, and its data in host path {', '.join(sorted(paths))} "
                 "stays there. Its next task gets the files of another node, unless the nodes share that path."
             )
+
+
+def _awaited_volumes(service: ServiceSpec) -> list[str]:
+    """Return the volumes for whose node a replica waits."""
+    if service.mode.is_per_node or service.volume_policy is VolumePolicy.EMPTY:
+        return []
+    return sorted({mount.source for mount in mounts_of(service.task_template) if is_node_local_volume(mount)})
 
 
 def _with_spec(node: Node, spec: NodeSpec) -> Node:

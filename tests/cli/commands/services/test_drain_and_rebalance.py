@@ -9,7 +9,9 @@ from lib.builders import a_node
 from lib.fakes.live_manager import LiveManager, live_manager
 from msgspec.structs import replace
 
+from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.commands import task_waits
+from pyswarm.cli.records import TaskList
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.model.spec import MoveConfig
@@ -55,6 +57,32 @@ def test_a_drain_that_leaves_a_task_without_its_volume_fails_and_names_the_move(
     assert result.status != 0
     assert f"of node {node} has nowhere to run" in result.err
     assert "`pyswarm volume move data --to NODE`" in result.err
+
+
+@pytest.mark.usefixtures("short_placement_wait")
+def test_a_drain_fails_for_a_stranded_task_that_ran_on_other_nodes_before(
+    pyswarm: Any, manager: LiveManager, monkeypatch: pytest.MonkeyPatch
+):
+    list_tasks = ControlClient.tasks
+
+    async def newest_first(client: ControlClient, **filters: Any) -> TaskList:
+        listed = await list_tasks(client, **filters)
+        return replace(listed, tasks=sorted(listed.tasks, key=lambda task: -task.created_at))
+
+    monkeypatch.setattr(ControlClient, "tasks", newest_first)
+    create(pyswarm, manager, 1)
+    (first,) = where(manager)
+    pyswarm.ok("node", "update", "--availability", "drain", "--wait", first)
+    (second,) = where(manager)
+    assert "has nowhere to run" in pyswarm.fails("node", "update", "--availability", "drain", "--wait", second)
+
+
+def test_a_drain_warns_of_a_service_that_waits_for_its_local_volume(pyswarm: Any, manager: LiveManager):
+    create(pyswarm, manager, 1, "--mount", "type=volume,source=data,target=/data")
+    (node,) = where(manager)
+    result = pyswarm.run("node", "update", "--availability", "drain", node)
+    assert result.status == 0
+    assert f"Warning: service web waits because {node} is drained, and its local volume data stays there" in result.err
 
 
 @pytest.mark.usefixtures("short_placement_wait")
@@ -108,3 +136,12 @@ def test_the_disruption_budget_is_set_and_shown(pyswarm: Any, manager: LiveManag
     assert "only replicated services" in pyswarm.fails(
         "service", "create", "-d", "--mode", "global", "--move-parallelism", "1", "r/web:1"
     )
+
+
+def test_a_rollback_that_undoes_scaling_up_from_zero_warns(pyswarm: Any, manager: LiveManager):
+    create(pyswarm, manager, 0)
+    pyswarm.ok("service", "scale", "-d", "web=2")
+    result = pyswarm.run("service", "rollback", "-d", "web")
+    assert result.status == 0
+    assert "Warning: service web stops" in result.err
+    assert "`pyswarm service scale web=2`" in result.err
