@@ -166,6 +166,9 @@ async def _roll_back(settings: Settings, name: str, *, with_logins: bool = False
         goal = await _goal(client, service, detach=detach, is_rollback=True)
         logins = await logins_to_send(settings, client, [service.previous_spec]) if with_logins else {}
         await client.update_service(service, service.previous_spec, rollback=True, logins=logins)
+        if service.previous_spec.replicas_max == 0 and (replicas := service.spec.replicas_max):
+            scale = f"`pyswarm service scale {service.spec.name}={replicas}` starts it again"
+            echo_warnings([f"service {service.spec.name} stops, because its previous version has 0 replicas. {scale}."])
         click.echo(name)
         await follow_unless_detached(client, [goal], detach=detach, quiet=quiet)
 
