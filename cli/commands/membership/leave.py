@@ -13,6 +13,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.types import DURATION
 from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.node.kept_volumes import read_kept_volumes
 from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.paths import POOL_FILE, NodePaths
@@ -38,9 +39,20 @@ def leave(settings: Settings, force: bool, drain: bool, drain_timeout: float | N
         raise click.BadParameter("must not be negative", param_hint="--drain-timeout")
     if drain or not force:
         run(_prepare(settings, drain_timeout, drains=drain, force=force))
+    volume_warnings = _local_volume_warnings(settings.paths)  # leaving deletes the record of them
     reply = run(ask(settings, "leave", timeout_seconds=REPLY_TIMEOUT_SECONDS, say=echo_stderr, force=force))
-    echo_warnings(reply.get("warnings", ()))
+    echo_warnings([*reply.get("warnings", ()), *volume_warnings])
     click.echo("Node left the swarm.")
+
+
+def _local_volume_warnings(paths: NodePaths) -> list[str]:
+    if not os.access(paths.kept_volumes_file, os.R_OK):
+        return []
+    return [
+        f"the local volume {volume} of service {service} stays on this machine, and its tasks may wait for it. "
+        f"On a manager, `pyswarm why {service}` lists the ways to continue."
+        for volume, service in sorted(read_kept_volumes(paths.kept_volumes_file).items())
+    ]
 
 
 async def _prepare(settings: Settings, seconds: float | None, *, drains: bool, force: bool) -> None:

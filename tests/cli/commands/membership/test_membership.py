@@ -27,6 +27,7 @@ from pyswarm.common.node.addresses import (
     machine_addresses,
     with_port,
 )
+from pyswarm.common.node.kept_volumes import write_kept_volumes
 from pyswarm.common.rules.silent_nodes import SILENT_MESSAGE
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NoLeader, PermissionDenied
 from pyswarm.proto.model.objects import ManagerStatus, Node, NodeStatus
@@ -170,6 +171,14 @@ def test_join_token_prints_the_join_command(pyswarm: Any, control: Any) -> None:
 def test_leave_passes_force_on(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
     assert pyswarm.ok("leave", "--force") == "Node left the swarm.\n"
     assert pyswarmd.asked[-1] == {"op": "leave", "force": True}
+
+
+def test_leave_warns_of_services_whose_data_is_on_the_node(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
+    pyswarm.paths.worker.mkdir(parents=True, exist_ok=True)
+    write_kept_volumes(pyswarm.paths.kept_volumes_file, {"shop_data": "shop_db"})
+    result = pyswarm.run("leave", "--force")
+    assert result.status == 0
+    assert "Warning: the local volume shop_data of service shop_db stays on this machine" in result.err
 
 
 def test_info_of_a_manager(pyswarm: Any, pyswarmd: FakeSupervisor, control: Any) -> None:
