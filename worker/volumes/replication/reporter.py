@@ -13,6 +13,8 @@ from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
 log = get_logger(__name__)
 
 REPORT_SECONDS: Final = 5.0
+RETRY_SECONDS: Final = 0.5
+"""After a boot the runtime answers later than the agent. Until the first report, the managers advise by an old one."""
 GAP_SECONDS_MIN: Final = 0.2
 SEND_SECONDS_MAX: Final = 5.0
 """The leader counts an age from a report's arrival, so a late report would understate it."""
@@ -43,8 +45,11 @@ class PoolReporter:
         last_error = ""
         while True:
             self._is_due.clear()
+            delay_seconds = RETRY_SECONDS
             try:
-                await self._send(await self._inspect())
+                report = await self._inspect()
+                delay_seconds = REPORT_SECONDS
+                await self._send(report)
                 last_error = ""
             except SwarmError as error:
                 if error.message != last_error:
@@ -52,7 +57,7 @@ class PoolReporter:
                 last_error = error.message
             await asyncio.sleep(GAP_SECONDS_MIN)
             with suppress(TimeoutError):
-                async with asyncio.timeout(REPORT_SECONDS - GAP_SECONDS_MIN):
+                async with asyncio.timeout(delay_seconds - GAP_SECONDS_MIN):
                     await self._is_due.wait()
 
     async def _inspect(self) -> pb.PoolReport:
