@@ -38,7 +38,8 @@ def remove_node(snapshot: Snapshot, node_id: str, *, force: bool, now: float) ->
             remedy="Wait for it to end or run `pyswarm volume cancel`. With --force, data on the node may be lost.",
         )
     if not force and (volumes := cluster_volumes_on(snapshot, node.id)):
-        way_out = _recovery_of(snapshot, volumes[0]) if is_lost(node) else "Drain the node first."
+        drain = f"Move its volumes away first: `pyswarm node update --availability drain --wait {node.id}`."
+        way_out = _recovery_of(snapshot, volumes[0]) if is_lost(node) else drain
         raise FailedPrecondition(
             f"node {name} can't be removed: it has cluster volume {name_list(volumes)}",
             remedy=f"{way_out} With --force, its volumes are lost unless the machine joins again.",
@@ -46,7 +47,7 @@ def remove_node(snapshot: Snapshot, node_id: str, *, force: bool, now: float) ->
     if not force and not is_lost(node):
         raise FailedPrecondition(
             f"node {name} is not down and can't be removed",
-            remedy="Run `pyswarm leave` on it first, or remove it with --force.",
+            remedy=f"Run `pyswarm leave` on node {name} first, or remove it with --force.",
         )
     changes: list[Change] = [Delete("node", node.id, node.version), *_orphaned_tasks(snapshot, node.id, now)]
     if snapshot.cluster is not None:

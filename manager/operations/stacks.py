@@ -126,7 +126,7 @@ def rollback_stack(snapshot: Snapshot, name: str, *, new_id: NewId) -> StackDeci
     if stack.deploys < 2:
         raise FailedPrecondition(
             f"stack {name} was deployed once: there is nothing to go back to",
-            remedy=f"Deploy another file, or remove the stack: `pyswarm stack rm {name}`.",
+            remedy="To change the stack, correct its file and deploy it again.",
         )
     kept = {spec.name.casefold() for spec in stack.previous}
     new = {spec.name.casefold() for spec in stack.services} - kept

@@ -74,7 +74,9 @@ def test_a_plan_shows_what_a_deploy_would_do_and_changes_nothing(pyswarm: Any, m
 def test_rollback_restores_the_stack_and_follows_its_progress(pyswarm: Any, manager: LiveManager, tmp_path: Path):
     deploy = ("stack", "deploy", "-d", "-c")
     pyswarm.ok(*deploy, stack_file(tmp_path), "shop")
-    assert "was deployed once" in pyswarm.fails("stack", "rollback", "shop")
+    refusal = pyswarm.fails("stack", "rollback", "shop")
+    assert "was deployed once" in refusal
+    assert "stack rm" not in refusal, "the advice would take a working stack down"
     pyswarm.ok(*deploy, stack_file(tmp_path, version=2, replicas=3), "shop")
     manager.until(lambda: len(manager.running("shop_web")) == 3)
     out = pyswarm.ok("stack", "rollback", "shop")
