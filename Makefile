@@ -179,6 +179,11 @@ test-thorough: long-prerequisites
 	@$(MAKE) nemesis OPTIONS='--chunk 50 --minutes 10'
 	@$(MAKE) nemesis-gray
 
+# Seeded sequences of commands and faults around a site with PostgreSQL: 1,000 steps. `make test-long` includes a short run.
+.PHONY: test-lifecycle
+test-lifecycle: test-prerequisites
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/e2e/lifecycle.py $(OPTIONS)
+
 # Inject faults into real managers and check their clients' histories. `make test-long` includes a short run.
 ROUNDS ?= 1000
 JOBS ?= 4

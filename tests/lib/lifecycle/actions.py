@@ -129,7 +129,7 @@ def return_to_snapshot(turn: Turn) -> Outcome:
         return outcome
     if (outcome := turn.attempt("volume", "restore", "--yes", VOLUME, name)).has_succeeded:
         world.ledger.restore(world.ledger.source(f"snapshot {name}", at=began), at=time.monotonic())
-        turn.attempt("volume", "discard", VOLUME, name)
+        turn.attempt("volume", "discard", "--yes", VOLUME, name)
     return outcome
 
 
@@ -146,8 +146,10 @@ def _with_move_recorded(turn: Turn, *arguments: str) -> Outcome:
     world, began = turn.world, time.monotonic()
     node_id = world.machines.node_ids().get(turn.database, "")
     outcome = turn.attempt(*arguments)
-    if outcome.is_plain_success and world.database_host() != turn.database:
-        world.record_move(node_id, began=began)
+    if outcome.is_plain_success:
+        world.check_success(outcome)
+        if world.database_host() != turn.database:
+            world.record_move(node_id, began=began)
     return outcome
 
 

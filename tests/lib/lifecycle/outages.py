@@ -86,6 +86,7 @@ def lose_disk(turn: Turn) -> None:
     with _losing_volume(turn):
         machines.take_disk(turn.database, is_whole_data_root=turn.random.random() < 0.5, is_destroyed=True)
     machines.switch_on(turn.database)
+    _wait_until_noticed(turn)
     _meanwhile(turn, (*_AFTER_LOSS, actions.prune))
 
 
@@ -105,6 +106,17 @@ def _losing_volume(turn: Turn) -> Iterator[None]:
     yield
     world.ledger.lose_volume(survivors, at=time.monotonic())
     world.forget_copies()
+
+
+def _wait_until_noticed(turn: Turn) -> None:
+    """Until the managers know of the loss, they take a restore as the wish to return to an older state."""
+    world, listing = turn.world, ("volume", "ls", "--nodes", f"--filter=name={VOLUME}", "--format={{.Status}}")
+
+    def is_noticed() -> bool:
+        statuses = world.cluster.lab.host(MANAGER).run("pyswarm", *listing, check=False).stdout
+        return "lost" in statuses or world.site.rows() is not None
+
+    world.cluster.until(is_noticed, "the volume to be lost", 90)
 
 
 def _meanwhile(turn: Turn, choices: Sequence[Action]) -> None:

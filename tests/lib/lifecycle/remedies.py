@@ -7,6 +7,9 @@ from dataclasses import dataclass
 from enum import Enum
 from itertools import filterfalse
 
+NODE = "NODE"
+"""The one placeholder that the user fills in, with another worker."""
+
 
 class Chore(Enum):
     """What a user does to a machine. The value is how messages ask for it."""
@@ -32,12 +35,12 @@ class Remedy:
 _HISTORY_ROW = re.compile(r"\d+   ")
 _SAME_MACHINE = re.compile(r"If node (\w+) is the same machine")
 _COMMAND = re.compile(r"`pyswarm ([^`]+)`(?: on (?:node )?([mw]\d)\b)?|(?::|^\s*-?) pyswarm ([^(;]+)")
-_PLACEHOLDER = re.compile(r"\b[A-Z]{2,}\b|…|\.\.\.")
+_PLACEHOLDER = re.compile(r"(?<!--to )\b[A-Z]{2,}\b|…|\.\.\.")
 _READS_ONLY = {"why", "doctor", "info", "ls", "ps", "logs", "inspect", "history", "browse", "events", "--help"}
 
 
 def remedies_in(output: str) -> Iterator[Remedy]:
-    """Leave out commands that only show something, and those with a placeholder for the user to fill in."""
+    """Leave out commands that only show something, and those with other placeholders than `--to NODE`."""
     for line in filterfalse(_HISTORY_ROW.match, output.splitlines()):
         for sentence in re.split(r"(?<=\.) (?=Otherwise|Or\b|If\b|To\b|Bring\b)", line):
             condition = _SAME_MACHINE.search(sentence)

@@ -89,4 +89,4 @@ def _run_step(world: World, step: Step) -> None:
     if outcome is not None and outcome.is_plain_success:
         world.check_success(outcome)
     else:
-        world.recover()
+        world.recover(after=outcome)

@@ -2,13 +2,15 @@
 
 import time
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from itertools import chain
 from typing import Any, TextIO
 
 from lib.cluster import Cluster, records
 from lib.images.debian_image import debian_image, push_to_lab
 from lib.lifecycle.ledger import Ledger, Source
 from lib.lifecycle.machines import Machines
-from lib.lifecycle.remedies import Chore, Remedy, remedies_in
+from lib.lifecycle.remedies import NODE, Chore, Remedy, remedies_in
 from lib.lifecycle.site import DATABASE, DOMAIN, IMAGE, STACK, VOLUME, WEB, Site, stack_file
 from lib.lifecycle.terminal import MANAGER, Actor, Outcome, Terminal, Violation
 from lib.route_lab import RouteLab
@@ -21,8 +23,6 @@ _START_SECONDS = 30.0
 """How long the site may take to answer after a success: PostgreSQL starts, or recovers from a backup."""
 
 _RECOVERY_SECONDS = 120.0
-_RETRY_SECONDS = 15.0
-"""How long the user waits for a remedy to work before trying it again."""
 
 _CONFIRMED_COMMANDS = {("volume", "restore"), ("volume", "failover")}
 
@@ -81,7 +81,14 @@ class World:
                 continue
             if remedy.chore is Chore.MOUNT_DISK and not machines.has_unmounted_disk(remedy.host):
                 continue
-            if remedy.chore or machines.is_on(remedy.host or outcome.host):
+            if NODE in remedy.arguments:
+                database = {task.host for task in self.cluster.replicas(DATABASE)[:2]}
+                others = [name for name in machines.usable_workers() if name not in database]
+                if others:
+                    yield replace(
+                        remedy, arguments=tuple(others[0] if each == NODE else each for each in remedy.arguments)
+                    )
+            elif remedy.chore or machines.is_on(remedy.host or outcome.host):
                 yield remedy
 
     def _follow(self, remedy: Remedy, host: str) -> None:
@@ -145,19 +152,19 @@ class World:
         except TimeoutError:
             raise Violation(f"the site runs {self.site.identity()} instead of {expected}") from None
 
-    def recover(self) -> None:
-        """Ask `why` and follow its first remedy, until the site answers."""
-        deadline, tried_at = time.monotonic() + _RECOVERY_SECONDS, dict[Remedy, float]()
+    def recover(self, after: Outcome | None = None) -> None:
+        """Ask `why` and follow its first remedy, until the site answers. `after` may have warned with a remedy."""
+        deadline = time.monotonic() + _RECOVERY_SECONDS
+        warnings = [after] if after is not None and after.has_succeeded else []
         while not self._check_rows(within_seconds=3):
             if time.monotonic() > deadline:
                 raise Violation(f"no remedy brought the site back: {self.site.last_failure}")
-            for service in (DATABASE, WEB):
-                remedy = next(self._usable_remedies(self.terminal.run("why", service)), None)
-                if remedy is not None:
-                    if remedy not in tried_at or time.monotonic() - tried_at[remedy] > _RETRY_SECONDS:
-                        self._follow(remedy, MANAGER)
-                        tried_at[remedy] = time.monotonic()
-                    break
+            answers = chain(warnings, (self.terminal.run("why", service) for service in (DATABASE, WEB)))
+            if remedy := next(chain.from_iterable(map(self._usable_remedies, answers)), None):
+                self._follow(remedy, MANAGER)
+                warnings = []
+                if remedy.chore is Chore.MOUNT_DISK:  # the next remedy would give up data
+                    self._check_rows(within_seconds=_START_SECONDS)
 
     def _check_rows(self, *, within_seconds: float) -> bool:
         """Return whether the site answers. Raises Violation if it does and lacks rows."""
