@@ -10,6 +10,8 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.volumes import (
+    CopyState,
+    ManagedVolume,
     OperationKind,
     OperationPhase,
     OperationVolume,
@@ -141,6 +143,11 @@ def restore_notice(plan: RestorePlan, *, to_node: str, now: float) -> Iterator[s
         destination = f" The restored volume will be on {to_node}." if to_node else ""
         yield f"This replaces the data of volume {name} on {node} with {source}.{destination}"
         yield "Its tasks are stopped for the switch. The current data is kept as a retained copy."
+        if not id and (copy := _copy_newer_than_backups(report.volume)):
+            yield (
+                f"Warning: {describe_entry(copy, now)} is newer than that backup. If the volume has lost its data, "
+                f"restore the copy instead: `pyswarm volume restore {name} {copy.id[:SHORT_ID]}`."
+            )
     if others:
         yield "The volumes that are mounted with it are restored too (--only leaves them as they are):"
         yield from (f"  {other.volume.name}, from {_describe_source(other, id, now)}" for other, id in others)
@@ -161,6 +168,14 @@ def not_restored_warning(report: VolumeReport) -> str:
     problems = report.cluster_status.problems if report.cluster_status else filter(None, [report.data_problem])
     remedy = next((f". {each.remedy}" for each in problems if each.kind in ("unavailable", "lost", "pool")), "")
     return f"volume {report.volume.name} of {report.node} has no backup target, and is not restored{remedy}"
+
+
+def _copy_newer_than_backups(volume: ManagedVolume) -> VolumeCopy | None:
+    """The managers refuse to pass over such a copy only once they know that the data is gone, which a task reports."""
+    backed_up_at = max((backup.created_at for backup in volume.backups), default=0.0)
+    copies = (each for each in volume.copies if each.state is CopyState.RETAINED and each.node_id != volume.node_id)
+    newest = max(copies, key=lambda copy: copy.created_at, default=None)
+    return newest if newest is not None and newest.created_at > backed_up_at else None
 
 
 def _is_data_missing(report: VolumeReport) -> bool:

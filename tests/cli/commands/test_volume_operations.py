@@ -15,13 +15,23 @@ from msgspec.structs import replace
 
 from pyswarm.cli.commands.volumes import operations, restore
 from pyswarm.cli.progress import volume_operation
-from pyswarm.cli.view.managed_volumes import VolumeReport
-from pyswarm.cli.view.volume_operations import retained_copy_lines
+from pyswarm.cli.view.managed_volumes import RestorePlan, VolumeReport
+from pyswarm.cli.view.volume_operations import restore_notice, retained_copy_lines
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, SwarmError
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.model.volumes import BackupPolicy, BackupTarget, OperationKind, OperationVolume, VolumeOperation
+from pyswarm.proto.model.volumes import (
+    Backup,
+    BackupPolicy,
+    BackupTarget,
+    CopyState,
+    ManagedVolume,
+    OperationKind,
+    OperationVolume,
+    VolumeCopy,
+    VolumeOperation,
+)
 from pyswarm.proto.model.volumes import OperationPhase as Phase
 from pyswarm.proto.v1 import control_pb2_grpc, volumes_pb2_grpc
 from pyswarm.proto.v1 import volumes_pb2 as pb
@@ -274,3 +284,12 @@ def test_viewers_and_scoped_users_see_the_backups_that_real_managers_let_them_se
         pyswarm.ok("volume", "discard", "-y", "shop_data", "7c1e")
         pyswarm.ok("volume", "forget", "wiki_data")
         assert "no record of backups" in pyswarm.fails("volume", "history", "wiki_data")
+
+
+@pytest.mark.parametrize(("backed_up_at", "is_named"), [(10.0, True), (30.0, False)])
+def test_a_restore_of_the_latest_backup_names_a_newer_copy_on_another_node(backed_up_at: float, is_named: bool):
+    """The managers do not know that a `local` volume has vanished until a task needs it."""
+    copy = VolumeCopy(id="c1", node_id="n2", node_name="w2", state=CopyState.RETAINED, created_at=20.0)
+    volume = ManagedVolume(id="v", name="pg", node_id="n1", backups=(Backup(created_at=backed_up_at),), copies=(copy,))
+    notice = "\n".join(restore_notice(RestorePlan(((VolumeReport(volume), ""),), ()), to_node="", now=40.0))
+    assert ("`pyswarm volume restore pg c1`" in notice) == is_named
