@@ -110,13 +110,8 @@ def _losing_volume(turn: Turn) -> Iterator[None]:
 
 def _wait_until_noticed(turn: Turn) -> None:
     """Until the managers know of the loss, they take a restore as the wish to return to an older state."""
-    world, listing = turn.world, ("volume", "ls", "--nodes", f"--filter=name={VOLUME}", "--format={{.Status}}")
-
-    def is_noticed() -> bool:
-        statuses = world.cluster.lab.host(MANAGER).run("pyswarm", *listing, check=False).stdout
-        return "lost" in statuses or world.site.rows() is not None
-
-    world.cluster.until(is_noticed, "the volume to be lost", 90)
+    world = turn.world
+    world.cluster.until(lambda: "lost" in world.volume_statuses() or world.site.rows() is not None, "the loss", 90)
 
 
 def _meanwhile(turn: Turn, choices: Sequence[Action]) -> None:
@@ -157,7 +152,10 @@ def _deploy_impatiently(turn: Turn) -> Outcome:
 
 
 def _restore_latest(turn: Turn) -> Outcome:
-    return turn.attempt("volume", "restore", "--yes", VOLUME)
+    outcome = turn.attempt("volume", "restore", "--yes", VOLUME)
+    if outcome.has_succeeded and not outcome.is_plain_success:
+        turn.world.follow_first_remedy(outcome)
+    return outcome
 
 
 def _fail_over(turn: Turn) -> Outcome:

@@ -24,6 +24,7 @@ _START_SECONDS = 30.0
 
 _RECOVERY_SECONDS = 120.0
 
+_REFUSALS_MAX = 2
 _CONFIRMED_COMMANDS = {("volume", "restore"), ("volume", "failover")}
 
 
@@ -70,9 +71,19 @@ class World:
     def attempt(self, *arguments: str, actor: Actor = Actor.ADMIN, on: str = MANAGER, stdin: str = "") -> Outcome:
         """Run a command. If it fails, follow the first remedy that it printed."""
         outcome = self.terminal.run(*arguments, actor=actor, on=on, stdin=stdin)
-        if outcome.status and (remedy := next(self._usable_remedies(outcome), None)):
-            self._follow(remedy, outcome.host)
+        if outcome.status:
+            self.follow_first_remedy(outcome)
         return outcome
+
+    def follow_first_remedy(self, outcome: Outcome, *, refusals_left: int = _REFUSALS_MAX) -> bool:
+        """Return whether there was one. If it is refused in turn, follow the remedy of that refusal."""
+        remedy = next(self._usable_remedies(outcome), None)
+        if remedy is None:
+            return False
+        result = self._follow(remedy, outcome.host)
+        if result is not None and result.status and refusals_left:
+            self.follow_first_remedy(result, refusals_left=refusals_left - 1)
+        return True
 
     def _usable_remedies(self, outcome: Outcome) -> Iterator[Remedy]:
         machines = self.machines
@@ -91,24 +102,39 @@ class World:
             elif remedy.chore or machines.is_on(remedy.host or outcome.host):
                 yield remedy
 
-    def _follow(self, remedy: Remedy, host: str) -> None:
+    def _follow(self, remedy: Remedy, host: str) -> Outcome | None:
         """The admin follows it, also for the operator."""
         self.remedies_followed += 1
         self.terminal.note("following the first remedy")
         if remedy.chore is Chore.MOUNT_DISK:
             self.machines.mount_disk(remedy.host)
+            self._check_rows(within_seconds=_START_SECONDS)  # the next remedy would give up data
         elif remedy.chore is not None:
             self.machines.switch_on(remedy.host)
         else:
             confirmation = ("--yes",) if remedy.arguments[:2] in _CONFIRMED_COMMANDS else ()
             host = remedy.host or (host if remedy.arguments[0] == "leave" else MANAGER)
-            self.terminal.run(*remedy.arguments, *confirmation, on=host)
+            return self.terminal.run(*remedy.arguments, *confirmation, on=host)
+        return None
 
     # -- where the data is
 
     def database_host(self) -> str:
-        self.cluster.until(lambda: len(self.cluster.running(DATABASE)) == 1, "one task of the database", 60)
-        return self.cluster.running(DATABASE)[0].host
+        """Wait until the volume is not being moved, and one task runs."""
+        hosts: list[str] = []
+
+        def is_settled() -> bool:
+            is_moving = "moving" in self.volume_statuses()
+            hosts[:] = (task.host for task in self.cluster.running(DATABASE))
+            return len(hosts) == 1 and not is_moving
+
+        self.cluster.until(is_settled, "one task of the database", 90)
+        return hosts[0]
+
+    def volume_statuses(self) -> str:
+        """The command fails while a node is down, but still lists the other nodes' volumes."""
+        listing = ("volume", "ls", "--nodes", f"--filter=name={VOLUME}", "--format={{.Status}}")
+        return self.cluster.lab.host(MANAGER).run("pyswarm", *listing, check=False).stdout
 
     def history(self, kind: str) -> list[str]:
         """Return the ids of the volume's backups, snapshots or copies."""
@@ -160,11 +186,8 @@ class World:
             if time.monotonic() > deadline:
                 raise Violation(f"no remedy brought the site back: {self.site.last_failure}")
             answers = chain(warnings, (self.terminal.run("why", service) for service in (DATABASE, WEB)))
-            if remedy := next(chain.from_iterable(map(self._usable_remedies, answers)), None):
-                self._follow(remedy, MANAGER)
+            if any(map(self.follow_first_remedy, answers)):
                 warnings = []
-                if remedy.chore is Chore.MOUNT_DISK:  # the next remedy would give up data
-                    self._check_rows(within_seconds=_START_SECONDS)
 
     def _check_rows(self, *, within_seconds: float) -> bool:
         """Return whether the site answers. Raises Violation if it does and lacks rows."""
