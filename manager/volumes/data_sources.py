@@ -30,6 +30,7 @@ from pyswarm.proto.model.volumes import (
     ManagedVolume,
     OperationKind,
     OperationPhase,
+    VolumeCopy,
     VolumeOperation,
 )
 
@@ -222,8 +223,21 @@ def _copies(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[DataSource]:
             return
         if not has_unreachable:
             has_unreachable = True
-            advice = f"bring node {node_name(node)} back, which has a copy of {utc_time(copy.created_at)}"
-            yield DataSource(SourceKind.COPY, copy.created_at, advice, is_reachable=False)
+            yield DataSource(
+                SourceKind.COPY, copy.created_at, _reaching(snapshot, volume, copy, node), is_reachable=False
+            )
+
+
+def _reaching(snapshot: Snapshot, volume: ManagedVolume, copy: VolumeCopy, node: Node) -> str:
+    """Return how to get at a copy whose node is down."""
+    name, made = node_name(node), utc_time(copy.created_at)
+    twin = _lookups(snapshot).ready_nodes.get(name)
+    if twin is None or twin.created_at <= node.created_at:
+        return f"bring node {name} back, which has a copy of {made}"
+    subject = f"if node {name} is the same machine and has only joined again,"
+    if volume.cluster is None:  # unlike a pool, the new node does not report its copies
+        return f"{subject} take the files of its copy {copy.id}, of {made}, from its data root"
+    return f"{subject} `pyswarm node rm --force {node.id}` lets you restore its copy of {made}"
 
 
 def _latest_backup(snapshot: Snapshot, volume: ManagedVolume) -> Backup | None:

@@ -33,7 +33,7 @@ class Remedy:
 
 
 _HISTORY_ROW = re.compile(r"\d+   ")
-_SAME_MACHINE = re.compile(r"If node (\w+) is the same machine")
+_SAME_MACHINE = re.compile(r"[Ii]f node (\w+) is the same machine")
 _COMMAND = re.compile(r"`pyswarm ([^`]+)`(?: on (?:node )?([mw]\d)\b)?|(?::|^\s*-?) pyswarm ([^(;]+)")
 _PLACEHOLDER = re.compile(r"(?<!--to )\b[A-Z]{2,}\b|…|\.\.\.")
 _READS_ONLY = {"why", "doctor", "info", "ls", "ps", "logs", "inspect", "history", "browse", "events", "--help"}

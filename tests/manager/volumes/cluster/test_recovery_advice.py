@@ -203,3 +203,16 @@ def test_a_machine_with_an_earlier_copy_does_not_take_the_volume_of_a_removed_no
     assert [(each.node_id, each.created_at) for each in world.volume().copies] == [("n3", copy.created_at)]
     follow(world, [world.status().problems[0].remedy])
     assert world.data() == [1]
+
+
+def test_the_copy_on_a_machine_that_has_joined_again_is_reached_by_the_advice():
+    world = written_on_n1()
+    back_up_now(world)
+    lose_destination_after_move(world, "n2")
+    rejoin(world, "n1", "n3")
+    assert set(map(first_command, all_advice(world))) == {"node rm --force n1"}
+    world.remove_node("n1")
+    world.steps()
+    follow(world, [world.status().problems[0].remedy])
+    world.until(lambda: world.running("db"))
+    assert world.data() == [1, 2]
