@@ -1,7 +1,7 @@
 """`make test-lifecycle`: seeded sequences of commands and faults on labs, each with a site that must keep its data.
 
     python tests/e2e/lifecycle.py --seeds 25 --steps 40 --jobs 4
-    python tests/e2e/lifecycle.py --first 7 --seeds 1 --steps 12      # repeat a failure
+    python tests/e2e/lifecycle.py --seed 7 --steps 12      # repeat a failure
 
 Prints a line for each seed, and the totals as JSON. tests/lib/lifecycle describes what is checked.
 """
@@ -12,7 +12,7 @@ import multiprocessing
 import signal
 import sys
 import time
-from concurrent.futures import ProcessPoolExecutor, as_completed
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
@@ -28,18 +28,15 @@ from lib.lifecycle.run import Report, run_plan
 def main() -> int:
     _clean_up_on_sigterm()
     arguments, began, reports = _arguments(), time.monotonic(), list[Report]()
-    seeds = range(arguments.first, arguments.first + arguments.seeds)
+    seeds = arguments.seed or range(arguments.first, arguments.first + arguments.seeds)
     plans = [plan_of(seed, arguments.steps, only=arguments.only) for seed in seeds]
     # Not forked: gRPC's threads do not survive a fork.
-    context = multiprocessing.get_context("spawn")
-    with ProcessPoolExecutor(arguments.jobs, mp_context=context, initializer=_clean_up_on_sigterm) as pool:
-        runs = [
-            pool.submit(run_plan, plan, arguments.save / str(plan.seed), without_fix=arguments.without_fix)
-            for plan in plans
-        ]
-        for run in as_completed(runs):
-            reports.append(run.result())
-            print(_summary(reports[-1], arguments), flush=True)
+    with multiprocessing.get_context("spawn").Pool(arguments.jobs, _clean_up_on_sigterm) as pool:
+        for report in pool.imap_unordered(
+            partial(run_plan, save=arguments.save, without_fix=arguments.without_fix), plans
+        ):
+            reports.append(report)
+            print(_summary(report, arguments), flush=True)
     totals = {name: sum(getattr(report, name) for report in reports) for name in ("steps", "rows", "remedies")}
     failures = sum(bool(report.failure) for report in reports)
     print(json.dumps({**totals, "failures": failures, "seconds": round(time.monotonic() - began)}))
@@ -50,6 +47,7 @@ def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="check a site through random commands and faults on a lab")
     parser.add_argument("--first", type=int, default=int(time.time()) % 1_000_000, help="the first seed")
     parser.add_argument("--seeds", type=int, default=25, help="each gets a new lab")
+    parser.add_argument("--seed", type=int, nargs="+", help="only these seeds")
     parser.add_argument("--steps", type=int, default=40, help="for each seed")
     parser.add_argument("--jobs", type=int, default=4, help="labs side by side")
     parser.add_argument("--only", nargs="+", default=(), choices=ACTIONS, metavar="ACTION", help=", ".join(ACTIONS))
@@ -63,7 +61,7 @@ def _summary(report: Report, arguments: argparse.Namespace) -> str:
     line = f"seed {plan.seed} ({plan.storage}): {report.steps} steps, {report.rows} rows, {report.remedies} remedies"
     if not report.failure:
         return line
-    options = f"--first {plan.seed} --seeds 1 --steps {report.steps + 1}"
+    options = f"--seed {plan.seed} --steps {report.steps + 1}"
     options += f" --without-fix {arguments.without_fix}" if arguments.without_fix else ""
     options += f" --only {' '.join(arguments.only)}" if arguments.only else ""
     transcript = arguments.save / str(plan.seed) / "transcript.txt"

@@ -18,7 +18,7 @@ def plan(storage: str, *actions: str, operator: tuple[str, ...] = ()) -> Plan:
 def test_the_site_keeps_its_rows_through_commands_and_faults(tmp_path: Path):
     actions = ("deploy", "back_up", "read_marker", "move", "lose_machine", "rotate_secret", "redeploy", "lose_disk")
     report = run_plan(plan("local", *actions, operator=("deploy", "read_marker", "redeploy")), tmp_path)
-    assert report.failure == "", (tmp_path / "transcript.txt").read_text()
+    assert report.failure == "", (tmp_path / "0/transcript.txt").read_text()
     assert report.steps == len(actions)
     assert report.rows
     assert report.remedies
@@ -28,7 +28,7 @@ def test_the_site_keeps_its_rows_through_commands_and_faults(tmp_path: Path):
 @pytest.mark.parametrize(
     ("fix", "actions", "violation"),
     [
-        ("served-ports", ("deploy", "deploy_broken"), "succeeded, and the site is down"),
+        ("served-ports", ("deploy_broken",), "succeeded, and the site is down"),  # seed 0 listens on loopback
         ("recent-backups", ("back_up",), "backups of today are gone"),
         ("lost-volumes", ("lose_disk",), "the site must have the rows of backup"),
         ("newest-copy", ("deploy", "move", "lose_machine"), "the site must have the rows of the copy that a move left"),
@@ -36,4 +36,4 @@ def test_the_site_keeps_its_rows_through_commands_and_faults(tmp_path: Path):
 )
 def test_a_known_fault_is_found_without_its_fix(tmp_path: Path, fix: str, actions: tuple[str, ...], violation: str):
     report = run_plan(plan("local", *actions), tmp_path, without_fix=fix)
-    assert violation in report.failure, (tmp_path / "transcript.txt").read_text()
+    assert violation in report.failure, (tmp_path / "0/transcript.txt").read_text()

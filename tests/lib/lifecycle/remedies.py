@@ -17,6 +17,7 @@ class Chore(Enum):
     SWITCH_ON = r"[Bb]ring node (\w+) back"
     MOUNT_DISK = r"If a disk of node (\w+) is only unmounted"
     JOIN_AGAIN = r"If the disk of node (\w+) still exists, join that machine again"
+    JOIN_WITH_LOCAL_VOLUMES = r"If node (\w+) joins again"
 
 
 @dataclass(frozen=True)

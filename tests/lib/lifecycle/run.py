@@ -34,8 +34,8 @@ class Report:
 
 
 def run_plan(plan: Plan, save: Path, *, without_fix: str = "") -> Report:
-    """Write the transcript to the directory `save`, and after a failure also the hosts' logs."""
-    report = Report(plan)
+    """Write the transcript to the seed's directory in `save`, and after a failure also the hosts' logs."""
+    report, save = Report(plan), save / str(plan.seed)
     shutil.rmtree(save, ignore_errors=True)
     save.mkdir(parents=True)
     with _lab(without_fix) as lab, (save / "transcript.txt").open("w") as transcript:
@@ -58,6 +58,7 @@ def _lab(without_fix: str) -> Iterator[Lab]:
         try:
             for host in lab.hosts.values():
                 install(sources, host)
+                host.extra_environment["TMPDIR"] = directory  # a power cut leaves temporary files
             lab.start_network()
             lab.form_cluster()
             yield lab
