@@ -17,7 +17,7 @@ MOVED_MODULES = {
     "pyswarm.cli.client.joining": "pyswarm.cli.client.join",
     "pyswarm.cli.client.needs": "pyswarm.cli.client.requirements",
     "pyswarm.cli.client.own": "pyswarm.cli.client.standalone",
-    "pyswarm.proto.codec.stack_file": "pyswarm.common.compose",
+    "pyswarm.proto.codec.stack_file": "pyswarm.cli.compose",
     "pyswarm.proto.rpc.patience": "pyswarm.proto.rpc.reconnect",
     "pyswarm.proto.model.own_containers": "pyswarm.proto.model.standalone",
     "pyswarm.worker.names": "pyswarm.worker.dns",

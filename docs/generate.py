@@ -8,12 +8,12 @@ from pathlib import Path
 
 import click
 
+from pyswarm.cli.compose import known_keys as v
 from pyswarm.cli.examples import EXAMPLES
+from pyswarm.cli.kubernetes.catalog import TABLES
+from pyswarm.cli.kubernetes.fields import Fields
+from pyswarm.cli.kubernetes.kinds import KINDS
 from pyswarm.cli.main import cli
-from pyswarm.common.compose import known_keys as v
-from pyswarm.common.kubernetes.catalog import TABLES
-from pyswarm.common.kubernetes.fields import Fields
-from pyswarm.common.kubernetes.kinds import KINDS
 
 REFERENCE = Path(__file__).with_name("reference")
 

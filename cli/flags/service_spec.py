@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from pyswarm.cli.compose.update_order import default_update_order, with_default_order
 from pyswarm.cli.flags.health import with_health
 from pyswarm.cli.flags.host_config import with_host_config
 from pyswarm.cli.flags.merge import merged, merged_versions
@@ -24,7 +25,6 @@ from pyswarm.cli.flags.values import (
     parse_secret,
 )
 from pyswarm.cli.flags.words import words_of
-from pyswarm.common.rules.update_order import default_update_order, with_default_order
 from pyswarm.common.specs.autoscale import manual_scaling_error, parse_autoscale
 from pyswarm.common.specs.constraint import label_preferences
 from pyswarm.common.specs.generic_resources import parse_reservation

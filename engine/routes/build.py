@@ -12,9 +12,9 @@ from pyswarm.common.docker_api.prune import (
     BUILD_CACHE_FILTERS,
     build_cache_request,
 )
-from pyswarm.common.docker_api.registry_auth import logins_of
 from pyswarm.common.dockerfile.flags import extra_host
 from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.engine.docker_json.registry_auth import logins_of
 from pyswarm.engine.heap import streaming_heap_thresholds
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request

@@ -14,16 +14,16 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api import container_list
 from pyswarm.common.docker_api.container_body.create import parse_create_request
 from pyswarm.common.docker_api.container_json import inspect_json
-from pyswarm.common.docker_api.container_rows import RowCache
 from pyswarm.common.docker_api.container_state import UP, ContainerView, join_records
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.image_list import no_such_image
-from pyswarm.common.docker_api.image_progress import platform_in, platform_mismatch
 from pyswarm.common.docker_api.prune import (
     COMMON_FILTERS,
     prune_event,
     select_containers,
 )
+from pyswarm.engine.docker_json.container_rows import RowCache
+from pyswarm.engine.docker_json.image_progress import platform_in, platform_mismatch
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import JSON, Buffered, Response, empty, json_response
 from pyswarm.engine.http.router import Routes

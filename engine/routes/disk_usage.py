@@ -5,9 +5,9 @@ from typing import Any, Final
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.container_list import list_json
-from pyswarm.common.docker_api.image_json import summary_json
 from pyswarm.common.docker_api.times import rfc3339
 from pyswarm.common.docker_api.volume_json import volume_json
+from pyswarm.engine.docker_json.image_json import summary_json
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, json_response
 from pyswarm.engine.http.router import Routes

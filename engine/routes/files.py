@@ -4,7 +4,7 @@ import base64
 import stat
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
 
-from pyswarm.common.docker_api.file_stat import stat_json
+from pyswarm.engine.docker_json.file_stat import stat_json
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import TAR, Buffered, Response, Streamed, empty, json_line
 from pyswarm.engine.http.router import Routes

@@ -6,15 +6,15 @@ import msgspec
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api import image_list
-from pyswarm.common.docker_api.image_json import history_json, inspect_json, summary_json
-from pyswarm.common.docker_api.image_progress import reference_in
-from pyswarm.common.docker_api.image_removal import check_removal, removal_json
 from pyswarm.common.docker_api.prune import (
     IMAGE_FILTERS,
     prune_event,
     select_images,
 )
 from pyswarm.common.node.kept_images import read_kept_images
+from pyswarm.engine.docker_json.image_json import history_json, inspect_json, summary_json
+from pyswarm.engine.docker_json.image_progress import reference_in
+from pyswarm.engine.docker_json.image_removal import check_removal, removal_json
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, empty, json_response

@@ -9,8 +9,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.image_json import distribution_json
-from pyswarm.common.docker_api.image_progress import (
+from pyswarm.common.values.image_reference import ImageReference
+from pyswarm.engine.docker_json.image_json import distribution_json
+from pyswarm.engine.docker_json.image_progress import (
     PullLines,
     loaded_lines,
     platform_in,
@@ -20,8 +21,7 @@ from pyswarm.common.docker_api.image_progress import (
     push_lines,
     reference_in,
 )
-from pyswarm.common.docker_api.registry_auth import login_of
-from pyswarm.common.values.image_reference import ImageReference
+from pyswarm.engine.docker_json.registry_auth import login_of
 from pyswarm.engine.heap import streaming_heap_thresholds
 from pyswarm.engine.http.errors import ClientDisconnected, HttpError
 from pyswarm.engine.http.request import Request

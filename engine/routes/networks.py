@@ -6,7 +6,6 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api import networks as shown
 from pyswarm.common.docker_api.container_body.endpoints import endpoint_of
 from pyswarm.common.docker_api.container_state import name_of
-from pyswarm.common.docker_api.network_requests import new_network
 from pyswarm.common.docker_api.prune import (
     COMMON_FILTERS,
     prune_event,
@@ -14,6 +13,7 @@ from pyswarm.common.docker_api.prune import (
 )
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.common.values.standalone_ids import is_standalone_id
+from pyswarm.engine.docker_json.network_requests import new_network
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, empty, json_response

@@ -3,9 +3,9 @@
 import os
 import sys
 
-from pyswarm.common.docker_api.registry_auth import login_in
 from pyswarm.common.docker_api.versions import version_json
 from pyswarm.common.values.image_reference import DEFAULT_REGISTRY, normalize_registry
+from pyswarm.engine.docker_json.registry_auth import login_in
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, json_response

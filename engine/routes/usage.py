@@ -7,8 +7,8 @@ from typing import Final
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.container_state import name_of
 from pyswarm.common.docker_api.shown_ids import shown_id
-from pyswarm.common.docker_api.stats import stats_json
-from pyswarm.common.docker_api.top import top_json
+from pyswarm.engine.docker_json.stats import stats_json
+from pyswarm.engine.docker_json.top import top_json
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import JSON, OnDisconnect, Response, Streamed, json_line, json_response

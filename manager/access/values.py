@@ -20,7 +20,7 @@ SEARCH_STEPS_MAX: Final = 2_000_000
 """Values times characters. Beyond that, the commands are hidden without a search."""
 
 _HEADER: Final = re.compile(r"""--header '([^:\s]*+):[^']*+(?:'"'"'[^']*+)*'""")
-"""As a manifest's `preStop.httpGet` is translated (common/kubernetes/pod/lifecycle.py), quoted by `shlex`."""
+"""As a manifest's `preStop.httpGet` is translated (cli/kubernetes/pod/lifecycle.py), quoted by `shlex`."""
 
 _TOKEN: Final = re.compile(r"\S+")
 _OPTION_NAME: Final = re.compile(r"[\w.-]++=")

@@ -14,9 +14,9 @@ from pyswarm.common.restic.client import Restic
 from pyswarm.common.restic.failures import RepositoryDamaged, RepositoryMissing
 from pyswarm.common.restic.output import ResticNode, ResticSnapshot, protected_ids
 from pyswarm.common.restic.repository import Repository, repository_password
-from pyswarm.common.restic.store_listing import list_volume_folders
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.leader.cluster_backup_writer import store_credentials
+from pyswarm.manager.object_stores.listing import list_volume_folders
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes import lookup
 from pyswarm.manager.volumes import target_contents as contents

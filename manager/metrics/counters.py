@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from typing import Final
 
-from pyswarm.common.histogram import BOUNDS_SECONDS, Histogram
 from pyswarm.common.log import get_logger
 from pyswarm.common.procfs import read_stat
+from pyswarm.manager.histogram import BOUNDS_SECONDS, Histogram
 from pyswarm.manager.leader.leadership import during_leadership
 from pyswarm.manager.metrics.outcomes import Outcomes
 from pyswarm.manager.raft.engine import RaftEngine

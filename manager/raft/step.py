@@ -13,8 +13,8 @@ from math import inf
 from typing import Any
 
 from pyswarm.common.clock import Clock
-from pyswarm.common.histogram import Histogram
 from pyswarm.common.log import get_logger
+from pyswarm.manager.histogram import Histogram
 from pyswarm.manager.raft.addresses import AddressBook
 from pyswarm.manager.raft.disk.journal import Staged
 from pyswarm.manager.raft.disk.state import DiskState

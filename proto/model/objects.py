@@ -86,7 +86,7 @@ AS_SENT_BYTES_MAX = 8 * 1024
 class AsSent(Struct, frozen=True, omit_defaults=True, gc=False):
     """How the Docker API request that last wrote a service differed from its spec, so that it can be echoed.
 
-    See common/docker_api/cluster/docker_form.py. It applies while the spec has this hash, and managers only store it.
+    See engine/docker_json/docker_form.py. It applies while the spec has this hash, and managers only store it.
     `left_out` has a bit for each default that was not sent; `kept` is JSON with the fields that have no effect.
     """
 

@@ -15,11 +15,11 @@ ALLOWED = {
     "standalone containers, which have no companions": """
         cli/commands/containers/ cli/flags/run/ engine/routes/containers.py common/docker_api/build.py
         common/docker_api/container_json.py common/docker_api/host_config_json.py""",
-    "parsers and validators, which build and check each kind of container": "common/compose/ common/validation/",
+    "parsers and validators, which build and check each kind of container": "cli/compose/ common/validation/",
     "flags and Docker's API, which address the main container and keep the others": """
         cli/flags/privileges.py cli/flags/removal.py cli/flags/service_spec.py engine/routes/cluster/logs.py
-        engine/routes/cluster/services.py common/docker_api/cluster/docker_form.py
-        common/docker_api/cluster/merge_update.py common/specs/newer_fields.py""",
+        engine/routes/cluster/services.py engine/docker_json/docker_form.py
+        engine/docker_json/merge_update.py common/specs/newer_fields.py""",
     "the one image that a list shows": """
         cli/dashboard/pages/services.py cli/records.py cli/view/services.py manager/api/public.py
         manager/explain/events.py""",

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-_FOR_OTHERS = {"yaml", "difflib", "zoneinfo", "pyswarm.cli", "pyswarm.engine", "pyswarm.common.compose"}
+_FOR_OTHERS = {"yaml", "difflib", "zoneinfo", "pyswarm.cli", "pyswarm.engine", "pyswarm.cli.compose"}
 _PURE_PYTHON_PROTOBUF = {"google.protobuf.internal.decoder"}
 """Loaded if a module imports protobuf's descriptors before pyswarm.proto.v1, which defers it."""
 _OF_USERS = {"pyswarm.manager.access.writes", "pyswarm.manager.access.elevation"}

@@ -22,8 +22,8 @@ from pyswarm.cli.view.pretty import render_fields
 from pyswarm.cli.view.table import column
 from pyswarm.cli.view.why import explanation_text
 from pyswarm.common import log
-from pyswarm.common.docker_api.cluster.responses import TaskResponses, node_response
-from pyswarm.common.docker_api.top import top_json
+from pyswarm.engine.docker_json.responses import TaskResponses, node_response
+from pyswarm.engine.docker_json.top import top_json
 from pyswarm.engine.http.errors import message_of
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.objects import TaskStatus

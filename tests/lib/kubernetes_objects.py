@@ -6,8 +6,8 @@ import pytest
 import yaml
 from lib.manifests import parse_manifests
 
-from pyswarm.common.compose import StackFile
-from pyswarm.common.kubernetes.kinds import KINDS
+from pyswarm.cli.compose import StackFile
+from pyswarm.cli.kubernetes.kinds import KINDS
 from pyswarm.proto.errors import InvalidStackFile
 from pyswarm.proto.model.spec import ServiceSpec
 

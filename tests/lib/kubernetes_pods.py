@@ -1,4 +1,4 @@
-"""Translate one pod template all the way to a validated service spec, for tests of `common/kubernetes/pod/`."""
+"""Translate one pod template all the way to a validated service spec, for tests of `cli/kubernetes/pod/`."""
 
 import textwrap
 from collections.abc import Mapping
@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from pyswarm.common.compose import parse_tree
-from pyswarm.common.compose.loader import parse_documents
-from pyswarm.common.kubernetes import Options, translate
+from pyswarm.cli.compose import parse_tree
+from pyswarm.cli.compose.loader import parse_documents
+from pyswarm.cli.kubernetes import Options, translate
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.proto.errors import InvalidStackFile
 from pyswarm.proto.model.spec import ContainerSpec, TaskSpec

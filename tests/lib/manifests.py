@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.common.compose import StackFile, parse_tree
-from pyswarm.common.compose.loader import parse_documents
-from pyswarm.common.kubernetes import Options, translate
+from pyswarm.cli.compose import StackFile, parse_tree
+from pyswarm.cli.compose.loader import parse_documents
+from pyswarm.cli.kubernetes import Options, translate
 
 OBJECTS_PER_APPLICATION = 10
 

@@ -5,11 +5,11 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from pyswarm.cli.client.containers import ContainersClient
+from pyswarm.cli.commands.containers.accepted_tasks import AcceptedTask, read_accepted_tasks
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.container_lookup import TaskNotHere
 from pyswarm.common.docker_api.container_state import ContainerView
-from pyswarm.common.node.accepted_tasks import AcceptedTask, read_accepted_tasks
 from pyswarm.common.rules.reference_resolution import (
     resolve,
     task_candidate,

@@ -8,10 +8,10 @@ from typing import Any
 import click
 
 from pyswarm.cli.commands.shared import echo_warnings, read_bytes, read_text
+from pyswarm.cli.compose import StackData, StackFile, parse_dot_env, parse_stack
+from pyswarm.cli.compose.interpolation import UnreadVariables
+from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX
 from pyswarm.cli.records import StackChange
-from pyswarm.common.compose import StackData, StackFile, parse_dot_env, parse_stack
-from pyswarm.common.compose.interpolation import UnreadVariables
-from pyswarm.common.compose.loader.limits import CHARACTERS_MAX
 from pyswarm.common.validation.secrets_configs import CONFIG_BYTES_MAX
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec

@@ -29,12 +29,12 @@ from pyswarm.cli.commands.stacks.request import (
     read_request,
     secrets_option,
 )
+from pyswarm.cli.compose import merged_text, tree_text
 from pyswarm.cli.flags.service_options import registry_auth_option
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import goal_before
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.common.compose import merged_text, tree_text
 
 
 @click.command(

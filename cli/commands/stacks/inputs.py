@@ -13,10 +13,10 @@ from msgspec import Struct
 
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.stacks.compose_files import environment_with, parse_texts, texts_of
-from pyswarm.common.compose import StackFile, parse_tree
-from pyswarm.common.compose.document import Node, Scalar, Table
-from pyswarm.common.compose.loader import parse_documents
-from pyswarm.common.compose.loader.limits import CHARACTERS_MAX
+from pyswarm.cli.compose import StackFile, parse_tree
+from pyswarm.cli.compose.document import Node, Scalar, Table
+from pyswarm.cli.compose.loader import parse_documents
+from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 
 _SUFFIXES: Final = (".yaml", ".yml", ".json")
@@ -128,7 +128,7 @@ def parse_sources(sources: Sources, inputs: Inputs, stack: str) -> StackFile:
     if not sources.manifests:
         environment = environment_with(inputs.env_files)
         return parse_texts(sources.texts, inputs.files, stack, environment, has_env_files=bool(inputs.env_files))
-    from pyswarm.common.kubernetes import Options, translate
+    from pyswarm.cli.kubernetes import Options, translate
 
     options = Options(stack, inputs.namespace, tuple(inputs.networks), tuple(inputs.skips))
     translation = translate(sources.manifests, options)
@@ -147,7 +147,7 @@ def _manifests_in(name: str, text: str, warnings: list[str]) -> list[Node]:
     """Return all documents of a file if one of them is a manifest, else none."""
     if not _MANIFEST_KEY.search(text):
         return []
-    from pyswarm.common.kubernetes import is_manifest
+    from pyswarm.cli.kubernetes import is_manifest
 
     own_warnings: list[str] = []
     documents = parse_documents(text, name, own_warnings)

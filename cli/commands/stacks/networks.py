@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.compose import StackFile
 from pyswarm.cli.flags.networks import is_short_id
 from pyswarm.cli.records import ServiceRow
-from pyswarm.common.compose import StackFile
 from pyswarm.common.rules.windows import runs_only_on_windows
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.errors import FailedPrecondition, NotFound

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.requirements import passed_over
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.common.compose import StackFile
+from pyswarm.cli.compose import StackFile
 from pyswarm.common.specs.formerly_ignored import loses_profile, parts_of, without
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.spec import ServiceSpec

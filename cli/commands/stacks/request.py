@@ -13,10 +13,10 @@ from pyswarm.cli.commands.stacks.compose_files import secrets_and_configs_of
 from pyswarm.cli.commands.stacks.inputs import Inputs, is_translated, parse_sources, read_sources
 from pyswarm.cli.commands.stacks.networks import adapt_networks
 from pyswarm.cli.commands.stacks.privileges import adapt_to_node_policies
+from pyswarm.cli.compose import StackFile
+from pyswarm.cli.compose.document import failure
+from pyswarm.cli.compose.refusals import locating_refusals
 from pyswarm.cli.records import ServiceRow
-from pyswarm.common.compose import StackFile
-from pyswarm.common.compose.document import failure
-from pyswarm.common.compose.refusals import locating_refusals
 from pyswarm.common.specs.content_policy import ContentPolicy, content_policy
 from pyswarm.proto.errors import InvalidArgument, Reason
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec

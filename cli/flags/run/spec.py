@@ -7,6 +7,7 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.cli.compose.env_file import parse_env_file
 from pyswarm.cli.flags.run.networks import network_fields, port_fields
 from pyswarm.cli.flags.run.options import CREATION, LIMITS, Json, body_fields
 from pyswarm.cli.flags.values import parse_env, parse_labels, parse_mount
@@ -16,7 +17,6 @@ from pyswarm.common.docker_api.mount_options import refuse_cluster_mounts
 from pyswarm.common.specs.device_text import parse_devices, parse_gpus
 from pyswarm.common.specs.security_options import name_and_value, names_a_file
 from pyswarm.common.validation.host_settings import parse_ulimit
-from pyswarm.common.values.env_file import parse_env_file
 from pyswarm.common.values.units import parse_bytes, whole_number
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.standalone import StandaloneSpec

@@ -53,8 +53,8 @@ async def swarm_info(node: Node) -> tuple[Json, list[str]]:
 
 async def _add_cluster(node: Node, swarm: Json) -> list[str]:
     # Imported late: a node outside a cluster does not need the cluster's model.
-    from pyswarm.common.docker_api.cluster.certificate import swarm_tls_info
-    from pyswarm.common.docker_api.cluster.swarm_json import cluster_json, cluster_warnings
+    from pyswarm.engine.docker_json.certificate import swarm_tls_info
+    from pyswarm.engine.docker_json.swarm_json import cluster_json, cluster_warnings
     from pyswarm.engine.routes.cluster.managers import manager
     from pyswarm.proto.codec.messages import from_message
     from pyswarm.proto.model.objects import Cluster

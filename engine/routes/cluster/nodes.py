@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 
-from pyswarm.common.docker_api.cluster.certificate import node_tls_info, tls_info
 from pyswarm.common.docker_api.cluster.list_filters import NODE_FILTERS, check_filter_values, node_matches
 from pyswarm.common.docker_api.cluster.meta_json import Json
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
-from pyswarm.common.docker_api.cluster.responses import node_response
-from pyswarm.common.docker_api.cluster.swarm_json import read_node
+from pyswarm.engine.docker_json.certificate import node_tls_info, tls_info
+from pyswarm.engine.docker_json.responses import node_response
+from pyswarm.engine.docker_json.swarm_json import read_node
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, empty, json_response
 from pyswarm.engine.http.router import Routes

@@ -8,19 +8,19 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.cluster.read_service import read_enum
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
-from pyswarm.common.docker_api.cluster.swarm_json import (
-    check_no_rotation,
-    check_recovery,
-    ignored_in_recovery,
-    read_recovered_cluster,
-)
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.addresses import machine_addresses, with_port
 from pyswarm.common.node.data_path_options import data_path_address
 from pyswarm.common.node.node_record import NodeRecord
+from pyswarm.engine.docker_json.read_service import read_enum
+from pyswarm.engine.docker_json.swarm_json import (
+    check_no_rotation,
+    check_recovery,
+    ignored_in_recovery,
+    read_recovered_cluster,
+)
 from pyswarm.engine.node import Node
 from pyswarm.engine.routes.cluster.addresses import parse_addresses
 from pyswarm.engine.routes.cluster.managers import list_nodes, manager

@@ -9,25 +9,25 @@ from msgspec.structs import replace
 
 from pyswarm.common.clients.image_pinning import LOCAL, RELOADED, ImagePinner
 from pyswarm.common.clients.stored_logins import LOGIN_NOT_STORED, StoredLogins
-from pyswarm.common.docker_api.cluster.docker_form import PYSWARM_FIELDS, as_sent_of, at
 from pyswarm.common.docker_api.cluster.list_filters import (
     SERVICE_FILTERS,
     check_filter_values,
     service_matches,
     stack_in,
 )
-from pyswarm.common.docker_api.cluster.merge_update import merge_service_update, without_manual_scaling
 from pyswarm.common.docker_api.cluster.meta_json import Json
-from pyswarm.common.docker_api.cluster.read_service import read_service, spread_descriptors
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
-from pyswarm.common.docker_api.cluster.responses import service_response
-from pyswarm.common.docker_api.registry_auth import login_of
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.specs.constraint import preference_warnings
 from pyswarm.common.specs.log_settings import log_driver_warnings
 from pyswarm.common.specs.newer_fields import removes_newer_fields
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.engine.docker_json.docker_form import PYSWARM_FIELDS, as_sent_of, at
+from pyswarm.engine.docker_json.merge_update import merge_service_update, without_manual_scaling
+from pyswarm.engine.docker_json.read_service import read_service, spread_descriptors
+from pyswarm.engine.docker_json.registry_auth import login_of
+from pyswarm.engine.docker_json.responses import service_response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, empty, json_response
 from pyswarm.engine.http.router import Routes

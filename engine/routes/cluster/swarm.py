@@ -2,11 +2,11 @@
 
 import asyncio
 
-from pyswarm.common.docker_api.cluster.ca_update import CAUpdate, read_ca_update
-from pyswarm.common.docker_api.cluster.certificate import swarm_tls_info
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
-from pyswarm.common.docker_api.cluster.swarm_json import cluster_json, read_cluster
 from pyswarm.common.pki.unlock_key import format_unlock_key
+from pyswarm.engine.docker_json.ca_update import CAUpdate, read_ca_update
+from pyswarm.engine.docker_json.certificate import swarm_tls_info
+from pyswarm.engine.docker_json.swarm_json import cluster_json, read_cluster
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, empty, json_response
 from pyswarm.engine.http.router import Routes
@@ -81,7 +81,7 @@ async def _update_ca(request: Request, update: CAUpdate, spec: ClusterSpec, vers
 
 def _read_servers(config: RecordingObject, root_ca: RootCA) -> tuple[ExternalCA, ...]:
     # Imported late: cryptography would double the size of an engine that only changes other settings.
-    from pyswarm.common.docker_api.cluster.ca_config import read_external_cas
     from pyswarm.common.pki.pem_files import read_regular_file
+    from pyswarm.engine.docker_json.ca_config import read_external_cas
 
     return read_external_cas(config, read_regular_file, root_ca.external_cas)

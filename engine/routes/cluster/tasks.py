@@ -7,8 +7,8 @@ from typing import Final
 import msgspec
 
 from pyswarm.common.docker_api.cluster.list_filters import TASK_FILTERS, check_filter_values, stack_in, task_matches
-from pyswarm.common.docker_api.cluster.responses import TaskResponses
 from pyswarm.common.docker_api.filters import Filters
+from pyswarm.engine.docker_json.responses import TaskResponses
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import JSON, Response, Streamed, json_response
 from pyswarm.engine.http.router import Routes

@@ -4,13 +4,13 @@ import pytest
 from lib.volume_world import BIND, LOCAL, exclusive, mounting, read_only
 from msgspec.structs import replace
 
+from pyswarm.cli.compose.parse import parse_stack
 from pyswarm.cli.flags.values import parse_mount
-from pyswarm.common.compose.parse import parse_stack
-from pyswarm.common.docker_api.cluster.docker_form import docker_spec
-from pyswarm.common.docker_api.cluster.merge_update import merge_service_update
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.docker_api.cluster.service_json import spec_json
 from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.engine.docker_json.docker_form import docker_spec
+from pyswarm.engine.docker_json.merge_update import merge_service_update
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import Mount
 

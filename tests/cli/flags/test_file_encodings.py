@@ -8,9 +8,9 @@ from lib.fakes.supervisor import FakeSupervisor, serving_supervisor
 
 from pyswarm.cli.commands.membership import backup
 from pyswarm.cli.commands.shared import decode_token
+from pyswarm.cli.compose.env_file import parse_env_file
 from pyswarm.common.backup.backup_file import new_key
 from pyswarm.common.pki.unlock_key import format_unlock_key
-from pyswarm.common.values.env_file import parse_env_file
 
 SAVED = pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 

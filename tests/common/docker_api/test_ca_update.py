@@ -5,12 +5,12 @@ from lib.pki.imported_cas import make_ca
 from lib.pki.rotation import an_upgraded_cluster, an_upgraded_node, having_reported
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.cluster.ca_config import read_external_cas
-from pyswarm.common.docker_api.cluster.ca_update import CAUpdate, read_ca_update
-from pyswarm.common.docker_api.cluster.certificate import node_tls_info, swarm_tls_info, tls_info
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
-from pyswarm.common.docker_api.cluster.swarm_json import cluster_json, read_cluster
 from pyswarm.common.pki.join_token import root_digest
+from pyswarm.engine.docker_json.ca_config import read_external_cas
+from pyswarm.engine.docker_json.ca_update import CAUpdate, read_ca_update
+from pyswarm.engine.docker_json.certificate import node_tls_info, swarm_tls_info, tls_info
+from pyswarm.engine.docker_json.swarm_json import cluster_json, read_cluster
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import Cluster, ExternalCA, RootCA, RootRotation
 from pyswarm.proto.model.spec import ClusterSpec

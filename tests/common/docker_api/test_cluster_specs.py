@@ -14,13 +14,16 @@ from hypothesis import strategies as st
 from lib.builders import a_cluster, a_service_spec, a_task
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.cluster.certificate import tls_info
-from pyswarm.common.docker_api.cluster.docker_form import as_sent_of, at, docker_spec, shown_spec, without
-from pyswarm.common.docker_api.cluster.merge_update import merge_service_update
-from pyswarm.common.docker_api.cluster.read_service import read_service
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
-from pyswarm.common.docker_api.cluster.responses import TaskResponses
-from pyswarm.common.docker_api.cluster.swarm_json import (
+from pyswarm.common.specs.gpu_reservations import with_gpus_reserved
+from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.common.values.standalone_ids import built_in_id
+from pyswarm.engine.docker_json.certificate import tls_info
+from pyswarm.engine.docker_json.docker_form import as_sent_of, at, docker_spec, shown_spec, without
+from pyswarm.engine.docker_json.merge_update import merge_service_update
+from pyswarm.engine.docker_json.read_service import read_service
+from pyswarm.engine.docker_json.responses import TaskResponses
+from pyswarm.engine.docker_json.swarm_json import (
     check_no_rotation,
     check_recovery,
     cluster_json,
@@ -30,9 +33,6 @@ from pyswarm.common.docker_api.cluster.swarm_json import (
     read_node,
     read_recovered_cluster,
 )
-from pyswarm.common.specs.gpu_reservations import with_gpus_reserved
-from pyswarm.common.validation.specs import validate_service_spec
-from pyswarm.common.values.standalone_ids import built_in_id
 from pyswarm.manager.ca.root import certificate_to_pem, new_key, self_signed_root
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model import spec as model

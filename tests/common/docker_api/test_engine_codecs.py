@@ -9,14 +9,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pyswarm.common.docker_api import events
-from pyswarm.common.docker_api.file_stat import stat_json
 from pyswarm.common.docker_api.filters import Filters, parse_filters
 from pyswarm.common.docker_api.frames import frame, log_bytes
 from pyswarm.common.docker_api.json_object import JsonObject, parse_json
 from pyswarm.common.docker_api.shown_ids import shown_id
-from pyswarm.common.docker_api.stats import stats_json
 from pyswarm.common.docker_api.times import parse_timestamp, rfc3339
-from pyswarm.common.docker_api.top import top_json
+from pyswarm.engine.docker_json.file_stat import stat_json
+from pyswarm.engine.docker_json.stats import stats_json
+from pyswarm.engine.docker_json.top import top_json
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1.types_pb2 import LogLines

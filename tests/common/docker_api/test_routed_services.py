@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.cluster.docker_form import docker_spec
-from pyswarm.common.docker_api.cluster.merge_update import merge_service_update
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
-from pyswarm.common.docker_api.cluster.responses import TaskResponses, service_response
 from pyswarm.common.docker_api.cluster.service_json import spec_json
 from pyswarm.common.specs.newer_fields import check_keeps_newer_fields
+from pyswarm.engine.docker_json.docker_form import docker_spec
+from pyswarm.engine.docker_json.merge_update import merge_service_update
+from pyswarm.engine.docker_json.responses import TaskResponses, service_response
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.networks import BRIDGE, PROXY_NETWORK_ID, NetworkReference, VirtualAddress
 from pyswarm.proto.model.objects import Revision, Service, Task

@@ -8,13 +8,13 @@ from lib.elevated import container, template
 from lib.workload_spec import DATA, LOGS, NETWORK, PASSWORD, WORKLOAD
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.cluster.docker_form import docker_template
-from pyswarm.common.docker_api.cluster.merge_update import merge_service_update
 from pyswarm.common.docker_api.cluster.meta_json import Json
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
-from pyswarm.common.docker_api.cluster.responses import service_response
 from pyswarm.common.docker_api.cluster.service_json import spec_json
 from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.engine.docker_json.docker_form import docker_template
+from pyswarm.engine.docker_json.merge_update import merge_service_update
+from pyswarm.engine.docker_json.responses import service_response
 from pyswarm.proto.model.spec import HealthConfig, ReplicatedMode, ServiceMode, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import FailureAction
 

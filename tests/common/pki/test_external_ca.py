@@ -9,10 +9,10 @@ from lib.pki.imported_cas import make_ca, make_tls_pair
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.docker_api.cluster.ca_config import read_external_cas, read_new_ca
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.pki.ca_options import decode_ca, encode_ca
 from pyswarm.common.pki.external_ca import parse_external_cas, validate_external_cas
+from pyswarm.engine.docker_json.ca_config import read_external_cas, read_new_ca
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import ExternalCA, RootCA
 

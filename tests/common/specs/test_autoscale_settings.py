@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from lib.builders import a_service_spec
 from msgspec.structs import replace
 
-from pyswarm.common.compose import parse_stack
+from pyswarm.cli.compose import parse_stack
 from pyswarm.common.specs.autoscale import KEYS, format_autoscale, parse_autoscale
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile

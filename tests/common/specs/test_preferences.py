@@ -2,9 +2,9 @@
 
 import pytest
 
-from pyswarm.common.docker_api.cluster.read_service import read_service
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.specs.constraint import label_preferences, preference_warnings
+from pyswarm.engine.docker_json.read_service import read_service
 
 
 @pytest.mark.parametrize("key", ["zone", "node.role", "node.labels.", ""])

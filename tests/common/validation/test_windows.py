@@ -7,14 +7,14 @@ import pytest
 from lib.builders import a_service_spec
 from msgspec.structs import replace
 
+from pyswarm.cli.compose import parse_stack
 from pyswarm.cli.flags.values import parse_mount
-from pyswarm.common.compose import parse_stack
-from pyswarm.common.docker_api.cluster.docker_form import docker_spec
-from pyswarm.common.docker_api.cluster.read_service import read_service
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.rules.platforms import parse_platforms
 from pyswarm.common.rules.windows import split_short_mount
 from pyswarm.common.validation.container import container_problems
+from pyswarm.engine.docker_json.docker_form import docker_spec
+from pyswarm.engine.docker_json.read_service import read_service
 from pyswarm.manager.access.elevation import elevations
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.resources import Platform

@@ -1,12 +1,12 @@
-"""The functions of `common/kubernetes/` that take text, for `parser_shapes.py`."""
+"""The functions of `cli/kubernetes/` that take text, for `parser_shapes.py`."""
 
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from pyswarm.common.compose.document import FilePosition, Table
-from pyswarm.common.kubernetes import quantity, reader
-from pyswarm.common.kubernetes.pod import projections
-from pyswarm.common.kubernetes.report import Report
+from pyswarm.cli.compose.document import FilePosition, Table
+from pyswarm.cli.kubernetes import quantity, reader
+from pyswarm.cli.kubernetes.pod import projections
+from pyswarm.cli.kubernetes.report import Report
 
 
 def _relative_path(text: str) -> object:
@@ -15,7 +15,7 @@ def _relative_path(text: str) -> object:
 
 
 PARSERS: Final[Mapping[str, Callable[[str], object]]] = {
-    "common/kubernetes/quantity.py:parse_quantity": quantity.parse_quantity,
-    "common/kubernetes/reader.py:parse_integer": reader.parse_integer,
-    "common/kubernetes/pod/projections.py:relative_path": _relative_path,
+    "cli/kubernetes/quantity.py:parse_quantity": quantity.parse_quantity,
+    "cli/kubernetes/reader.py:parse_integer": reader.parse_integer,
+    "cli/kubernetes/pod/projections.py:relative_path": _relative_path,
 }

@@ -15,24 +15,23 @@ from lib.complexity import dockerfile_shapes, kubernetes_shapes
 from lib.complexity.growth import growth
 from lib.source import product_files, tree_of
 
+from pyswarm.cli import compose
 from pyswarm.cli.commands.shared import parse_filters
+from pyswarm.cli.compose import env_file, shell_words
+from pyswarm.cli.compose.loader import comments, documents
 from pyswarm.cli.dashboard.pages.urls import parse_url
 from pyswarm.cli.flags import networks, publish, since, users, values, words
 from pyswarm.cli.flags.cluster_volumes import parse_cluster_options
-from pyswarm.common import audit_record, compose, printable, procfs
+from pyswarm.common import audit_record, printable, procfs
 from pyswarm.common.backup import backup_file
-from pyswarm.common.compose.loader import comments, documents
 from pyswarm.common.docker_api import filters as docker_filters
 from pyswarm.common.docker_api.container_body.create import parse_create_request
-from pyswarm.common.docker_api.image_progress import platform_in
 from pyswarm.common.docker_api.json_object import JsonObject, parse_json
-from pyswarm.common.docker_api.registry_auth import login_of
 from pyswarm.common.docker_api.times import parse_time_or_age, parse_timestamp
-from pyswarm.common.docker_api.top import top_json
 from pyswarm.common.node_config import parse as node_settings
 from pyswarm.common.pki import external_ca, invitation, join_token, pem_files, unlock_key
 from pyswarm.common.restic import output as restic_output
-from pyswarm.common.restic import repository, retention, store_requests
+from pyswarm.common.restic import repository, retention
 from pyswarm.common.rules import platforms, windows
 from pyswarm.common.specs import (
     affinity,
@@ -53,14 +52,12 @@ from pyswarm.common.validation.users import key_label, validate_user_spec
 from pyswarm.common.values import (
     cloud_registries,
     cron,
-    env_file,
     image_reference,
     log_address,
     logins,
     object_name,
     ports,
     routes,
-    shell_words,
     signals,
     units,
     volume_name,
@@ -70,7 +67,11 @@ from pyswarm.common.values.detach_keys import parse_keys
 from pyswarm.common.values.network_address import is_remote_host_address, unmapped_address
 from pyswarm.common.values.resolv_conf import parse_nameservers
 from pyswarm.common.values.text_encoding import encoding_of
+from pyswarm.engine.docker_json.image_progress import platform_in
+from pyswarm.engine.docker_json.registry_auth import login_of
+from pyswarm.engine.docker_json.top import top_json
 from pyswarm.engine.http.target import read_target
+from pyswarm.manager.object_stores import requests as store_requests
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.networks import MTU_OPTION, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import ExternalCA
@@ -189,7 +190,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
         f"AZURE_ACCOUNT_KEY={text}"
     ),
     "common/restic/retention.py:parse_keep": retention.parse_keep,
-    "common/restic/store_requests.py:is_plain_word": store_requests.is_plain_word,
+    "manager/object_stores/requests.py:is_plain_word": store_requests.is_plain_word,
     "common/values/cloud_registries.py:parse_cloud_registry": cloud_registries.parse_cloud_registry,
     "common/values/detach_keys.py:parse_keys": parse_keys,
     "common/values/logins.py:parse_registry": logins.parse_registry,
@@ -199,7 +200,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/docker_api/json_object.py:parse_json": parse_json,
     "common/docker_api/times.py:parse_timestamp": partial(parse_timestamp, what="since"),
     "common/docker_api/times.py:parse_time_or_age": partial(parse_time_or_age, now=0.0),
-    "common/docker_api/top.py:top_json": lambda text: top_json(TopContainerResponse(), text, 0),
+    "engine/docker_json/top.py:top_json": lambda text: top_json(TopContainerResponse(), text, 0),
     "engine/http/target.py:read_target": lambda text: read_target(f"/{text}?{text}", (1, 44)),
     "cli/commands/shared.py:parse_filters": lambda text: parse_filters(text.split("\n"), ("name",)),
     "cli/flags/networks.py:long_form_fields": networks.long_form_fields,
@@ -260,7 +261,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/specs/autoscale.py:with_setting": lambda text: autoscale.with_setting(Autoscale(), "cpu", f"{text}%"),
     "common/specs/canary.py:parse_canary": lambda text: [*canary.canary_problems("update", canary.parse_canary(text))],
     "common/values/resolv_conf.py:parse_nameservers": parse_nameservers,
-    "common/values/shell_words.py:split_words": _words,
+    "cli/compose/shell_words.py:split_words": _words,
     "common/specs/constraint.py:parse_constraint": constraint.parse_constraint.__wrapped__,
     "common/specs/constraint.py:parse_preference": constraint.parse_preference,
     "common/values/cron.py:check_schedule": lambda text: cron.check_schedule(_schedule(text)),
@@ -280,7 +281,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
         text.split("\n")
     ),
     "common/validation/confinement.py:numbers_in": confinement.numbers_in,
-    "common/values/env_file.py:parse_env_file": lambda text: env_file.parse_env_file("web.env", text),
+    "cli/compose/env_file.py:parse_env_file": lambda text: env_file.parse_env_file("web.env", text),
     "common/specs/generic_resources.py:parse_reservation": generic_resources.parse_reservation,
     "common/specs/generic_resources.py:parse_inventory": lambda t: generic_resources.parse_inventory(t.split("\n")),
     "common/values/image_reference.py:parse_reference": image_reference.parse_reference,
@@ -327,8 +328,8 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/values/text_encoding.py:encoding_of": lambda text: encoding_of(text.encode()),
     "common/values/ports.py:without_address": ports.without_address,
     "common/docker_api/container_body/create.py:parse_create_request": _creation,
-    "common/docker_api/image_progress.py:platform_in": platform_in,
-    "common/docker_api/registry_auth.py:login_of": login_of,
+    "engine/docker_json/image_progress.py:platform_in": platform_in,
+    "engine/docker_json/registry_auth.py:login_of": login_of,
     "common/values/ports.py:port_range": lambda text: ports.port_range(text, text),
     "common/values/ports.py:parse_short_port": ports.parse_short_port,
     "common/values/ports.py:check_protocol": ports.check_protocol,
@@ -340,14 +341,14 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/values/routes.py:parse_short_route": lambda text: routes.parse_short_route(f"{text}:80/https"),
     "common/validation/problems.py:caught": lambda text: [*problems.caught(units.parse_bytes, text)],
     "common/values/signals.py:is_signal": signals.is_signal,
-    "common/compose/loader/comments.py:without_comments": lambda t: comments.without_comments(t, t.split("\n")),
-    "common/compose/loader/documents.py:parse_document": lambda text: documents.parse_document(text, "web.yaml"),
-    "common/compose/loader/documents.py:parse_documents": lambda text: documents.parse_documents(text, "web.yaml", []),
-    "common/compose/dot_env.py:parse_dot_env": lambda text: compose.parse_dot_env(".env", text, {}),
-    "common/compose/parse.py:parse_stack": _stack,
-    "common/compose/parse.py:parse_tree": lambda t: compose.parse_tree(documents.parse_document(t, "a"), stack="s"),
-    "common/compose/parse.py:merged_text": lambda text: compose.merged_text([("a", text)], environment={}),
-    "common/compose/parse.py:check_stack_name": compose.parse.check_stack_name,
+    "cli/compose/loader/comments.py:without_comments": lambda t: comments.without_comments(t, t.split("\n")),
+    "cli/compose/loader/documents.py:parse_document": lambda text: documents.parse_document(text, "web.yaml"),
+    "cli/compose/loader/documents.py:parse_documents": lambda text: documents.parse_documents(text, "web.yaml", []),
+    "cli/compose/dot_env.py:parse_dot_env": lambda text: compose.parse_dot_env(".env", text, {}),
+    "cli/compose/parse.py:parse_stack": _stack,
+    "cli/compose/parse.py:parse_tree": lambda t: compose.parse_tree(documents.parse_document(t, "a"), stack="s"),
+    "cli/compose/parse.py:merged_text": lambda text: compose.merged_text([("a", text)], environment={}),
+    "cli/compose/parse.py:check_stack_name": compose.parse.check_stack_name,
     "common/values/subnets.py:parse_subnet": subnet_text.parse_subnet,
     "common/values/subnets.py:parse_usable_subnet": subnet_text.parse_usable_subnet,
     "common/values/subnets.py:parse_address": subnet_text.parse_address,
@@ -445,7 +446,7 @@ def adversarial_texts(parser: str, size: int) -> Iterator[tuple[str, str]]:
     if parser.endswith(":parse_dockerfile"):
         for name, line in dockerfile_shapes.LINES.items():
             yield name, _each("FROM a\n", line)(size)
-    if parser.startswith("common/compose/"):
+    if parser.startswith("cli/compose/"):
         for name, made in DOCUMENTS.items():
             yield name, made(size)
 

@@ -7,10 +7,10 @@ from lib.builders import a_node, a_port, a_revision, a_service, a_service_spec, 
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.cluster.docker_form import as_sent_of, docker_spec
-from pyswarm.common.docker_api.cluster.merge_update import merge_service_update
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.specs.content_policy import ContentPolicy
+from pyswarm.engine.docker_json.docker_form import as_sent_of, docker_spec
+from pyswarm.engine.docker_json.merge_update import merge_service_update
 from pyswarm.manager.access.checks import authorize, check_request, permitted
 from pyswarm.manager.access.rights import rights_of
 from pyswarm.manager.access.scope import check_new_stack, check_scope

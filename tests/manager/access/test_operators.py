@@ -6,7 +6,7 @@ from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from lib.elevated import ELEVATED, container, port, template, volume
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.cluster.docker_form import as_sent_of, docker_spec, shown_spec
+from pyswarm.engine.docker_json.docker_form import as_sent_of, docker_spec, shown_spec
 from pyswarm.manager.access.checks import authorize
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.store.changes import Create, Delete, Update

@@ -7,8 +7,8 @@ from lib.complexity.growth import GROWTH_MAX, growth
 from lib.shapes.parts import nodes_for, replicas, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.common.histogram import BOUNDS_SECONDS, Histogram
 from pyswarm.manager.access.rights import UNRESTRICTED
+from pyswarm.manager.histogram import BOUNDS_SECONDS, Histogram
 from pyswarm.manager.metrics.figures import TASKS_PER_STEP, fill_figures
 from pyswarm.manager.metrics.outcomes import Outcomes
 from pyswarm.manager.store.changes import Change, Delete, Update

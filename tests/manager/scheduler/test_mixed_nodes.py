@@ -7,12 +7,12 @@ from lib.builders import a_node, a_revision, a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.cluster.read_service import read_service
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.rules.agent_features import TASK_FEATURES
 from pyswarm.common.rules.engine_features import engine_features
 from pyswarm.common.rules.platforms import parse_platforms, with_platforms
 from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.engine.docker_json.read_service import read_service
 from pyswarm.manager.ca.renewal import certified_role
 from pyswarm.manager.explain.explanation import explain_service
 from pyswarm.manager.explain.verdicts import node_groups, remedies

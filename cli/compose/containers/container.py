@@ -1,0 +1,93 @@
+"""Parse the keys that describe one container. service.py adds those that only the main container has."""
+
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from pyswarm.cli.compose.containers.health import check_of, pre_stop_of
+from pyswarm.cli.compose.containers.host_settings import ulimits_of
+from pyswarm.cli.compose.containers.mounts import MountSources, mounts_of
+from pyswarm.cli.compose.containers.privileges import with_privileges
+from pyswarm.cli.compose.containers.variables import ReadText, secret_variables_of, variables_of
+from pyswarm.cli.compose.document import failure
+from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.interpolation import UnreadVariables
+from pyswarm.cli.compose.networks import texts_by_name
+from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.secrets_configs import DeclaredPayloads, configs_used, secrets_used
+from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.spec import ContainerSpec
+
+
+class ContainerContext(Struct, frozen=True):
+    """What a container's keys refer to.
+
+    `environment` gives values to variables that the file passes through without one, and `unread` would have;
+    `secrets` and `configs` are those that the file lists; `sources` is what it can mount; `read_text` reads the files
+    that it names.
+    """
+
+    stack: str
+    environment: Mapping[str, str]
+    unread: UnreadVariables
+    secrets: DeclaredPayloads
+    configs: DeclaredPayloads
+    sources: MountSources
+    read_text: ReadText
+
+
+def container_of(section: Section, resources: Section, context: ContainerContext, warnings: Warnings) -> ContainerSpec:
+    """Return the container in `section`; `resources` may request its devices. Raises InvalidStackFile."""
+    command, args = _command_line(section, warnings)
+    container = ContainerSpec(
+        image=section.text("image"),
+        command=command,
+        args=args,
+        env=variables_of(section, context.environment, context.unread, context.read_text, warnings),
+        expand_variables=section.flag("expand_variables"),
+        dir=section.text("working_dir"),
+        user=section.text("user"),
+        groups=section.texts("group_add"),
+        run_as_non_root=section.flag("run_as_non_root"),
+        labels=labels_of(section, context.stack),
+        mounts=mounts_of(section, context.sources, warnings),
+        stop_signal=section.text("stop_signal"),
+        capability_add=section.texts("cap_add"),
+        capability_drop=section.texts("cap_drop"),
+        read_only=section.flag("read_only"),
+        init=section.flag("init"),
+        tty=section.flag("tty"),
+        open_stdin=section.flag("stdin_open"),
+        oom_score_adj=section.integer("oom_score_adj", least=-1000),
+        secrets=(
+            *secrets_used(section, context.secrets, warnings),
+            *secret_variables_of(section, context.secrets, warnings),
+        ),
+        configs=configs_used(section, context.configs, warnings),
+        healthcheck=check_of(section, "healthcheck", warnings),
+        readiness=check_of(section, "readiness", warnings),
+        pre_stop=pre_stop_of(section, warnings),
+        ulimits=ulimits_of(section, warnings),
+    )
+    return with_privileges(container, section, resources, context.read_text, warnings)
+
+
+def _command_line(section: Section, warnings: Warnings) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the entrypoint and its arguments.
+
+    An empty `entrypoint` removes the image's. A spec cannot say that, but running the command as the entrypoint is
+    the same.
+    """
+    entrypoint, command = section.words("entrypoint"), section.words("command")
+    if section.get("entrypoint") is None or entrypoint not in ((), ("",)):
+        return entrypoint, command
+    if entrypoint and not command:
+        message = f"{section.name('entrypoint')} is empty and there is no command, so there is nothing to run"
+        raise failure(section.table.keys["entrypoint"], message, "Add command: with the program to run.")
+    if not command:
+        section.ignore("entrypoint", "an empty one needs a command, or the image's entrypoint still runs", warnings)
+    return command, ()
+
+
+def labels_of(section: Section, stack: str) -> dict[str, str]:
+    return {**texts_by_name(section, "labels"), STACK_LABEL: stack}

@@ -1,0 +1,257 @@
+"""Parse a service's `volumes:` and `tmpfs:`. `volumes.py` parses the top-level volume definitions."""
+
+import posixpath
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+from msgspec import Struct
+
+from pyswarm.cli.compose.containers.host_settings import one_or_many
+from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
+from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.known_keys import BIND, MOUNT, TASK_VOLUME, TMPFS, VOLUME_OPTIONS
+from pyswarm.cli.compose.merge import latest
+from pyswarm.cli.compose.reader import Section, did_you_mean
+from pyswarm.cli.compose.secrets_configs import mode_of
+from pyswarm.cli.compose.volumes import EXCLUSIVE_KEY, DeclaredVolume, Volumes
+from pyswarm.common.rules.windows import check_named_pipe, is_windows_path, split_short_mount
+from pyswarm.common.specs.cluster_volumes import CLUSTER, EXISTING_VOLUME
+from pyswarm.common.specs.mount_text import PROPAGATIONS, tmpfs_mount, with_recursion, with_service_propagation
+from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
+from pyswarm.proto.model.spec import Mount, VolumeSpec
+from pyswarm.proto.model.states import MountType
+
+T = TypeVar("T")
+
+_TYPES = {
+    "bind": MountType.BIND,
+    "volume": MountType.VOLUME,
+    "cluster": MountType.VOLUME,
+    "tmpfs": MountType.TMPFS,
+    "task": MountType.TASK,
+    "npipe": MountType.BIND,
+}
+_ABSOLUTE = "Write SOURCE:/path/in/container."
+_UNSET_REMEDY = "Set the variable, load it with --env-file .env, or give a default value: ${NAME:-/srv}."
+_ABSOLUTE_PATH_REMEDY = "Write an absolute path that exists on every node."
+
+_WITHOUT_EFFECT = frozenset({"z", "Z", "cached", "delegated", "consistent"})
+"""Options for SELinux and Docker Desktop, which Docker's `stack deploy` ignores."""
+
+
+_TMPFS_DEFAULTS = frozenset({"", "rw", "nosuid", "nodev", "noexec", "mode=1777"})
+"""The options that every tmpfs has by default."""
+_TMPFS_MODE = 0o1777
+
+
+class MountSources(Struct, frozen=True):
+    """The file's volumes, and the base directories for `./` and `~` in mounts ("": such paths are refused)."""
+
+    volumes: Volumes
+    folder: str = ""
+    home: str = ""
+
+
+def mounts_of(service: Section, sources: MountSources, warnings: Warnings) -> tuple[Mount, ...]:
+    """Return the service's mounts. Raises InvalidStackFile."""
+    entries = [(node, _mount(service, node, sources, warnings)) for node in service.items("volumes")]
+    if (tmpfs := service.get("tmpfs")) is not None:
+        entries += [
+            (tmpfs, _tmpfs(tmpfs.location, service.name("tmpfs"), text)) for text in one_or_many(service, "tmpfs")
+        ]
+    mounts = latest(entries, lambda mount: mount.target)
+    # An exact repetition is harmless. Two different mounts at one target are left for validation to refuse.
+    first_at = {mount.target: index for index, mount in reversed(list(enumerate(mounts)))}
+    return tuple(
+        mount
+        for index, mount in enumerate(mounts)
+        if (first := first_at[mount.target]) == index or mounts[first] != mount
+    )
+
+
+def _tmpfs(location: FilePosition, path: str, text: str) -> Mount:
+    """Return the mount in `/run` or `/run:size=64m`."""
+    target, _, options = text.partition(":")
+    if not target.startswith("/"):
+        raise failure(location, f'{path}: "{text}" is not absolute', "Write /path/in/container.")
+    wanted = [option for option in options.split(",") if option not in _TMPFS_DEFAULTS]
+    return _argument(location, path, lambda at: tmpfs_mount(at, wanted), target)
+
+
+def _argument(location: FilePosition, path: str, parse: Callable[[str], T], text: str) -> T:
+    """Return what `parse` makes of the text. Raises InvalidStackFile with the location."""
+    try:
+        return parse(text)
+    except InvalidArgument as error:
+        raise failure(location, f"{path}: {error.message}", error.remedy) from error
+
+
+def _mount(service: Section, node: Node, sources: MountSources, warnings: Warnings) -> Mount:
+    if isinstance(node, Table):
+        return _long_mount(Section(node, service.name("volumes")), sources, warnings)
+    return _short_mount(service, node, sources, warnings)
+
+
+def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mount:
+    mount.check_keys(MOUNT, warnings)
+    if mount.is_blank("type"):
+        raise failure(mount.location, f"{mount.path} has no type", "Write type: volume, bind, tmpfs or task.")
+    mount_type = mount.choice("type", _TYPES, MountType.BIND)
+    source, target, source_node = mount.text("source"), mount.text("target"), mount.get("source")
+    if mount.text("type") == "npipe":
+        _argument(mount.location, mount.path, check_named_pipe, source)
+    if not _is_absolute(target):
+        raise failure(mount.location, f"{mount.path} needs an absolute target", "Write target: /path/in/container.")
+    tmpfs, options, bind = mount.section("tmpfs"), mount.section("volume"), mount.section("bind")
+    task = mount.section("task")
+    task.check_keys(TASK_VOLUME, warnings)
+    bind.check_keys(BIND, warnings)
+    tmpfs.check_keys(TMPFS, warnings)
+    options.check_keys(VOLUME_OPTIONS, warnings)
+    for section, own_type in (
+        (tmpfs, MountType.TMPFS),
+        (options, MountType.TASK if mount_type is MountType.TASK else MountType.VOLUME),
+        (bind, MountType.BIND),
+        (task, MountType.TASK),
+    ):
+        if section.table.entries and mount_type is not own_type:
+            raise failure(
+                section.location, f"{section.path} is only valid for type: {own_type.name.lower()}", "Remove it."
+            )
+    if mount_type is MountType.TMPFS and source:
+        raise failure(mount.location, f"{mount.path}: a tmpfs mount cannot have a source", "Remove source.")
+    location = mount.location if source_node is None else source_node.location
+    if isinstance(source_node, Scalar):
+        _check_source(location, f"{mount.path}.source", source_node, len(source_node.text))
+    volume, is_exclusive = None, False
+    if mount_type is MountType.BIND:
+        source = _directory(location, mount.path, source, sources)
+    elif mount.text("type") == "cluster":
+        source, volume = _cluster_source(location, mount.path, source, sources.volumes)
+    elif source and mount_type is MountType.VOLUME:
+        source, volume, is_exclusive = _named(location, mount.path, source, sources.volumes)
+    mode = mode_of(tmpfs, _TMPFS_MODE)
+    parsed = Mount(
+        type=mount_type,
+        source=source,
+        target=target,
+        read_only=mount.flag("read_only"),
+        tmpfs_size_bytes=tmpfs.size("size") or task.size("size"),
+        in_memory=task.flag("memory"),
+        no_copy=options.flag("nocopy") and mount_type is not MountType.TASK,  # a task volume always starts empty
+        volume=volume,
+        create_source=_creates_source(bind, warnings),
+        subpath=options.text("subpath"),
+        create_subpath=options.flag("create_subpath"),
+        tmpfs_options=() if mode == _TMPFS_MODE else (f"mode={mode:o}",),
+        exclusive=(is_exclusive and not mount.flag("read_only"))
+        or any(section.flag(EXCLUSIVE_KEY) for section in (mount, options, bind)),
+    )
+    parsed = _argument(
+        bind.location, bind.name("recursive"), partial(with_recursion, parsed), bind.text("recursive", "enabled")
+    )
+    return _argument(
+        bind.location, bind.name("propagation"), partial(with_service_propagation, parsed), bind.text("propagation")
+    )
+
+
+def _creates_source(bind: Section, warnings: Warnings) -> bool:
+    """The key was once ignored, whatever it held."""
+    try:
+        return bind.flag("create_host_path")
+    except InvalidStackFile:
+        bind.ignore("create_host_path", "it must be true or false", warnings)
+        return False
+
+
+def _short_mount(service: Section, node: Node, sources: MountSources, warnings: Warnings) -> Mount:
+    text = service.text_of("volumes", node)
+    path = service.name("volumes")
+    parts = split_short_mount(text)
+    if len(parts) > 3:
+        raise failure(node.location, f'{path}: "{text}" has too many colons', "Write SOURCE:TARGET[:ro].")
+    source, target = parts[:2] if len(parts) > 1 else ("", parts[0])
+    if isinstance(node, Scalar) and len(parts) > 1:
+        _check_source(node.location, path, node, len(source))
+    if not _is_absolute(target):
+        raise failure(node.location, f'{path}: target "{target}" is not absolute', _ABSOLUTE)
+    options = parts[2].split(",") if len(parts) == 3 else []
+    for option in options:
+        if option in _WITHOUT_EFFECT:
+            warnings.add(node.location, f"{path}:", f'option "{option}" is ignored: it has no effect in a cluster')
+        elif option not in ("ro", "rw", "nocopy", *PROPAGATIONS):
+            raise failure(node.location, f'{path}: option "{option}" is not supported', "Use ro, rw, nocopy or rslave.")
+    is_directory, volume, is_exclusive = _is_absolute(source) or source.startswith((".", "~")), None, False
+    if is_directory:
+        source = _directory(node.location, path, source, sources)
+    elif source:
+        source, volume, is_exclusive = _named(node.location, path, source, sources.volumes)
+    parsed = Mount(
+        type=MountType.BIND if is_directory else MountType.VOLUME,
+        source=source,
+        target=target,
+        read_only="ro" in options,
+        no_copy="nocopy" in options,
+        volume=volume,
+        exclusive=is_exclusive and "ro" not in options,
+    )
+    return with_service_propagation(
+        parsed, max((each for each in options if each in PROPAGATIONS), key=_reach, default="")
+    )
+
+
+def _is_absolute(path: str) -> bool:
+    return path.startswith("/") or is_windows_path(path)
+
+
+def _reach(propagation: str) -> int:
+    """Rank a propagation mode. If several are given, the most permissive one wins."""
+    return ("private", "slave", "shared").index(propagation.removeprefix("r"))
+
+
+def _check_source(location: FilePosition, path: str, written: Scalar, length: int) -> None:
+    """Refuse a source that a variable without a value has left empty or cut: the data would be somewhere else.
+
+    Without a source a mount is a volume that goes with its task.
+    """
+    if any(gap <= length for gap in written.gaps):
+        raise failure(location, f'{path}: a variable in the source of "{written.text}" has no value', _UNSET_REMEDY)
+    if not length:
+        raise failure(
+            location,
+            f'{path}: "{written.text}" has an empty source',
+            "Put a volume name or a host path before the colon.",
+        )
+
+
+def _named(location: FilePosition, path: str, key: str, volumes: Volumes) -> DeclaredVolume:
+    if key not in volumes:
+        remedy = did_you_mean(key, volumes) if volumes else f"Declare it at the top level: `volumes: {{{key}: }}`."
+        raise failure(location, f'{path}: undefined volume "{key}"', remedy)
+    return volumes[key]
+
+
+def _cluster_source(location: FilePosition, path: str, key: str, volumes: Volumes) -> tuple[str, VolumeSpec]:
+    """Return the volume of a mount of type `cluster`. It must exist, unless the file defines it with that driver."""
+    if not key or key.startswith("group:"):
+        problem = "volume groups are not supported" if key else "a mount of type cluster needs a source"
+        raise failure(location, f"{path}: {problem}", "Name one volume as the source.")
+    name, volume, _ = _named(location, path, key, volumes)
+    if volume is not None and volume.driver != CLUSTER:
+        raise failure(location, f'{path}: "{key}" is not a cluster volume', "Give it `driver: cluster`.")
+    return name, volume or EXISTING_VOLUME
+
+
+def _directory(location: FilePosition, path: str, source: str, sources: MountSources) -> str:
+    """Return the directory of the node, as an absolute path. Raises InvalidStackFile."""
+    if not source:
+        raise failure(location, f"{path}: a bind mount needs a source", _ABSOLUTE_PATH_REMEDY)
+    if is_windows_path(source):
+        return source
+    first, _, below = source.partition("/")
+    is_at_home = first == "~"
+    base = sources.home if is_at_home else sources.folder
+    if not source.startswith("/") and not base.startswith("/"):  # on Windows, no local path is a node's
+        raise failure(location, f'{path}: "{source}" is a relative path', _ABSOLUTE_PATH_REMEDY)
+    return source if source.startswith("/") else posixpath.normpath(f"{base}/{below if is_at_home else source}")

@@ -1,0 +1,143 @@
+"""Parse `depends_on`, and detect dependencies that can never be satisfied.
+
+Compose takes a list of services, or a mapping with a condition for each. Docker's `stack deploy` takes only the list,
+so the conditions can also be given in `x-depends-on`, which Docker ignores.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from graphlib import CycleError, TopologicalSorter
+
+from msgspec.structs import replace
+
+from pyswarm.cli.compose import document
+from pyswarm.cli.compose.deploy import has_restart_setting
+from pyswarm.cli.compose.document import Node, Scalar, Table
+from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.known_keys import DEPENDENCY
+from pyswarm.cli.compose.reader import Section, did_you_mean
+from pyswarm.common.values.object_name import stack_service_name
+from pyswarm.proto.model.spec import Dependency, RestartPolicy, ServiceSpec
+from pyswarm.proto.model.states import RestartCondition, StartCondition
+
+KEY = "depends_on"
+CONDITIONS_KEY = "x-depends-on"
+
+_CONDITIONS: Mapping[str, StartCondition] = {
+    "service_started": StartCondition.STARTED,
+    "service_healthy": StartCondition.HEALTHY,
+    "service_completed_successfully": StartCondition.COMPLETED,
+}
+
+_RESTARTED = (
+    "is restarted whenever it completes, but another service waits for its completion: give it deploy.mode "
+    "replicated-job, or restart: on-failure"
+)
+
+
+def dependencies_of(
+    service: Section, *, stack: str, services: Collection[str], warnings: Warnings
+) -> tuple[Dependency, ...]:
+    """Return the dependencies of a service of `stack`; `services` are those of the file. Raises InvalidStackFile.
+
+    Docker's `stack deploy` ignores these names, so an unknown one is only a warning.
+    """
+    dependencies = (
+        _dependency(entry, name, stack=stack, services=services, warnings=warnings) for name, entry in _entries(service)
+    )
+    return tuple(each for each in dependencies if each is not None)
+
+
+def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: Warnings) -> list[ServiceSpec]:
+    """Return the specs without cyclic dependencies, which would keep the cycle from starting, and warn of them.
+
+    `specs` are in the order of the entries.
+    """
+    names = {spec.name: name for name, spec in zip(services.table.entries, specs, strict=True)}
+    of_name = {spec.name: spec for spec in specs}
+    while cycle := _find_cycle(of_name.values()):
+        first = names[cycle[0]]
+        chain = " waits for ".join(names[name] for name in cycle)
+        services.section(first).ignore(KEY, f"{chain}, so none of them would ever start", warnings)
+        for name in cycle:
+            others = tuple(each for each in of_name[name].depends_on if each.service not in cycle)
+            of_name[name] = replace(of_name[name], depends_on=others)
+    return [of_name[spec.name] for spec in specs]
+
+
+def with_awaited_running_once(services: Section, specs: Sequence[ServiceSpec], warnings: Warnings) -> list[ServiceSpec]:
+    """Give the services whose completion is awaited Compose's default, `restart: "no"`, in place of Swarm's.
+
+    Warns if the file itself asks to restart such a service. `specs` are in the order of the entries.
+    """
+    awaited = {each.service for spec in specs for each in spec.depends_on if each.condition is StartCondition.COMPLETED}
+    result = []
+    for key, spec in zip(services.table.entries, specs, strict=True):
+        service, task = services.section(key), spec.task_template
+        if spec.name in awaited and not spec.mode.is_job and task.restart_policy.condition is RestartCondition.ANY:
+            if has_restart_setting(service):
+                warnings.add(service.location, service.path, _RESTARTED)
+            else:
+                task = replace(task, restart_policy=RestartPolicy(condition=RestartCondition.NONE))
+        result.append(replace(spec, task_template=task))
+    return result
+
+
+def _find_cycle(specs: Iterable[ServiceSpec]) -> list[str]:
+    """Return services that wait for each other, the first of them at the end again; nothing if there are none."""
+    try:
+        TopologicalSorter({s.name: [each.service for each in s.depends_on] for s in specs}).prepare()
+    except CycleError as error:
+        # Each of them is followed by one that waits for it.
+        return list(reversed(error.args[1]))
+    return []
+
+
+def names_alone(depends_on: Node) -> Node:
+    """Return `depends_on` as the list that Docker takes."""
+    if not isinstance(depends_on, Table):
+        return depends_on
+    names = tuple(Scalar(name, depends_on.keys[name]) for name in depends_on.entries)
+    return document.Sequence(names, depends_on.location)
+
+
+def has_conditions(depends_on: Node) -> bool:
+    """Whether anything is lost when `depends_on` becomes a list."""
+    if not isinstance(depends_on, Table):
+        return False
+    entries = [each.entries if isinstance(each, Table) else {} for each in depends_on.entries.values()]
+    texts = [{key: node.text for key, node in each.items() if isinstance(node, Scalar)} for each in entries]
+    return any(text not in ({}, {"condition": "service_started"}) for text in texts)
+
+
+def _entries(service: Section) -> Iterator[tuple[str, Section]]:
+    """Yield each named service with its options."""
+    node = service.get(KEY)
+    if isinstance(node, Table):
+        conditions = service.section(KEY)
+        yield from ((name, conditions.section(name)) for name in node.entries)
+        return
+    conditions = service.section(CONDITIONS_KEY)
+    for item in service.items(KEY):
+        name = service.text_of(KEY, item)
+        entry = conditions.section(name)
+        yield (
+            name,
+            entry
+            if name in conditions.table.entries
+            else Section(Table({}, {}, item.location), f"{service.path}.{KEY}"),
+        )
+
+
+def _dependency(
+    entry: Section, name: str, *, stack: str, services: Collection[str], warnings: Warnings
+) -> Dependency | None:
+    # `restart: false` is what happens, and needs no warning.
+    entry.check_keys(DEPENDENCY, warnings if entry.flag("restart") else Warnings())
+    is_optional = entry.get("required") is not None and not entry.flag("required")
+    if name not in services and not is_optional:
+        guess = did_you_mean(name, services)
+        warnings.ignore(entry.location, entry.path, f"no such service: {name}. {guess}".rstrip())
+        return None
+    return Dependency(
+        stack_service_name(stack, name), entry.choice("condition", _CONDITIONS, StartCondition.STARTED), is_optional
+    )

@@ -1,0 +1,100 @@
+r"""Parse variable files as Docker Compose does, for `.env` and a service's `env_file:` (pure).
+
+    NAME=value  # why       white space around the value and a trailing comment are ignored
+    NAME='as it is'         the only escape is \\'
+    NAME="with ${OTHER}"    also \\n, \\t, \\" and the like; \\$ is a dollar sign
+    export NAME=value       NAME: value       NAME alone: taken from the environment
+
+A quoted value may span lines. A dollar sign that starts no variable is literal.
+"""
+
+import re
+from collections import ChainMap
+from collections.abc import Mapping
+
+from pyswarm.cli.compose.document import FilePosition, failure
+from pyswarm.cli.compose.interpolation import Interpolation
+
+_BETWEEN = re.compile(r"(?:\s|#[^\n]*+)*")
+_NAME = re.compile(r"(?:export[^\S\n]+)?(?P<name>[A-Za-z_][A-Za-z0-9_.-]*)[^\S\n]*(?P<gives>[=:]?)[^\S\n]*")
+_SINGLE = re.compile(r"'(?P<text>[^'\\]*+(?:\\.[^'\\]*+)*)'", re.DOTALL)
+_DOUBLE = re.compile(r'"(?P<text>[^"\\]*+(?:\\.[^"\\]*+)*)"', re.DOTALL)
+_END = re.compile(r"[^\S\n]*(?:#[^\n]*)?(?:\n|\Z)")
+_LINE = re.compile(r"[^\n]*")
+_COMMENT = re.compile(r"(?:^|\s)#")
+_ESCAPE = re.compile(r"\\(0[0-7]{1,3}|.)", re.DOTALL)
+_ESCAPED_DOLLAR = "\0"
+"""Stands for `\\$` until variables are replaced: no variable can hold one."""
+_ESCAPE_VALUES = dict(zip("abfnrtv\"'\\", "\a\b\f\n\r\t\v\"'\\", strict=True))
+
+
+def parse_dot_env(file: str, text: str, environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the values that a file gives; values may hold variables of `environment`, and those before them.
+
+    Raises InvalidStackFile, which names file, line and column.
+    """
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    values: dict[str, str] = {}
+    known = ChainMap(dict(environment), values)
+    interpolation = Interpolation(known)
+    locations = _Positions(file, text)
+    position = _after(_BETWEEN, text, 0)
+    while position < len(text):
+        location = locations.of(position)
+        name = _NAME.match(text, position)
+        if name is None or not (name["gives"] or _END.match(text, name.end())):
+            line = _LINE.match(text, position)
+            raise failure(location, f'"{line[0] if line else ""}" is not a variable assignment', "Write NAME=VALUE.")
+        position = name.end()
+        if name["gives"]:
+            value, position = _value(text, position, interpolation, location)
+            interpolation.check_required()
+            values[name["name"]] = value
+        elif name["name"] in environment:
+            values[name["name"]] = environment[name["name"]]
+        position = _after(_BETWEEN, text, position)
+    return values
+
+
+def _value(text: str, start: int, interpolation: Interpolation, location: FilePosition) -> tuple[str, int]:
+    """Return the value that begins at `start`, and where it ends."""
+    if text[start : start + 1] in ("'", '"'):
+        is_double = text[start] == '"'
+        quoted = (_DOUBLE if is_double else _SINGLE).match(text, start)
+        if quoted is None:
+            raise failure(location, "unterminated quoted value", "Add the closing quote, or remove the opening one.")
+        if _END.match(text, quoted.end()) is None:
+            raise failure(location, "unexpected text after the closing quote", "Put the whole value inside the quotes.")
+        if not is_double:
+            return quoted["text"].replace("\\'", "'"), quoted.end()
+        value = interpolation.text(_ESCAPE.sub(_unescape, quoted["text"]), location, is_lenient=True)
+        return value.replace(_ESCAPED_DOLLAR, "$"), quoted.end()
+    end = _after(_LINE, text, start)
+    return interpolation.text(_COMMENT.split(text[start:end], maxsplit=1)[0].strip(), location, is_lenient=True), end
+
+
+def _unescape(escape: re.Match[str]) -> str:
+    letter = escape[1]
+    if letter == "$":
+        return _ESCAPED_DOLLAR
+    if len(letter) > 1:
+        return chr(int(letter, 8))
+    return _ESCAPE_VALUES.get(letter, escape[0])
+
+
+def _after(pattern: re.Pattern[str], text: str, position: int) -> int:
+    match = pattern.match(text, position)
+    return position if match is None else match.end()
+
+
+class _Positions:
+    """Lines and columns of rising positions."""
+
+    def __init__(self, file: str, text: str) -> None:
+        self._file, self._text = file, text
+        self._line, self._start = 1, 0
+
+    def of(self, position: int) -> FilePosition:
+        while 0 <= (end := self._text.find("\n", self._start)) < position:
+            self._line, self._start = self._line + 1, end + 1
+        return FilePosition(self._file, self._line, position - self._start + 1)

@@ -1,0 +1,118 @@
+"""Parse a service's `ports`, in short and long syntax. The routes among them are in routes.py."""
+
+from collections.abc import Iterable, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.cli.compose.document import FilePosition, Node, Table, failure
+from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.known_keys import PORT
+from pyswarm.cli.compose.merge import latest
+from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.routes import is_route
+from pyswarm.common.values.ports import (
+    ANY_ADDRESSES,
+    PORT_MAX,
+    check_protocol,
+    parse_short_port,
+    port_range,
+    without_address,
+)
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.spec import PortConfig
+from pyswarm.proto.model.states import PublishMode
+
+_PUBLISH_MODES = {"ingress": PublishMode.INGRESS, "host": PublishMode.HOST}
+
+
+class RestrictedPort(Struct, frozen=True):
+    """A port that a file limits to one address. A service's ports are open on all addresses."""
+
+    port: PortConfig
+    address: str
+    location: FilePosition
+
+
+def ports_of(service: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
+    """Return the service's published ports. Raises InvalidStackFile."""
+    entries = _entries(service, warnings)
+    for each in _restricted(service, entries):
+        warnings.add(
+            each.location,
+            f"{service.name('ports')}:",
+            f"the address {each.address} is ignored: the port is published on every address of the node; "
+            "use a firewall to restrict access",
+        )
+    # Files list a port twice for IPv4 and IPv6. Each entry without a published number gets a port of its own.
+    return tuple({port if port.published_port else index: port for index, (_, port) in enumerate(entries)}.values())
+
+
+def restricted_ports_of(service: Section) -> tuple[RestrictedPort, ...]:
+    return _restricted(service, _entries(service, Warnings()))
+
+
+def _entries(service: Section, warnings: Warnings) -> Sequence[tuple[Node, PortConfig]]:
+    """Return each port with its entry, without those that a later file replaces."""
+    nodes = [node for node in service.items("ports") if not is_route(node)]
+    entries = [(node, (node, port)) for node in nodes for port in _ports(service, node, warnings)]
+    return latest(entries, lambda entry: _identity(entry[1]))
+
+
+def _identity(port: PortConfig) -> tuple[int, str] | None:
+    return (port.published_port, port.protocol) if port.published_port else None
+
+
+def _ports(service: Section, node: Node, warnings: Warnings) -> tuple[PortConfig, ...]:
+    if isinstance(node, Table):
+        return _long_ports(Section(node, service.name("ports")), warnings)
+    _, text = without_address(service.text_of("ports", node))
+    try:
+        return parse_short_port(text)
+    except InvalidArgument as error:
+        raise failure(node.location, f"{service.name('ports')}: {error.message}", error.remedy) from error
+
+
+def _restricted(service: Section, entries: Iterable[tuple[Node, PortConfig]]) -> tuple[RestrictedPort, ...]:
+    ports = (RestrictedPort(port, _address(service, node), node.location) for node, port in entries)
+    return tuple(each for each in ports if each.address not in ANY_ADDRESSES)
+
+
+def _address(service: Section, node: Node) -> str:
+    if isinstance(node, Table):
+        return Section(node, service.name("ports")).text("host_ip")
+    address, _ = without_address(service.text_of("ports", node))
+    return address
+
+
+def _long_ports(port: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
+    port.check_keys(PORT, warnings)
+    try:
+        protocol = check_protocol(port.text("protocol") or "tcp")
+    except InvalidArgument as error:
+        raise failure(port.location, f"{port.name('protocol')}: {error.message}", error.remedy) from error
+    config = PortConfig(
+        name=port.text("name"),
+        protocol=protocol,
+        target_port=_port_number(port, "target", least=1),
+        publish_mode=port.choice("mode", _PUBLISH_MODES, PublishMode.INGRESS),
+    )
+    return tuple(replace(config, published_port=number) for number in _published_numbers(port))
+
+
+def _published_numbers(port: Section) -> Iterable[int]:
+    if port.is_blank("published"):
+        return (0,)
+    if "-" in port.text("published")[1:]:
+        return port.parsed("published", lambda text: port_range(text, text), range(0))
+    return (_port_number(port, "published", least=0),)
+
+
+def _port_number(port: Section, key: str, *, least: int) -> int:
+    node = port.get(key)
+    if node is None and least:
+        raise failure(port.location, f"{port.path} has no {key}", "Write target: the port inside the container.")
+    number = port.integer(key, least=least)
+    if number > PORT_MAX and node is not None:
+        raise port.type_error(key, node, f"at most {PORT_MAX}")
+    return number

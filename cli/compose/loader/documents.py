@@ -1,0 +1,83 @@
+"""Parse the text of a Compose file or of Kubernetes manifests, whether it is YAML or JSON.
+
+The two differ where their own tools do. A Compose file is one document without duplicate keys. Manifests are any number
+of documents, and the last of duplicate keys wins, as in kubectl: public charts print such keys.
+"""
+
+import re
+
+from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
+from pyswarm.cli.compose.loader.json_text import JsonParser, MalformedJson
+from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX, too_large
+from pyswarm.cli.compose.loader.yaml_text import YamlParser
+from pyswarm.proto.errors import InvalidStackFile
+
+_JSON_START = re.compile(r'[\s\[]*+\{\s*+"')
+
+
+def parse_document(text: str, file: str) -> Table:
+    """Return the one mapping in a Compose file. Raises InvalidStackFile naming the location."""
+    documents, duplicates = _parse(text, file, is_compose=True)
+    if not documents:
+        remedy = "Write `services:` with at least one service, or check the command that should have printed the file."
+        raise failure(FilePosition(file, 1, 1), "the file is empty", remedy)
+    if duplicates:
+        key, first, second = duplicates[0]
+        raise failure(second, f"duplicate key {key}", f"It is also on line {first.line}: remove one of them.")
+    if len(documents) > 1:
+        raise failure(
+            documents[1][0],
+            "the file has more than one YAML document",
+            "Move each document to a separate file: -c A -c B.",
+        )
+    _, root = documents[0]
+    if not isinstance(root, Table):
+        raise failure(
+            root.location,
+            "a stack file must be a mapping with `services:`",
+            "Start with `services:` at the left margin.",
+        )
+    return root
+
+
+def parse_documents(text: str, file: str, warnings: list[str]) -> list[Node]:
+    """Return the documents in a file of manifests, without the empty ones. Raises InvalidStackFile."""
+    # Files that were joined with `cat` keep their byte order marks.
+    documents, duplicates = _parse(text.replace("\n\ufeff", "\n"), file, is_compose=False)
+    roots = [root for _, root in documents if not (isinstance(root, Scalar) and root.is_null)]
+    if duplicates:
+        _check_separated(roots, {second: first for _, first, second in duplicates})
+    warnings += (
+        f"{second}: duplicate key {key}: the value on line {first.line} is ignored" for key, first, second in duplicates
+    )
+    return roots
+
+
+def _parse(
+    text: str, file: str, *, is_compose: bool
+) -> tuple[list[tuple[FilePosition, Node]], list[tuple[str, FilePosition, FilePosition]]]:
+    """Return each document with the position of its start, and each duplicate key with both of its positions."""
+    if len(text) > CHARACTERS_MAX:
+        raise too_large(FilePosition(file, 1, 1), CHARACTERS_MAX, "characters")
+    text = text.removeprefix("\ufeff")
+    yaml = YamlParser(text, file, is_compose=is_compose)
+    if not _JSON_START.match(text):
+        return yaml.documents(), yaml.duplicates
+    json = JsonParser(text, file)
+    try:
+        return json.documents(), json.duplicates
+    except MalformedJson as json_error:
+        # YAML's flow style begins like JSON. If it is not that either, JSON's error is the one that helps.
+        try:
+            return yaml.documents(), yaml.duplicates
+        except InvalidStackFile:
+            raise failure(json_error.location, json_error.message, json_error.remedy) from None
+
+
+def _check_separated(roots: list[Node], earlier: dict[FilePosition, FilePosition]) -> None:
+    """Refuse two objects in one document, of which the first would be lost. `earlier` is keyed by duplicate keys."""
+    for root in roots:
+        if isinstance(root, Table) and all(root.keys.get(key) in earlier for key in ("kind", "metadata")):
+            kind = root.keys["kind"]
+            message = f"duplicate key kind: this document already has an object, on line {earlier[kind].line}"
+            raise failure(kind, message, "Put a line with --- between the objects.")

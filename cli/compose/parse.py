@@ -1,0 +1,246 @@
+"""Parse Compose files into the services of a stack, validated by the same rules as the store applies."""
+
+from collections.abc import Collection, Mapping, Sequence
+from errno import ENOENT
+from functools import reduce
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.cli.compose.containers.companions import companion_entries, map_container_tables
+from pyswarm.cli.compose.containers.mounts import MountSources
+from pyswarm.cli.compose.containers.variables import ReadText, with_files_read
+from pyswarm.cli.compose.dependencies import with_awaited_running_once, without_cycles
+from pyswarm.cli.compose.document import (
+    FilePosition,
+    Node,
+    Table,
+    failure,
+    raise_together,
+)
+from pyswarm.cli.compose.endpoints import RestrictedPort, restricted_ports_of
+from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.interpolation import Interpolation, UnreadVariables
+from pyswarm.cli.compose.known_keys import SERVICE, TOP
+from pyswarm.cli.compose.loader import parse_document
+from pyswarm.cli.compose.merge import merge_tables
+from pyswarm.cli.compose.networks_for_docker import with_networks_for_docker
+from pyswarm.cli.compose.overrides import without_overridden
+from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.secrets_configs import StackData, declared_payloads
+from pyswarm.cli.compose.serialize import text_of
+from pyswarm.cli.compose.service import StackContext, service_of
+from pyswarm.cli.compose.service_networks import service_networks_of
+from pyswarm.cli.compose.volumes import volumes_of
+from pyswarm.common.specs.affinity import with_stack_name
+from pyswarm.common.validation.companions import companion_problems
+from pyswarm.common.validation.problems import raise_if_any
+from pyswarm.common.validation.specs import service_problems
+from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name, stack_service_name
+from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
+from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.spec import ServiceSpec
+
+_NOTHING_UNREAD = UnreadVariables()
+
+
+class StackFile(Struct, frozen=True):
+    """The services in file order, the secrets, configs and networks to create, and warnings for the author.
+
+    `external_networks` must already exist; each comes with the position that names it. `implies_networks`: the files
+    have no `networks`. `document` is the merged files, with their positions. `on_default_network` are the services
+    that name no network. `expected_networks` tell which of the external ones must be internal or encrypted.
+    `restricted_ports` are by the services' full names.
+    """
+
+    services: tuple[ServiceSpec, ...]
+    warnings: tuple[str, ...]
+    secrets: tuple[StackData, ...] = ()
+    configs: tuple[StackData, ...] = ()
+    networks: tuple[NetworkSpec, ...] = ()
+    external_networks: Mapping[str, FilePosition] = {}
+    implies_networks: bool = True
+    document: Table | None = None
+    on_default_network: frozenset[str] = frozenset()
+    expected_networks: tuple[NetworkSpec, ...] = ()
+    restricted_ports: Mapping[str, tuple[RestrictedPort, ...]] = {}
+
+
+def _no_file_access(file: str) -> str:
+    raise FileNotFoundError(ENOENT, "files cannot be read here", file)
+
+
+def parse_stack(
+    files: Sequence[tuple[str, str]],
+    *,
+    stack: str,
+    environment: Mapping[str, str],
+    read_text: ReadText = _no_file_access,
+    folder: str = "",
+    unread: UnreadVariables = _NOTHING_UNREAD,
+) -> StackFile:
+    """Return the services of `stack` that `files`, as (name, text), describe together.
+
+    `read_text` reads what else they name and is part of a service: its `env_file`. Relative paths of mounts count
+    from `folder`, an absolute one, and are refused without it. A variable that `environment` lacks and `unread` has
+    causes a warning.
+
+    Raises InvalidStackFile, which names file, line and column, and InvalidArgument for the stack's name.
+    """
+    check_stack_name(stack)
+    if not files:
+        raise InvalidArgument("no stack file given", remedy="Specify one with -c FILE.")
+    warnings = Warnings()
+    interpolation = Interpolation(environment)
+    documents = _documents(files, interpolation)
+    top = Section(reduce(merge_tables, documents), "")
+    interpolation.warn(unread, warnings)
+    try:
+        return _stack_of(top, stack, environment, unread, read_text, folder, warnings)
+    except InvalidStackFile as error:
+        raise _with_unset(error, interpolation) from error
+
+
+def parse_tree(tree: Table, *, stack: str) -> StackFile:
+    """As `parse_stack`, for a tree that was built and not read. It has no variables and refers to no files."""
+    check_stack_name(stack)
+    return _stack_of(Section(tree, ""), stack, {}, _NOTHING_UNREAD, _no_file_access, "", Warnings())
+
+
+def _stack_of(
+    top: Section,
+    stack: str,
+    environment: Mapping[str, str],
+    unread: UnreadVariables,
+    read_text: ReadText,
+    folder: str,
+    warnings: Warnings,
+) -> StackFile:
+    services = top.section("services")
+    entries = [services.section(name) for name in services.table.entries]
+    raise_together([*top.key_errors(TOP), *(refusal for entry in entries for refusal in entry.key_errors(SERVICE))])
+    top.check_keys(TOP, warnings)
+    if not entries:
+        raise failure(services.location, "no services", "Write `services:` with at least one service.")
+    _check_names(services, stack)
+    secrets = declared_payloads(top, "secrets", stack=stack, environment=environment, warnings=warnings)
+    configs = declared_payloads(top, "configs", stack=stack, environment=environment, warnings=warnings)
+    volumes = volumes_of(top, stack=stack, warnings=warnings)
+    sources = MountSources(volumes, folder, environment.get("HOME", "") if folder else "")
+    networks = service_networks_of(top, stack=stack, warnings=warnings)
+    names = services.table.entries.keys()
+    context = StackContext(stack, environment, unread, secrets, configs, sources, read_text, names, networks.of_service)
+    specs = [_service(services, name, context, warnings) for name in names]
+    specs = with_awaited_running_once(services, without_cycles(services, specs, warnings), warnings)
+    return StackFile(
+        tuple(specs),
+        warnings.lines(),
+        secrets.to_create,
+        configs.to_create,
+        networks.networks,
+        networks.external,
+        networks.is_implied,
+        top.table,
+        frozenset(stack_service_name(stack, name) for name in networks.on_default),
+        networks.expected,
+        {stack_service_name(stack, name): restricted_ports_of(services.section(name)) for name in names},
+    )
+
+
+def _with_unset(error: InvalidStackFile, interpolation: Interpolation) -> InvalidStackFile:
+    """What is wrong may be an empty text that a variable without a value has left."""
+    names = ", ".join(sorted({name for name, _ in interpolation.unset}))
+    if not names:
+        return error
+    hint = f"Variables without a value: {names}. Set them, or load them from a file: --env-file .env."
+    return InvalidStackFile(error.message, remedy=f"{error.remedy}\n{hint}")
+
+
+def merged_text(
+    files: Sequence[tuple[str, str]], *, environment: Mapping[str, str] | None, read_text: ReadText = _no_file_access
+) -> str:
+    """Return `files`, as (name, text), merged into one; with variables replaced if there is an `environment`.
+
+    A dollar sign that is meant as one is written as two then, so that the text can be deployed; `read_text` as for
+    `parse_stack`. Raises InvalidStackFile.
+    """
+    interpolation = None if environment is None else Interpolation(environment)
+    tree = with_networks_for_docker(without_overridden(reduce(merge_tables, _documents(files, interpolation))))
+    if environment is not None:
+        tree = map_container_tables(tree, lambda container: with_files_read(container, environment, read_text))
+    return text_of(tree, has_variables=interpolation is None)
+
+
+def tree_text(tree: Table) -> str:
+    """Return a stack file from which `parse_stack` makes what `parse_tree` makes of `tree`."""
+    return text_of(with_networks_for_docker(tree), has_variables=False)
+
+
+def check_stack_name(stack: str) -> None:
+    """Raises InvalidArgument unless `stack` can be the first part of a service's name."""
+    if len(stack) > NAME_CHARACTERS_MAX:
+        raise InvalidArgument(
+            f"the stack name is too long: {len(stack)} characters", remedy=f"Use at most {NAME_CHARACTERS_MAX}."
+        )
+    if not is_object_name(stack):
+        raise InvalidArgument(f'invalid stack name "{stack}"', remedy=NAME_REMEDY)
+
+
+def _documents(files: Sequence[tuple[str, str]], interpolation: Interpolation | None) -> list[Table]:
+    documents = [parse_document(text, name) for name, text in files]
+    if interpolation is None:
+        return documents
+    interpolated = [_interpolated(each, interpolation) for each in documents]
+    interpolation.check_required()
+    return interpolated
+
+
+def _interpolated(document: Table, interpolation: Interpolation) -> Table:
+    """Only what is carried out is interpolated: extension fields may hold anything."""
+    entries: dict[str, Node] = {
+        key: node if key.startswith("x-") else interpolation.tree(node) for key, node in document.entries.items()
+    }
+    return Table(entries, document.keys, document.location)
+
+
+def _check_names(services: Section, stack: str) -> None:
+    keys_by_name: dict[str, str] = {}
+    for key, location in services.table.keys.items():
+        name = stack_service_name(stack, key)
+        if (other := keys_by_name.setdefault(name, key)) != key:
+            message = f"{services.name(key)} and {services.name(other)} would both be named {name}"
+            raise failure(location, message, "Rename one of them: a dot in a service's name becomes an underscore.")
+
+
+def _service(services: Section, name: str, context: StackContext, warnings: Warnings) -> ServiceSpec:
+    section = services.section(name)
+    spec = service_of(section, name, context, warnings)
+    spec = _with_stack_names(spec, context.stack, services.table.entries.keys(), section)
+    try:
+        raise_if_any(section.path, service_problems(spec))
+    except InvalidArgument as error:
+        raise failure(
+            _location_of_problems(section, spec) or services.table.keys[name], error.message, error.remedy
+        ) from error
+    return spec
+
+
+def _location_of_problems(service: Section, spec: ServiceSpec) -> FilePosition | None:
+    """Return the position of the first invalid companion, unless the service is invalid without its companions too."""
+    task = spec.task_template
+    if any(service_problems(replace(spec, task_template=replace(task, companions=())))):
+        return None
+    pairs = zip(companion_entries(service), task.companions, strict=True)
+    return next((entry.location for entry, companion in pairs if any(companion_problems(companion, task))), None)
+
+
+def _with_stack_names(spec: ServiceSpec, stack: str, names: Collection[str], section: Section) -> ServiceSpec:
+    placement = spec.task_template.placement
+    if not placement.affinities:
+        return spec
+    try:
+        affinities = tuple(with_stack_name(text, stack=stack, services=names) for text in placement.affinities)
+    except InvalidArgument as error:
+        raise failure(section.location, f"{section.path}: {error.message}", error.remedy) from error
+    template = replace(spec.task_template, placement=replace(placement, affinities=affinities))
+    return replace(spec, task_template=template)

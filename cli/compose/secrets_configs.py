@@ -1,0 +1,179 @@
+"""Parse `secrets:` and `configs:`: the top-level definitions, and a service's references to them.
+
+Pure: this only records the source of the content (a file, a variable or inline text); the caller reads files.
+"""
+
+import base64
+from collections.abc import Mapping
+from typing import Literal
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Table, failure
+from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.known_keys import PAYLOAD, PAYLOAD_USE
+from pyswarm.cli.compose.merge import latest_of
+from pyswarm.cli.compose.reader import Section, did_you_mean
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.spec import ConfigReference, FileTarget, SecretReference
+
+PayloadKind = Literal["secrets", "configs"]
+
+_SOURCES = ("file", "content", "content_base64", "environment")
+
+
+class StackData(Struct, frozen=True):
+    """A secret or config that the stack defines. Either `content` is set, or `file` names what to read."""
+
+    name: str
+    labels: Mapping[str, str]
+    place: FilePosition
+    file: str = ""
+    content: bytes | None = None
+    template_driver: str = ""
+
+
+class DeclaredPayloads(Struct, frozen=True):
+    """The stack's secrets or configs: their names in the cluster by their keys in the file, and those to create."""
+
+    names: Mapping[str, str]
+    to_create: tuple[StackData, ...]
+
+
+def declared_payloads(
+    top: Section, what: PayloadKind, *, stack: str, environment: Mapping[str, str], warnings: Warnings
+) -> DeclaredPayloads:
+    """Return the top-level definitions. Raises InvalidStackFile."""
+    section = top.section(what)
+    names, to_create = {}, []
+    for key in section.table.entries:
+        entry = section.section(key)
+        entry.check_keys(PAYLOAD, warnings)
+        external, external_name = _external(entry)
+        name = entry.text("name") or external_name or (key if external else f"{stack}_{key}")
+        names[key] = name
+        if external:
+            _ignore_sources(entry, warnings)
+        else:
+            data = _stack_data(entry, name, stack, environment)
+            to_create.append(replace(data, template_driver=entry.text("template_driver")))
+    return DeclaredPayloads(names, tuple(to_create))
+
+
+def _external(entry: Section) -> tuple[bool, str]:
+    """Return whether it is created elsewhere, and its name there; `external: {name: …}` is the older spelling."""
+    if isinstance(entry.get("external"), Table):
+        return True, entry.section("external").text("name")
+    return entry.flag("external"), ""
+
+
+def _ignore_sources(entry: Section, warnings: Warnings) -> None:
+    """A later file often makes a secret external that the first one reads from a file."""
+    for key in (*_SOURCES, "template_driver"):
+        if entry.get(key) is not None:
+            entry.ignore(key, "an external one keeps its stored content", warnings)
+
+
+def _stack_data(entry: Section, name: str, stack: str, environment: Mapping[str, str]) -> StackData:
+    labels = {**{label: value or "" for label, value, _ in entry.pairs("labels")}, STACK_LABEL: stack}
+    given = [key for key in _SOURCES if entry.get(key) is not None]
+    if len(given) != 1:
+        problem = "no file, content or environment" if not given else f"both {given[0]} and {given[1]}"
+        raise failure(entry.location, f"{entry.path} has {problem}", "Write file: PATH, or external: true.")
+    if given == ["file"]:
+        return StackData(name, labels, entry.location, file=entry.text("file"))
+    if given == ["content"]:
+        return StackData(name, labels, entry.location, content=entry.text("content").encode())
+    if given == ["content_base64"]:
+        return StackData(name, labels, entry.location, content=entry.parsed("content_base64", _decoded, b""))
+    variable = entry.text("environment")
+    if variable not in environment:
+        raise failure(entry.location, f"{entry.path}: variable {variable} is not set", "Set it, or use file: PATH.")
+    return StackData(name, labels, entry.location, content=environment[variable].encode())
+
+
+def _decoded(encoded: str) -> bytes:
+    """Decode base64, which may be wrapped into lines. The error does not quote it, since it may be a secret."""
+    try:
+        return base64.b64decode("".join(encoded.split()), validate=True)
+    except ValueError as error:
+        remedy = "Encode the content with `base64`, or write it as text under content."
+        raise InvalidArgument("it is not valid base64", remedy=remedy) from error
+
+
+def secrets_used(service: Section, declared: DeclaredPayloads, warnings: Warnings) -> tuple[SecretReference, ...]:
+    """Return the secrets a service uses. Raises InvalidStackFile."""
+    uses = _uses(service, "secrets", declared, warnings)
+    return tuple(SecretReference(secret_name=name, file=file) for name, file in uses)
+
+
+def configs_used(service: Section, declared: DeclaredPayloads, warnings: Warnings) -> tuple[ConfigReference, ...]:
+    """Return the configs a service uses. Raises InvalidStackFile."""
+    uses = _uses(service, "configs", declared, warnings)
+    return tuple(ConfigReference(config_name=name, file=file) for name, file in uses)
+
+
+def _uses(
+    service: Section, what: PayloadKind, declared: DeclaredPayloads, warnings: Warnings
+) -> tuple[tuple[str, FileTarget], ...]:
+    entries = [(node, _use(service, what, node, declared, warnings)) for node in service.items(what)]
+    # A later file's use of the same one replaces an earlier one's, whatever its target; so does another at its target.
+    return latest_of(entries, lambda use: (("source", use[0]), ("target", use[1].name)))
+
+
+def _use(
+    service: Section, what: PayloadKind, node: Node, declared: DeclaredPayloads, warnings: Warnings
+) -> tuple[str, FileTarget]:
+    if not isinstance(node, Table):
+        key = service.text_of(what, node)
+        # The file is called as in the stack file, not as in the cluster.
+        return declared_name(service.name(what), what, node, key, declared), FileTarget(name=key)
+    use = Section(node, service.name(what))
+    use.check_keys(PAYLOAD_USE, warnings)
+    key = use.text("source")
+    if not key:
+        raise failure(node.location, f"{use.path} has no source", f"Set source to one of the file's {what}.")
+    default = FileTarget()
+    target = FileTarget(
+        name=use.text("target") or key,
+        uid=use.text("uid") or default.uid,
+        gid=use.text("gid") or default.gid,
+        mode=mode_of(use, default.mode, is_text_octal=True),
+        in_place=use.choice("propagation", {"rolling": False, "in-place": True}, default.in_place),
+        signal=use.text("signal"),
+    )
+    return declared_name(service.name(what), what, node, key, declared), target
+
+
+def declared_name(path: str, what: PayloadKind, node: Node, key: str, declared: DeclaredPayloads) -> str:
+    """Return the name in the cluster of the entry `key`, which `node` at `path` refers to. Raises InvalidStackFile."""
+    if key not in declared.names:
+        raise failure(
+            node.location,
+            f'{path}: "{key}" is not defined in the top-level {what}',
+            did_you_mean(key, declared.names) if declared.names else f"Declare it under {what}: at the top level.",
+        )
+    return declared.names[key]
+
+
+def is_octal_text(mode: Node) -> bool:
+    """Whether a mode is a string of octal digits, as in `"440"`. Compose reads that of a secret or config as octal."""
+    return isinstance(mode, Scalar) and not mode.is_plain and mode.text != "" and not mode.text.strip("01234567")
+
+
+def mode_of(use: Section, default: int, *, is_text_octal: bool = False) -> int:
+    """Return a file mode. As in YAML 1.1 a leading 0 means octal; Docker's files are written so."""
+    node = use.get("mode")
+    if node is None:
+        return default
+    text = node.text.strip() if isinstance(node, Scalar) else ""
+    is_octal = text.startswith("0") or (is_text_octal and is_octal_text(node))
+    try:
+        mode = int(text.lower().removeprefix("0o"), 8) if is_octal else int(text)
+    except ValueError:
+        mode = -1
+    if not 0 <= mode <= 0o7777:
+        raise use.type_error("mode", node, "a file mode such as 0440")
+    return mode

@@ -1,0 +1,122 @@
+"""One entry of `services:` → a ServiceSpec."""
+
+from collections.abc import Collection, Mapping
+
+from msgspec.structs import replace
+
+from pyswarm.cli.compose.containers.companions import companions_of
+from pyswarm.cli.compose.containers.container import ContainerContext, container_of, labels_of
+from pyswarm.cli.compose.containers.host_settings import hosts_of, one_or_many, sysctls_of
+from pyswarm.cli.compose.containers.label_placeholders import with_labels_filled_in
+from pyswarm.cli.compose.dependencies import dependencies_of
+from pyswarm.cli.compose.deploy import Deployment, deployment_of
+from pyswarm.cli.compose.document import failure
+from pyswarm.cli.compose.endpoints import ports_of
+from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.known_keys import CREDENTIAL_SPEC, LOGGING, SERVICE
+from pyswarm.cli.compose.networks import texts_by_name
+from pyswarm.cli.compose.reader import Section
+from pyswarm.cli.compose.routes import routes_of
+from pyswarm.cli.compose.update_order import with_default_order
+from pyswarm.common.rules.windows import credential_spec_of, parse_isolation
+from pyswarm.common.specs.gpu_reservations import with_gpus_reserved
+from pyswarm.common.values.object_name import stack_service_name
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.networks import NetworkReference
+from pyswarm.proto.model.spec import ContainerSpec, EndpointSpec, LogDriver, ServiceSpec, TaskSpec
+
+
+class StackContext(ContainerContext, frozen=True):
+    """What a service's entry refers to: the names of all `services`, and the `networks` that each is on."""
+
+    services: Collection[str]
+    networks: Mapping[str, tuple[NetworkReference, ...]]
+
+
+def service_of(service: Section, name: str, context: StackContext, warnings: Warnings) -> ServiceSpec:
+    """Return the spec of the service that the file calls `name`. Raises InvalidStackFile."""
+    service.check_keys(SERVICE, warnings)
+    if not service.text("image"):
+        raise failure(
+            service.location, f"{service.path} has no image", "Write image: NAME[:TAG] of an image in a registry."
+        )
+    deployment = deployment_of(service, warnings)
+    main = _main_container(service, context, warnings)
+    companions = companions_of(service, main, context, warnings, has_one_task=_has_one_task(deployment))
+    labels = labels_of(service.section("deploy"), context.stack)
+    task = TaskSpec(
+        container_spec=main,
+        companions=companions,
+        # Without companions the name is not shown anywhere, and would only keep the tasks off older agents.
+        main_container=service.text("main_container") if companions else "",
+        fs_group="" if service.get("fs_group") is None else str(service.integer("fs_group")),
+        resources=deployment.resources,
+        restart_policy=deployment.restart_policy,
+        placement=deployment.placement,
+        log_driver=_log_driver(service, warnings),
+        networks=context.networks[name],
+    )
+    spec = ServiceSpec(
+        name=stack_service_name(context.stack, name),
+        labels=labels,
+        task_template=with_gpus_reserved(with_labels_filled_in(task, labels, service, warnings)),
+        mode=deployment.mode,
+        update_config=deployment.update_config,
+        rollback_config=deployment.rollback_config,
+        move_config=deployment.move_config,
+        schedule=deployment.schedule,
+        volume_policy=deployment.volume_policy,
+        autoscale=deployment.autoscale,
+        stable_slots=deployment.stable_slots,
+        depends_on=dependencies_of(service, stack=context.stack, services=context.services, warnings=warnings),
+        endpoint_spec=EndpointSpec(
+            mode=deployment.endpoint_mode,
+            ports=ports_of(service, warnings),
+            routes=routes_of(service, context.secrets, warnings),
+        ),
+    )
+    deploy = service.section("deploy")
+    update, rollback = (deploy.section(key).get("order") is None for key in ("update_config", "rollback_config"))
+    return with_default_order(spec, for_update=update, for_rollback=rollback)
+
+
+def _main_container(service: Section, context: StackContext, warnings: Warnings) -> ContainerSpec:
+    """Return the service's container, with the settings that apply to the whole task."""
+    return replace(
+        container_of(service, service.section("deploy").section("resources"), context, warnings),
+        hostname=service.text("hostname"),
+        stop_grace_period_seconds=service.duration("stop_grace_period", ContainerSpec().stop_grace_period_seconds),
+        drain_delay_seconds=service.duration("drain_delay"),
+        dns_servers=one_or_many(service, "dns"),
+        dns_search=one_or_many(service, "dns_search"),
+        dns_options=one_or_many(service, "dns_opt"),
+        extra_hosts=hosts_of(service),
+        sysctls=sysctls_of(service),
+        isolation=parse_isolation(service.text("isolation")),
+        credential_spec=_credential_spec(service.section("credential_spec"), warnings),
+    )
+
+
+def _credential_spec(section: Section, warnings: Warnings) -> str:
+    section.check_keys(CREDENTIAL_SPEC, warnings)
+    file, registry = section.text("file"), section.text("registry")
+    try:
+        return credential_spec_of(file=file, registry=registry)
+    except InvalidArgument as error:
+        raise failure(section.location, f"{section.path}: {error.message}", error.remedy) from error
+
+
+def _has_one_task(deployment: Deployment) -> bool:
+    mode = deployment.mode
+    if mode.replicated_job is not None:
+        return mode.replicated_job.total_completions <= 1
+    if deployment.autoscale is not None:
+        return deployment.autoscale.max_replicas <= 1
+    return mode.replicated is not None and mode.replicated.replicas <= 1
+
+
+def _log_driver(service: Section, warnings: Warnings) -> LogDriver:
+    """Parse `logging:`. Spec validation checks the driver and its options. Raises InvalidStackFile."""
+    section = service.section("logging")
+    section.check_keys(LOGGING, warnings)
+    return LogDriver(name=section.text("driver"), options=texts_by_name(section, "options"))

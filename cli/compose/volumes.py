@@ -1,0 +1,76 @@
+"""Parse the top-level `volumes:`: each volume's name on the nodes, and its spec.
+
+Without options, a volume is a local directory on each node that runs a task using it, so tasks on two nodes have
+separate copies.
+"""
+
+from collections.abc import Mapping
+
+from pyswarm.cli.compose.document import Table, failure
+from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.known_keys import VOLUME
+from pyswarm.cli.compose.reader import Section
+from pyswarm.common.specs.cluster_volumes import CLUSTER, EXISTING_VOLUME, cluster_option_problems
+from pyswarm.common.specs.volume_options import LOCAL, volume_problems
+from pyswarm.common.template.placeholders import has_placeholder
+from pyswarm.common.validation.problems import raise_if_any
+from pyswarm.common.values.volume_name import check_volume_name
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.spec import VolumeSpec
+
+EXCLUSIVE_KEY = "x-exclusive"
+"""Makes a mount, or all writable mounts of a volume, exclusive. Docker ignores keys that begin with `x-`."""
+
+DeclaredVolume = tuple[str, VolumeSpec | None, bool]
+"""The name on the nodes, what is asked of the volume there, and whether it is exclusive."""
+
+Volumes = Mapping[str, DeclaredVolume]
+"""By the keys in the file."""
+
+
+def volumes_of(top: Section, *, stack: str, warnings: Warnings) -> Volumes:
+    """Return the top-level volume definitions. Raises InvalidStackFile."""
+    section = top.section("volumes")
+    return {key: _volume(section, key, stack, warnings) for key in section.table.entries}
+
+
+def _volume(section: Section, key: str, stack: str, warnings: Warnings) -> DeclaredVolume:
+    entry = section.section(key)
+    entry.check_keys(VOLUME, warnings)
+    is_external = isinstance(entry.get("external"), Table) or entry.flag("external")
+    name = entry.text("name") or (key if is_external else f"{stack}_{key}")
+    if isinstance(entry.get("external"), Table):
+        name = entry.section("external").text("name") or name
+    if not has_placeholder(name):  # otherwise it is validated with the service
+        try:
+            check_volume_name(name)
+        except InvalidArgument as error:
+            raise failure(section.table.keys[key], f"{entry.path}: {error.message}", error.remedy) from error
+    if is_external:
+        _check_external(entry, warnings)
+        return name, EXISTING_VOLUME if entry.text("driver") == CLUSTER else None, entry.flag(EXCLUSIVE_KEY)
+    spec = _spec(entry)
+    return name, None if spec == VolumeSpec() else spec, entry.flag(EXCLUSIVE_KEY)
+
+
+def _check_external(entry: Section, warnings: Warnings) -> None:
+    """An external volume was created by hand, so the file cannot define its options."""
+    keys = entry.table.keys
+    if entry.get("driver_opts") is not None:
+        remedy = "Remove it, or remove external so that the nodes create the volume."
+        raise failure(keys["driver_opts"], f"{entry.name('driver_opts')} contradicts external", remedy)
+    if entry.get("labels") is not None:
+        entry.ignore("labels", "an external volume keeps its own labels", warnings)
+
+
+def _spec(entry: Section) -> VolumeSpec:
+    """Return what a volume is asked to be. Raises InvalidStackFile."""
+    options, labels = ({name: text or "" for name, text, _ in entry.pairs(key)} for key in ("driver_opts", "labels"))
+    driver = entry.text("driver")
+    try:
+        problems = cluster_option_problems(options) if driver == CLUSTER else volume_problems(driver, options)
+        raise_if_any(entry.path, problems)
+    except InvalidArgument as error:
+        location = next(entry.table.keys[key] for key in ("driver_opts", "driver") if key in entry.table.keys)
+        raise failure(location, error.message, error.remedy) from error
+    return VolumeSpec("" if driver == LOCAL else driver, options, labels)

@@ -1,0 +1,29 @@
+"""All field tables, in the order of docs/reference/kubernetes.md, which is generated from them."""
+
+from collections.abc import Mapping
+
+from pyswarm.cli.kubernetes import kinds, selectors
+from pyswarm.cli.kubernetes.fields import Fields
+from pyswarm.cli.kubernetes.network import ingress, policies, services
+from pyswarm.cli.kubernetes.pod import POD_TABLES
+from pyswarm.cli.kubernetes.storage import claims
+from pyswarm.cli.kubernetes.workloads import api_access, autoscalers, rollout, tables
+
+
+def _tables_of(*modules: object) -> tuple[Fields, ...]:
+    return tuple(value for module in modules for value in vars(module).values() if _is_own(value))
+
+
+def _is_own(value: object) -> bool:
+    """Whether a module's variable is a table, and not one of the general ones that it imports."""
+    return isinstance(value, Fields) and value is not kinds.METADATA and value is not kinds.OBJECT
+
+
+TABLES: Mapping[str, tuple[Fields, ...]] = {
+    "All objects": (kinds.METADATA, *_tables_of(selectors)),
+    "Workloads": _tables_of(tables),
+    "Pods": POD_TABLES,
+    "Services, Ingresses and network policies": _tables_of(services, ingress, policies),
+    "ConfigMaps, Secrets and claims": (kinds.CONFIG_MAP, kinds.SECRET, *_tables_of(claims)),
+    "Autoscalers, disruption budgets and role bindings": _tables_of(autoscalers, rollout, api_access),
+}

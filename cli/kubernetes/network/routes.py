@@ -1,0 +1,160 @@
+"""Combine the Ingresses of a stack into the routes of its services.
+
+As in ingress-nginx, Ingresses that share a host are merged: a TLS entry of one applies to the paths of all, and the
+first rule for a path wins.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from pyswarm.cli.compose.document import Table
+from pyswarm.cli.kubernetes.network.ingress import Ingress, IngressPath
+from pyswarm.cli.kubernetes.network.services import ServicePort
+from pyswarm.cli.kubernetes.nodes import Value, table
+from pyswarm.cli.kubernetes.reader import Reader
+from pyswarm.cli.kubernetes.storage.payloads import TLS_KEYS, Payloads
+from pyswarm.cli.kubernetes.workloads.workload import Workload
+from pyswarm.common.validation.routes import needs_own_certificate
+from pyswarm.common.values.routes import ANY_HOST
+
+_TlsEntries = Mapping[str, tuple[Ingress, Reader]]
+
+
+def direct_ports(ingresses: Sequence[Ingress]) -> list[tuple[Reader, ServicePort]]:
+    """Return the one backend of each Ingress if none of them needs the proxy, so that port 80 can be published."""
+    ports = []
+    for ingress in ingresses:
+        paths = (*ingress.paths, ingress.default) if ingress.default else ingress.paths
+        port = next((each.port for each in paths if not each.path), None)
+        if port is None or ingress.hosts or ingress.tls or any(each.port is not port for each in paths):
+            return []
+        ports.append((ingress.root, port))
+    return ports
+
+
+def ingress_routes(
+    ingresses: Sequence[Ingress], workloads: Mapping[str, Workload], payloads: Payloads
+) -> dict[str, list[Table]]:
+    """Return entries of `ports` by service, and declare the secrets of their certificates."""
+    tls = _tls_entries(ingresses)
+    routes: dict[str, list[Table]] = defaultdict(list)
+    for path in _merged_paths(ingresses):
+        if (backend := _backend(path, workloads)) is None:
+            continue
+        service, target = backend
+        entry = tls.get(path.host) or tls.get(_wildcard_for(path.host))
+        certificate = _certificate(*entry, payloads) if entry else None
+        if entry and not certificate and needs_own_certificate(path.host):
+            path.source.warn("", f"is not routed: {path.host} needs a TLS Secret in the input, without cert-manager")
+            continue
+        keys: dict[str, Value] = {
+            "host": path.host or ANY_HOST,
+            "path": path.path or None,
+            "exact_path": path.is_exact or None,
+            "target": target,
+            "protocol": "https" if entry else "http",
+            "certificate": certificate,
+        }
+        routes[service].append(table(keys, path.source.location))
+    return routes
+
+
+def _tls_entries(ingresses: Sequence[Ingress]) -> _TlsEntries:
+    """Return the TLS entry for each host or wildcard. One that names a Secret goes before one that does not."""
+    candidates = []
+    for ingress in ingresses:
+        candidates += [(host, ingress, entry) for host, entry in ingress.tls.items() if host]
+        if "" in ingress.tls:
+            unlisted = (host for host in ingress.hosts if ingress.tls.keys().isdisjoint((host, _wildcard_for(host))))
+            candidates += [(host, ingress, ingress.tls[""]) for host in unlisted]
+    entries: dict[str, tuple[Ingress, Reader]] = {}
+    for host, ingress, entry in sorted(candidates, key=lambda each: not each[2].has("secretName")):
+        _, first = entries.setdefault(host, (ingress, entry))
+        if entry.text("secretName") not in ("", first.text("secretName")):
+            entry.ignore("secretName", f"{host} has its certificate from {first.subject}")
+    return entries
+
+
+def _wildcard_for(host: str) -> str:
+    return f"*.{host.partition('.')[2]}"
+
+
+def _merged_paths(ingresses: Sequence[Ingress]) -> list[IngressPath]:
+    """Return one entry for each host and path. Default backends get only what no rule has."""
+    rules = _first_of_each([path for ingress in ingresses for path in _rule_paths(ingress)])
+    complete_hosts = {path.host for path in rules if not path.path}
+    defaults = [path for ingress in ingresses for path in _default_paths(ingress) if path.host not in complete_hosts]
+    paths = rules + _first_of_each(defaults)
+    routed = {host for path in paths for host in (path.host, _wildcard_for(path.host))}
+    for ingress in ingresses:
+        for host, entry in ingress.tls.items():
+            if host and host not in routed:
+                entry.warn("hosts", f"has {host}, for which there is no rule")
+    return paths
+
+
+def _first_of_each(paths: Sequence[IngressPath]) -> list[IngressPath]:
+    by_key: dict[tuple[str, str, bool], IngressPath] = {}
+    for path in paths:
+        first = by_key.setdefault((path.host, path.path, path.is_exact), path)
+        if first.port is not path.port:
+            path.source.ignore("", f"{first.source.subject} already routes {path.host or ANY_HOST}{path.path}")
+    return list(by_key.values())
+
+
+def _rule_paths(ingress: Ingress) -> Iterator[IngressPath]:
+    other_hosts = _other_hosts(ingress)
+    for path in ingress.paths:
+        yield from (path,) if path.host else _for_hosts(path, other_hosts)
+
+
+def _default_paths(ingress: Ingress) -> list[IngressPath]:
+    return _for_hosts(ingress.default, (*ingress.hosts, *_other_hosts(ingress))) if ingress.default else []
+
+
+def _other_hosts(ingress: Ingress) -> list[str]:
+    """Return what stands for all hosts without a rule. What was meant for TLS is not opened over plain HTTP."""
+    if not ingress.tls:
+        return [""]
+    named = set(ingress.hosts)
+    return [host for host in ingress.tls if host and host not in named]
+
+
+def _for_hosts(path: IngressPath, hosts: Sequence[str]) -> list[IngressPath]:
+    if not hosts:
+        path.source.warn("", "is not routed: HTTPS needs a host name; add one to a rule or to tls.hosts")
+    elif "" not in hosts:
+        path.source.warn("", "applies only to hosts that the Ingress names: HTTPS needs a host name")
+    return [replace(path, host=host) for host in hosts]
+
+
+def _backend(path: IngressPath, workloads: Mapping[str, Workload]) -> tuple[str, int] | None:
+    """Return the service and its target port."""
+    if path.port is None:
+        path.source.warn("", "is not routed: its backend is not a port of a Service in the input")
+        return None
+    targets = [(key, port) for key, port in path.port.targets.items() if not workloads[key].is_job]
+    if not targets:
+        path.source.warn("", "is not routed: its Service leads to no workload, or only to jobs or the host network")
+        return None
+    if len(targets) > 1:
+        path.source.warn("", f"is routed only to the service {targets[0][0]}: a route has one service")
+    if path.port.name == "https" or path.port.source.text("appProtocol").lower() in ("https", "grpc"):
+        path.source.warn("", "leads to a port for HTTPS or gRPC, but the proxy sends plain HTTP/1.1")
+    return targets[0]
+
+
+def _certificate(ingress: Ingress, entry: Reader, payloads: Payloads) -> str | None:
+    """Return the key of the stack's secret, or None for an automatic certificate."""
+    if ingress.asks_cert_manager or not entry.has("secretName"):
+        return None
+    secret = payloads.find("Secret", entry, "secretName", optional=True)
+    if secret is None or not any(secret.data.values()):
+        entry.warn("secretName", "names a Secret that is empty or not in the input, so the certificate is automatic")
+        return None
+    if missing := [key for key in TLS_KEYS if not secret.data.get(key)]:
+        remedy = "Add it, or leave the Secret out for an automatic certificate."
+        entry.error("secretName", f"refers to Secret/{secret.name}, which has no {missing[0]}", remedy)
+        return None
+    return payloads.declare_certificate(secret).source

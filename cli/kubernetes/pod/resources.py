@@ -1,0 +1,108 @@
+"""Translate the `resources` of a pod's containers into limits, reservations and GPUs."""
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from fractions import Fraction
+
+from pyswarm.cli.kubernetes.fields import Fields
+from pyswarm.cli.kubernetes.nodes import Value
+from pyswarm.cli.kubernetes.reader import Reader, suggestion
+from pyswarm.common.validation.resources import MIN_MEMORY_BYTES
+from pyswarm.common.values.units import NANO_CPUS_PER_CPU, format_bytes, format_nano_cpus
+from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES
+
+GPU = "nvidia.com/gpu"
+_STORAGE = "ephemeral-storage"
+_KNOWN = ("cpu", "memory", _STORAGE, GPU)
+_CPUS_MAX = 1_000_000
+
+REQUIREMENTS = Fields(
+    "ResourceRequirements",
+    supported={
+        "limits": f"`limits` for `cpu` and `memory`, and `gpus` for `{GPU}`; `{_STORAGE}` is ignored with a warning, "
+        "and other resources are refused",
+        "requests": "`reservations`; a limit without a request is also the request",
+    },
+    refused={"claims": f"Request GPUs with limits: {{{GPU}: 1}}."},
+)
+TABLES = (REQUIREMENTS,)
+
+
+@dataclass(frozen=True)
+class ContainerResources:
+    """Amounts by resource name, in CPUs, bytes or devices."""
+
+    limits: Mapping[str, Fraction]
+    requests: Mapping[str, Fraction]
+
+    @property
+    def gpus(self) -> int:
+        return math.ceil(self.requests.get(GPU, 0))
+
+    def keys(self) -> Value:
+        """Return the value of `deploy.resources`."""
+        return {
+            "limits": _amounts(self.limits, least_bytes=MEMORY_LIMIT_MIN_BYTES),
+            "reservations": _amounts(self.requests, least_bytes=MIN_MEMORY_BYTES),
+        }
+
+
+def read_resources(spec: Reader, containers: Sequence[Reader]) -> dict[str, ContainerResources]:
+    """Return the resources by container name. The pod's own are the defaults of its only container."""
+    pod = spec.child("resources", REQUIREMENTS)
+    if pod and len(containers) > 1:
+        spec.ignore("resources", "containers cannot share a limit; set resources for each container")
+    defaults = [pod] if pod and len(containers) == 1 else []
+    return {each.text("name"): _read([*defaults, each.child("resources", REQUIREMENTS)]) for each in containers}
+
+
+def size_text(size_bytes: int) -> str:
+    """Return an exact size as stack files write it."""
+    for suffix, unit in (("g", 1024**3), ("m", 1024**2), ("k", 1024)):
+        if size_bytes % unit == 0:
+            return f"{size_bytes // unit}{suffix}"
+    return str(size_bytes)
+
+
+def _read(levels: Sequence[Reader]) -> ContainerResources:
+    limits: dict[str, Fraction] = {}
+    requests: dict[str, Fraction] = {}
+    for requirements in levels:
+        limits |= _resource_list(requirements.child("limits"))
+        requests |= _resource_list(requirements.child("requests"))
+    own = levels[-1]
+    for name, amount in requests.items():
+        if name in limits and amount > limits[name]:
+            own.child("requests").error(name, "is more than its limit", "Lower the request, or raise the limit.")
+    if 0 < limits.get("memory", 0) < MEMORY_LIMIT_MIN_BYTES:
+        own.child("limits").warn("memory", f"is raised to the smallest limit, {format_bytes(MEMORY_LIMIT_MIN_BYTES)}")
+    return ContainerResources(limits, limits | requests)
+
+
+def _resource_list(resources: Reader) -> dict[str, Fraction]:
+    amounts = {}
+    for name in resources.table.entries:
+        amount = resources.quantity(name)
+        if amount is None:
+            continue
+        if name == "cpu" and amount > _CPUS_MAX:
+            resources.type_error(name, "a number of CPUs, such as 2 or 500m")
+        elif name in _KNOWN:
+            amounts[name] = amount
+        elif amount:
+            is_extended = "/" in name or name.startswith("hugepages-")
+            remedy = f"Remove it: only cpu, memory and {GPU} can be requested." if is_extended else ""
+            resources.error(name, "is not a supported resource", remedy or suggestion(name, _KNOWN))
+    if amounts.get(_STORAGE):
+        resources.ignore(_STORAGE, "disk space is neither reserved nor limited")
+    return amounts
+
+
+def _amounts(amounts: Mapping[str, Fraction], *, least_bytes: int) -> Value:
+    """Like Kubernetes, round up to a thousandth of a CPU and to a byte. Zero means none."""
+    millis, size_bytes = math.ceil(amounts.get("cpu", 0) * 1000), math.ceil(amounts.get("memory", 0))
+    return {
+        "cpus": format_nano_cpus(millis * NANO_CPUS_PER_CPU // 1000) if millis else None,
+        "memory": size_text(max(size_bytes, least_bytes)) if size_bytes else None,
+    }

@@ -1,0 +1,94 @@
+"""The `deploy` keys of Jobs, CronJobs and Pods that run to completion, and the order of Helm's install hooks."""
+
+from collections.abc import Mapping
+from itertools import pairwise
+
+from pyswarm.cli.kubernetes.nodes import Value, seconds, table
+from pyswarm.cli.kubernetes.reader import Reader, parse_integer
+from pyswarm.cli.kubernetes.workloads.rollout import starts_in_order
+from pyswarm.cli.kubernetes.workloads.workload import Workload
+from pyswarm.common.values.cron import check_schedule
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.spec import CronSchedule
+
+_BACKOFF_LIMIT = 6
+_MISSED_RUN_WINDOW_SECONDS = 24 * 3600
+"""Kubernetes has no deadline by default."""
+_WEIGHT_ANNOTATION = "helm.sh/hook-weight"
+
+
+def job_keys(workload: Workload) -> dict[str, Value]:
+    if workload.kind == "Pod":
+        condition = "none" if workload.restart_policy == "Never" else "on-failure"
+        return {"mode": "replicated-job", "restart_policy": {"condition": condition}}
+    job = workload.job_spec
+    concurrent, retries = job.integer("parallelism", 1), job.integer("backoffLimit", _BACKOFF_LIMIT)
+    if concurrent > 1 and not job.has("completions"):
+        job.warn("parallelism", "without completions: the job is complete only when each of its tasks has succeeded")
+    return {
+        "mode": "replicated-job",
+        "replicas": workload.replicas,
+        "max_concurrent": concurrent if concurrent < workload.replicas else None,
+        # For a restart policy, 0 attempts means no limit.
+        "restart_policy": {"condition": "on-failure", "max_attempts": retries} if retries else {"condition": "none"},
+        "schedule": _schedule(workload.spec) if workload.kind == "CronJob" else None,
+    }
+
+
+def _schedule(spec: Reader) -> Value:
+    expression, zone = spec.required_text("schedule").strip(), spec.text("timeZone")
+    if expression.startswith(("CRON_TZ=", "TZ=")):
+        zone, _, expression = expression.partition("=")[2].partition(" ")
+    expression = expression.strip().replace("?", "*")
+    if expression:
+        try:
+            check_schedule(CronSchedule(expression))
+        except InvalidArgument as error:
+            spec.invalid("schedule", error)
+    schedule: dict[str, Value] = {
+        "cron": expression,
+        "time_zone": zone or None,
+        "concurrency": spec.choice("concurrencyPolicy", ("Allow", "Forbid", "Replace"), "Allow").lower(),
+        "missed_run_window": seconds(spec.integer("startingDeadlineSeconds", _MISSED_RUN_WINDOW_SECONDS)),
+        "keep_completed": spec.optional_integer("successfulJobsHistoryLimit"),
+        "keep_failed": spec.optional_integer("failedJobsHistoryLimit"),
+        "suspend": spec.flag("suspend") or None,
+    }
+    return table(schedule, spec.position("schedule"))
+
+
+def hook_dependencies(workloads: Mapping[str, Workload]) -> dict[str, dict[str, Value]]:
+    """Return `depends_on` by service, for the order in which `helm install` works.
+
+    Helm runs the pre-install hooks one by one, creates the other objects, and runs the post-install hooks one by one.
+    It waits for a hook's Job to complete, but not for a workload to be ready.
+    """
+    hooks = sorted((each for each in workloads.values() if each.manifest.hooks and _runs_once(each)), key=_hook_order)
+    before = [hook.service for hook in hooks if "pre-install" in hook.manifest.hooks]
+    after = [hook.service for hook in hooks if "pre-install" not in hook.manifest.hooks]
+    ordinary = [each for each in workloads.values() if not each.manifest.hooks]
+    completed: Value = {"condition": "service_completed_successfully"}
+    dependencies = {later: {earlier: completed} for earlier, later in pairwise((*before, *after))}
+    if before:
+        dependencies.update({each.service: {before[-1]: completed} for each in ordinary})
+    if after:
+        started: Value = {"condition": "service_started", "required": False}
+        awaited = {each.service: started for each in ordinary if _starts_by_itself(each)}
+        dependencies[after[0]] = {**dependencies.get(after[0], {}), **awaited}
+    return dependencies
+
+
+def _runs_once(workload: Workload) -> bool:
+    return workload.is_job and workload.kind != "CronJob"
+
+
+def _hook_order(workload: Workload) -> tuple[int, str]:
+    weight = workload.manifest.annotations.get(_WEIGHT_ANNOTATION, "").strip()
+    # Helm reads the weight as a decimal number, and takes anything else for 0.
+    sign, digits = (-1, weight[1:]) if weight.startswith("-") else (1, weight)
+    return sign * (parse_integer(digits.lstrip("0")) or 0), workload.manifest.name
+
+
+def _starts_by_itself(workload: Workload) -> bool:
+    """Whether all its tasks start even if none gets ready until a post-install hook has run."""
+    return workload.is_replicated and (workload.replicas == 1 or not starts_in_order(workload))

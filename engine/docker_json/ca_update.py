@@ -1,0 +1,54 @@
+"""What the `CAConfig` of `POST /swarm/update` asks of the root CA (pure). The manager validates the CA."""
+
+from collections.abc import Callable
+
+from msgspec import Struct
+
+from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.engine.docker_json.swarm_json import EXTERNAL_CA_PATHS, FORCE_ROTATE
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.objects import Cluster, ExternalCA, RootCA
+from pyswarm.proto.model.spec import ClusterSpec
+
+ReadServers = Callable[[RecordingObject, RootCA], tuple[ExternalCA, ...]]
+"""Returns the `ExternalCAs` of a `CAConfig`, with the files that their options name."""
+
+
+class CAUpdate(Struct, frozen=True):
+    """Without a certificate, the managers generate a CA."""
+
+    certificate_pem: str = ""
+    key_pem: str = ""
+    external_cas: tuple[ExternalCA, ...] = ()
+
+
+def read_ca_update(
+    body: RecordingObject, cluster: Cluster, spec: ClusterSpec, read_servers: ReadServers
+) -> CAUpdate | None:
+    """Return None if the CA stays as it is. `spec` is what `read_cluster` made of `body`. Raises InvalidArgument.
+
+    Clients send back the `ExternalCAs` that they have read, also with a new key or `ForceRotate`.
+    """
+    config, root_ca = body.inner("CAConfig"), cluster.root_ca
+    certificate_pem, key_pem = config.text("SigningCACert"), config.text("SigningCAKey")
+    if key_pem:
+        return CAUpdate(certificate_pem, key_pem)
+    if certificate_pem:
+        return CAUpdate(certificate_pem, external_cas=read_servers(config, root_ca))
+    is_forced = spec.without_effect.get(FORCE_ROTATE) != cluster.spec.without_effect.get(FORCE_ROTATE)
+    if not _changes_external_cas(config, root_ca, spec):
+        return CAUpdate() if is_forced else None
+    if is_forced:
+        raise InvalidArgument(
+            "CAConfig.ForceRotate generates a CA, for which the new CAConfig.ExternalCAs cannot sign",
+            remedy="Send their root certificate as SigningCACert (`--ca-cert`), or leave them out.",
+        )
+    return CAUpdate(root_ca.certificate_pem, external_cas=read_servers(config, root_ca))
+
+
+def _changes_external_cas(config: RecordingObject, root_ca: RootCA, spec: ClusterSpec) -> bool:
+    if any(path in spec.without_effect for path in EXTERNAL_CA_PATHS):
+        return False  # these are the ones that an earlier release stored, but never used
+    servers = [each for each in (*config.each("ExternalCAs"), config.inner("ExternalCA")) if each]
+    is_same = [each.text("URL") for each in servers] == [each.url for each in root_ca.external_cas]
+    return bool(servers) and (not is_same or any(each.text_map("Options") for each in servers))

@@ -1,0 +1,174 @@
+"""Merge a service update from the Docker API into the stored spec.
+
+A client sends a whole spec, but cannot express everything that pyswarm's spec can. So only the fields that differ from
+what the client was shown are applied. The rest stays exactly as stored, and a mere difference in notation replaces no
+task.
+"""
+
+from collections.abc import Callable, Mapping
+from itertools import filterfalse
+from typing import Any, Final, TypeVar
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.specs.autoscale import manual_scaling_error
+from pyswarm.common.specs.gpu_reservations import task_problems, with_gpus_reserved
+from pyswarm.engine.docker_json.docker_form import at, docker_spec, is_hidden, without
+from pyswarm.engine.docker_json.read_service import read_service
+from pyswarm.proto.model.confinement import Confinement, Tuning
+from pyswarm.proto.model.networks import NetworkReference
+from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, without_unused_headers
+
+S = TypeVar("S", bound=Struct)
+
+_CONTAINER: Final = "TaskTemplate.ContainerSpec"
+_KNOWN_SINCE: Final[Mapping[tuple[int, int], tuple[str, ...]]] = {
+    (1, 40): (
+        f"{_CONTAINER}.Sysctls",
+        f"{_CONTAINER}.Mounts.BindOptions.NonRecursive",
+        "TaskTemplate.Placement.MaxReplicas",
+    ),
+    (1, 41): (
+        *(f"{_CONTAINER}.{name}" for name in ("CapabilityAdd", "CapabilityDrop", "Ulimits")),
+        "TaskTemplate.Resources.Limits.Pids",
+    ),
+    (1, 42): (f"{_CONTAINER}.Mounts.BindOptions.CreateMountpoint",),
+    (1, 44): (
+        f"{_CONTAINER}.Healthcheck.StartInterval",
+        *(f"{_CONTAINER}.Privileges.{name}" for name in ("Seccomp", "AppArmor")),
+        f"{_CONTAINER}.Mounts.BindOptions.ReadOnlyNonRecursive",
+    ),
+    (1, 45): (f"{_CONTAINER}.Mounts.VolumeOptions.Subpath",),
+    (1, 46): (f"{_CONTAINER}.OomScoreAdj", f"{_CONTAINER}.Mounts.TmpfsOptions.Options"),
+    (1, 52): ("TaskTemplate.Resources.SwapBytes", "TaskTemplate.Resources.MemorySwappiness"),
+}
+"""Clients of an older API version drop these fields unintentionally."""
+
+_NEWEST_VERSION_OF: Final = {"Docker-Client/25": (1, 44), "Docker-Client/26": (1, 45)}
+"""By the User-Agent up to its first dot. Debian 13 has Docker 26."""
+
+_ELEMENT_KEYS: Final[Mapping[str, Callable[[Any], str]]] = {
+    "mounts": lambda mount: mount.target,
+    "secrets": lambda reference: reference.path,
+    "configs": lambda reference: reference.path,
+}
+"""Lists whose elements have pyswarm-only fields, with the key that identifies an element."""
+
+_UNORDERED: Final = frozenset({"ports", "ulimits", "extra_hosts", "constraints", "platforms", "aliases"})
+"""Clients sort these as they like."""
+
+_OPTIONAL: Final[Mapping[str, Struct]] = {"confinement": Confinement(), "tuning": Tuning()}
+
+
+def merge_service_update(
+    stored: ServiceSpec, request: RecordingObject, *, version: tuple[int, int], user_agent: str = ""
+) -> ServiceSpec:
+    """Return `stored` with the changes of a client of this API version. Raises InvalidArgument like `read_service`."""
+    known = _version_known_to_client(version, user_agent)
+    unknown = tuple(path for since, paths in _KNOWN_SINCE.items() if known < since for path in paths)
+    shown = read_service(RecordingObject(without(docker_spec(stored), unknown)))
+    sent = read_service(request)
+    template = sent.task_template
+    # Clients learn the platforms when they ask the registry, which they need not do for an image that stays.
+    if template.container_spec.image == shown.task_template.container_spec.image and not template.placement.platforms:
+        placement = replace(template.placement, platforms=shown.task_template.placement.platforms)
+        template = replace(template, placement=placement)
+    spec = _merged(stored, shown, replace(sent, name=sent.name or stored.name, task_template=template))
+    # The GPU count per task is a pyswarm-only field, and needs its reservation.
+    if any(task_problems(spec.task_template)):
+        spec = replace(spec, task_template=with_gpus_reserved(spec.task_template))
+    container = _consistent(spec.task_template.container_spec, stored.task_template.container_spec)
+    if at(request.recorded, f"{_CONTAINER}.Privileges.NoNewPrivileges"):
+        container = replace(container, new_privileges=False)
+    return replace(spec, task_template=replace(spec.task_template, container_spec=container))
+
+
+def without_manual_scaling(stored: ServiceSpec, merged: ServiceSpec, *, current: int) -> tuple[ServiceSpec, list[str]]:
+    """Return an autoscaled service's merged spec with its stored replica count, and warnings for the client.
+
+    Every update carries a count: the `current` one, one that is outdated by now, or a stack file's initial one. Raises
+    FailedPrecondition only for `docker service scale`, which changes nothing else.
+    """
+    if stored.autoscale is None or (sent := merged.mode.replicated) is None:
+        return merged, []
+    spec = replace(merged, mode=stored.mode)
+    if sent.replicas == current:
+        return spec, []
+    if spec == stored and merged.mode != stored.mode:
+        raise manual_scaling_error(stored)
+    return spec, [f"the replica count {sent.replicas} is ignored: {stored.name} is autoscaled, and has {current} now"]
+
+
+def _version_known_to_client(requested: tuple[int, int], user_agent: str) -> tuple[int, int]:
+    """A newer client requests 1.44, the newest version that we offer, and still sends the fields of later ones."""
+    if requested < (1, 44):
+        return requested
+    return _NEWEST_VERSION_OF.get(user_agent.partition(".")[0], max(requested, (1, 46)))
+
+
+def _consistent(merged: ContainerSpec, stored: ContainerSpec) -> ContainerSpec:
+    """Adapt the result to the pyswarm-only fields that depend on what the client changed."""
+    env = merged.env
+    if merged.expand_variables and env != stored.env:
+        # A variable sees only those before it, and Docker's CLI sorts them.
+        positions = {name: position for position, name in enumerate(_variables(stored.env))}
+        env = tuple(sorted(env, key=lambda each: positions.get(each.partition("=")[0], len(positions))))
+    mounts = tuple(replace(each, create_subpath=each.create_subpath and bool(each.subpath)) for each in merged.mounts)
+    return replace(merged, env=env, mounts=mounts, healthcheck=without_unused_headers(merged.healthcheck))
+
+
+def _merged(stored: S, shown: S, sent: S) -> S:
+    names = (name for name in stored.__struct_fields__ if getattr(shown, name) != getattr(sent, name))
+    changes = {name: _merged_field(name, *(getattr(each, name) for each in (stored, shown, sent))) for name in names}
+    return replace(stored, **changes)
+
+
+def _merged_field(name: str, stored: Any, shown: Any, sent: Any) -> Any:
+    """Return the new value of a field that was sent differently than it was shown."""
+    if (empty := _OPTIONAL.get(name)) is not None:
+        merged = _merged(stored or empty, shown or empty, sent or empty)
+        return None if merged == empty else merged
+    if all(isinstance(each, Struct) for each in (stored, shown, sent)):
+        return _merged(stored, shown, sent)
+    if name in _ELEMENT_KEYS:
+        pairs = zip(filterfalse(is_hidden, stored), shown, strict=True)
+        known = {_ELEMENT_KEYS[name](was): (stored_item, was) for stored_item, was in pairs}
+        sent = tuple(_merged(*pair, each) if (pair := known.get(_ELEMENT_KEYS[name](each))) else each for each in sent)
+        sent += tuple(filter(is_hidden, stored))
+        return stored if _in_any_order(sent) == _in_any_order(stored) else sent
+    if name == "networks":
+        return _networks(stored, sent)
+    if name == "env":
+        return stored if _variables(sent) == _variables(shown) else sent
+    if name.startswith("capability_"):
+        shown, plain = ([each.upper().removeprefix("CAP_") for each in names] for names in (shown, sent))
+        return stored if set(shown) == set(plain) else sent
+    return stored if name in _UNORDERED and _in_any_order(sent) == _in_any_order(shown) else sent
+
+
+def _networks(stored: tuple[Any, ...], sent: tuple[Any, ...]) -> tuple[Any, ...]:
+    """A client names a network by its id or its name; the managers put them in order."""
+    known = {name: each for each in stored for name in (each.network_name, each.network_id)}
+    return tuple(
+        _merged(stored_item, NetworkReference("", each.network_name, stored_item.aliases, stored_item.options), each)
+        if (stored_item := known.get(each.network_name))
+        else each
+        for each in sent
+    )
+
+
+def _variables(env: tuple[str, ...]) -> dict[str, str]:
+    """If a name occurs twice, the later value wins."""
+    return {each.partition("=")[0]: each for each in env}
+
+
+def _in_any_order(values: tuple[Any, ...]) -> list[bytes]:
+    return sorted(msgspec.json.encode(_plain(each), order="sorted") for each in values)
+
+
+def _plain(value: Any) -> Any:
+    """Equal records are not always encoded alike: a default that was given is written out."""
+    return [_plain(each) for each in msgspec.structs.astuple(value)] if isinstance(value, Struct) else value

@@ -1,0 +1,178 @@
+"""Parse a `ServiceSpec` from Docker's JSON. validation/specs.py validates the result.
+
+Omitted fields get Docker's defaults, and pyswarm-only fields get pyswarm's.
+"""
+
+from enum import IntEnum
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.specs.constraint import label_preferences
+from pyswarm.common.values.standalone_ids import built_in_id
+from pyswarm.engine.docker_json.read_container import read_container
+from pyswarm.proto.model.confinement import Tuning
+from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
+from pyswarm.proto.model.resources import PIDS_MAX, GenericResource, Platform, ResourceRequirements, Resources
+from pyswarm.proto.model.spec import (
+    EndpointSpec,
+    GlobalJob,
+    GlobalMode,
+    LogDriver,
+    Placement,
+    PortConfig,
+    ReplicatedJob,
+    ReplicatedMode,
+    RestartPolicy,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+    UpdateConfig,
+)
+from pyswarm.proto.model.states import FailureAction, PublishMode
+
+E = TypeVar("E", bound=IntEnum)
+
+_BUILT_IN: Final = {built_in_id(name): name for name in BUILT_IN}
+"""Clients look a network up before they name it, and nodes show these under ids of their own."""
+
+_FAILURE_ACTIONS: Final = {
+    "pause": FailureAction.PAUSE,
+    "continue": FailureAction.CONTINUE,
+    "rollback": FailureAction.ROLLBACK,
+}
+_RUNTIMES: Final = {"container": None}
+
+
+def read_service(body: RecordingObject) -> ServiceSpec:
+    """Raises InvalidArgument naming the field that is malformed or not supported."""
+    template = _template(body.inner("TaskTemplate"))
+    endpoint = body.inner("EndpointSpec")
+    return ServiceSpec(
+        name=body.text("Name"),
+        labels=body.text_map("Labels"),
+        # Clients before API 1.25 name networks beside the template.
+        task_template=replace(template, networks=template.networks or _networks(body)),
+        mode=_mode(body.inner("Mode")),
+        update_config=_update(body.inner("UpdateConfig")),
+        rollback_config=_update(body.inner("RollbackConfig")),
+        endpoint_spec=EndpointSpec(endpoint.text("Mode").lower() or "vip", tuple(map(_port, endpoint.each("Ports")))),
+    )
+
+
+def read_enum(body: RecordingObject, name: str, default: E) -> E:
+    """Return the value of an enumeration that Docker writes as `on-failure`."""
+    return body.choice(name, {each.name.lower().replace("_", "-"): each for each in type(default) if each}, default)
+
+
+def _template(body: RecordingObject) -> TaskSpec:
+    body.choice("Runtime", _RUNTIMES, None)
+    for name in ("PluginSpec", "NetworkAttachmentSpec"):
+        if name in body:
+            raise body.unsupported(name, "Only container services are supported: set ContainerSpec.")
+    container, resources, log = (
+        read_container(body.inner("ContainerSpec")),
+        body.inner("Resources"),
+        body.inner("LogDriver"),
+    )
+    if (swappiness := resources.integer_or("MemorySwappiness", -1)) != -1:
+        container = replace(container, tuning=Tuning(swappiness=str(swappiness)))
+    return TaskSpec(
+        container_spec=container,
+        resources=ResourceRequirements(
+            replace(_resources(resources.inner("Limits")), swap_bytes=resources.integer("SwapBytes")),
+            _resources(resources.inner("Reservations")),
+        ),
+        restart_policy=_restart(body.inner("RestartPolicy")),
+        placement=_placement(body.inner("Placement")),
+        force_update=body.integer("ForceUpdate"),
+        log_driver=LogDriver(log.text("Name"), log.text_map("Options")),
+        networks=_networks(body),
+    )
+
+
+def _resources(body: RecordingObject) -> Resources:
+    pids = body.integer("Pids")
+    return Resources(
+        nano_cpus=body.integer("NanoCPUs"),
+        memory_bytes=body.integer("MemoryBytes"),
+        pids=PIDS_MAX if pids == -1 else pids,
+        generic=tuple(map(_generic, body.each("GenericResources"))),
+    )
+
+
+def _generic(body: RecordingObject) -> GenericResource:
+    if (named := body.inner("NamedResourceSpec")).is_given:
+        return GenericResource(named.text("Kind"), name=named.text("Value"))
+    counted = body.inner("DiscreteResourceSpec")
+    return GenericResource(counted.text("Kind"), counted.integer("Value"))
+
+
+def _restart(body: RecordingObject) -> RestartPolicy:
+    default = RestartPolicy()
+    return RestartPolicy(
+        condition=read_enum(body, "Condition", default.condition),
+        delay_seconds=body.seconds("Delay", default.delay_seconds),
+        max_attempts=body.integer("MaxAttempts"),
+        window_seconds=body.seconds("Window"),
+    )
+
+
+def spread_descriptors(placement: RecordingObject) -> list[str]:
+    return [each.inner("Spread").text("SpreadDescriptor") for each in placement.each("Preferences")]
+
+
+def _placement(body: RecordingObject) -> Placement:
+    return Placement(
+        constraints=body.texts("Constraints"),
+        preferences=label_preferences(spread_descriptors(body)),
+        max_replicas=body.integer("MaxReplicas"),
+        platforms=tuple(Platform(each.text("Architecture"), each.text("OS")) for each in body.each("Platforms")),
+    )
+
+
+def _networks(body: RecordingObject) -> tuple[NetworkReference, ...]:
+    """The managers find a network by its name or id alike."""
+    return tuple(
+        NetworkReference(
+            "", _BUILT_IN.get(target := each.text("Target"), target), each.texts("Aliases"), each.text_map("DriverOpts")
+        )
+        for each in body.each("Networks")
+    )
+
+
+def _mode(body: RecordingObject) -> ServiceMode:
+    replicated, job = body.inner("Replicated"), body.inner("ReplicatedJob")
+    at_once = job.integer_or("MaxConcurrent", 1)
+    mode = ServiceMode(
+        replicated=ReplicatedMode(replicated.integer_or("Replicas", 1)) if replicated.is_given else None,
+        global_mode=GlobalMode() if body.inner("Global").is_given else None,
+        replicated_job=ReplicatedJob(at_once, job.integer_or("TotalCompletions", at_once)) if job.is_given else None,
+        global_job=GlobalJob() if body.inner("GlobalJob").is_given else None,
+    )
+    return mode if mode.count else ServiceMode(replicated=ReplicatedMode())
+
+
+def _update(body: RecordingObject) -> UpdateConfig:
+    default = UpdateConfig()
+    if not body.is_given:
+        return default
+    return UpdateConfig(
+        parallelism=body.integer("Parallelism"),
+        delay_seconds=body.seconds("Delay"),
+        failure_action=body.choice("FailureAction", _FAILURE_ACTIONS, default.failure_action),
+        monitor_seconds=body.seconds("Monitor") or default.monitor_seconds,
+        max_failure_ratio=body.fraction("MaxFailureRatio"),
+        order=read_enum(body, "Order", default.order),
+    )
+
+
+def _port(body: RecordingObject) -> PortConfig:
+    return PortConfig(
+        name=body.text("Name"),
+        protocol=body.text("Protocol").lower() or "tcp",
+        target_port=body.integer("TargetPort"),
+        published_port=body.integer("PublishedPort"),
+        publish_mode=read_enum(body, "PublishMode", PublishMode.INGRESS),
+    )

@@ -1,0 +1,1 @@
+"""List the repositories of a backup target in S3, Azure Blob Storage or a directory, which restic cannot do."""
