@@ -48,10 +48,10 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.rpc.server import serve_unix
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.server import serve_unix
 from pyswarm.proto.v1.build_pb2_grpc import add_BuilderServicer_to_server
 from pyswarm.proto.v1.layers_pb2_grpc import add_LayerExchangeServicer_to_server
 from pyswarm.proto.v1.runtime_pb2_grpc import add_RuntimeServicer_to_server

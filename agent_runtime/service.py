@@ -1,4 +1,4 @@
-"""The gRPC servicer of the Runtime service. It raises errors, which proto/rpc converts to statuses."""
+"""The gRPC servicer of the Runtime service. It raises errors, which common/rpc converts to statuses."""
 
 import asyncio
 import os

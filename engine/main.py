@@ -31,11 +31,11 @@ from pyswarm.common.daemon import engine_sockets
 from pyswarm.common.daemon.engine_sockets import HANDOVER, EngineSettings, Sockets
 from pyswarm.common.daemon.free_memory import trim_heap, trim_heap_when_idle
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
+from pyswarm.common.rpc.event_loop import GrpcSelectorLoop
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.engine.node import Node
 from pyswarm.engine.server import Server
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.event_loop import GrpcSelectorLoop
 
 log = logging.get_logger(__name__)
 

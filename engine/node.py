@@ -12,10 +12,10 @@ import grpc.aio
 from pyswarm.common.clients.managers import Managers, needs_manager_pool, open_manager_pool
 from pyswarm.common.daemon.supervisor_client import call_supervisor
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
+from pyswarm.common.rpc.client import ManagerPool, open_unix_channel
 from pyswarm.engine.streams.execs import Execs
 from pyswarm.proto.errors import NotAManager
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import ManagerPool, open_unix_channel
 
 if TYPE_CHECKING:
     from pyswarm.engine.buildkit.rendezvous import BuildKitState

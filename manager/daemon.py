@@ -21,6 +21,24 @@ from pyswarm.common.pki.identity import check_time
 from pyswarm.common.pki.trust import check_trusted
 from pyswarm.common.pki.unlock_key import format_unlock_key
 from pyswarm.common.retry import run_periodically
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.expired import bootstrap_address
+from pyswarm.common.rpc.forward import LeaderForwarder
+from pyswarm.common.rpc.server import (
+    AuthInterceptor,
+    ListenerKind,
+    add_secure_port,
+    build_server,
+    serve_unix,
+)
+from pyswarm.common.rpc.tls import (
+    Source,
+    bootstrap_credentials,
+    certificates_of,
+    channel_credentials,
+    raft_ssl_contexts,
+    server_credentials,
+)
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.manager.api.audit import AuditServicer
 from pyswarm.manager.api.ca import manager_addresses
@@ -70,24 +88,6 @@ from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import RESET_STATE_REMEDY, FailedPrecondition, PermissionDenied, SwarmError
 from pyswarm.proto.model.objects import ManagerStatus, Node, Object
 from pyswarm.proto.model.states import Reachability
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.expired import bootstrap_address
-from pyswarm.proto.rpc.forward import LeaderForwarder
-from pyswarm.proto.rpc.server import (
-    AuthInterceptor,
-    ListenerKind,
-    add_secure_port,
-    build_server,
-    serve_unix,
-)
-from pyswarm.proto.rpc.tls import (
-    Source,
-    bootstrap_credentials,
-    certificates_of,
-    channel_credentials,
-    raft_ssl_contexts,
-    server_credentials,
-)
 from pyswarm.proto.v1 import (
     raft_pb2,
     raft_pb2_grpc,

@@ -26,6 +26,8 @@ from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.pki.unlock_key import LOCKED_EXIT_STATUS, parse_unlock_key
+from pyswarm.common.rpc import core_log
+from pyswarm.common.rpc.fast_loop import GrpcUvloop
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.manager.config import load_config
 from pyswarm.manager.member.state_lock import hold_state
@@ -33,8 +35,6 @@ from pyswarm.manager.memory import use_huge_pages
 from pyswarm.manager.store.gc_tuning import set_up_collector
 from pyswarm.proto.errors import Locked, SwarmError
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc import core_log
-from pyswarm.proto.rpc.fast_loop import GrpcUvloop
 
 if TYPE_CHECKING:
     from pyswarm.manager.daemon import ManagerDaemon

@@ -7,6 +7,10 @@ import grpc.aio
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.forward import LeaderForwarder
+from pyswarm.common.rpc.server import (
+    AddServicer,
+)
 from pyswarm.manager.api.audit import AuditServicer
 from pyswarm.manager.api.backup_targets import BackupTargetsServicer
 from pyswarm.manager.api.ca import BootstrapServicer, CAServicer, CAStatusServicer, LocalCAServicer
@@ -40,10 +44,6 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.usage.servicer import UsageServicer
 from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.manager.volumes.reports import VolumeReportsServicer
-from pyswarm.proto.rpc.forward import LeaderForwarder
-from pyswarm.proto.rpc.server import (
-    AddServicer,
-)
 from pyswarm.proto.v1 import (
     ca_pb2_grpc,
     control_pb2_grpc,

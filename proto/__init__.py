@@ -8,7 +8,7 @@ import os
 import sys
 from typing import Final
 
-from pyswarm.common import legacy_imports
+from pyswarm.proto import legacy_imports
 
 legacy_imports.install()
 

@@ -29,7 +29,7 @@ code, remedy) and rebuilds the same class on the other side, so that the CLI can
 from enum import StrEnum
 from typing import ClassVar, Final
 
-from pyswarm.common.legacy_imports import serve_old_names
+from pyswarm.proto.legacy_imports import serve_old_names
 
 RESET_MANAGER_REMEDY: Final = "On another manager: `pyswarm node demote` and then `pyswarm node promote` this node."
 """The remedy for a manager with an unusable certificate or state: demotion discards both."""

@@ -15,7 +15,7 @@ from runpy import run_path
 
 HERE = Path(__file__).resolve().parent
 _PLAIN_IMPORT = re.compile(r"^import (\w+_pb2)( as \w+)?$", re.MULTILINE)
-_OLD_NAMES = "\nfrom pyswarm.common.legacy_imports import serve_old_names as _serve\n_serve(__name__)\n"
+_OLD_NAMES = "\nfrom pyswarm.proto.legacy_imports import serve_old_names as _serve\n_serve(__name__)\n"
 
 
 def version() -> str:

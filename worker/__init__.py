@@ -3,6 +3,6 @@
 It never imports `manager` or `agent_runtime`.
 """
 
-from pyswarm.common import legacy_imports
+from pyswarm.proto import legacy_imports
 
 legacy_imports.install()

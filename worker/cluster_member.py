@@ -16,13 +16,13 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.node.instance import Instance
 from pyswarm.common.node.node_record import ManagerAddress, NodeRecord
 from pyswarm.common.pki.trust_follower import TrustFollower
+from pyswarm.common.rpc.client import ManagerPool
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import ManagerPool
-from pyswarm.proto.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import dispatcher_pb2
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.credentials import Credentials

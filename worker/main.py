@@ -24,10 +24,10 @@ from pyswarm.common.daemon.supervisor_client import notify_supervisor
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.rpc.fast_loop import GrpcUvloop
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.fast_loop import GrpcUvloop
 from pyswarm.worker.runtime.client import RuntimeClient
 from pyswarm.worker.standalone.subsystem import StandaloneSubsystem
 

@@ -16,12 +16,12 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.rpc.client import ManagerPool, open_unix_channel
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import POOL_FILE, NodePaths
-from pyswarm.proto.rpc.client import ManagerPool, open_unix_channel
 from pyswarm.proto.v1 import raft_pb2, raft_pb2_grpc
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.describe import declared_in, describe_node

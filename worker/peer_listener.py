@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 from pyswarm.common.node.addresses import with_port
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.pki.trust import check_trusted
+from pyswarm.common.rpc.server import AddServicer, AuthInterceptor, ListenerKind, add_secure_port, build_server
+from pyswarm.common.rpc.tls import read_certificates, server_credentials
 from pyswarm.proto.paths import LAYERS_PORT
-from pyswarm.proto.rpc.server import AddServicer, AuthInterceptor, ListenerKind, add_secure_port, build_server
-from pyswarm.proto.rpc.tls import read_certificates, server_credentials
 
 if TYPE_CHECKING:
     import grpc.aio

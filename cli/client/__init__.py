@@ -1,5 +1,5 @@
 """The CLI's clients: for the control API, pyswarmd's socket and this node's other daemons."""
 
-from pyswarm.common import legacy_imports
+from pyswarm.proto import legacy_imports
 
 legacy_imports.install()

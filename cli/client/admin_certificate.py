@@ -11,8 +11,8 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.settings import Settings
 from pyswarm.common.pki.csr import make_csr
-from pyswarm.proto.rpc.client import open_unix_channel
-from pyswarm.proto.rpc.tls import Certificates, Source
+from pyswarm.common.rpc.client import open_unix_channel
+from pyswarm.common.rpc.tls import Certificates, Source
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
 
 

@@ -5,8 +5,8 @@ from typing import Any
 
 from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.errors import Unavailable
-from pyswarm.proto.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.v1 import audit_pb2 as pb
 
 

@@ -15,8 +15,8 @@ from pyswarm.cli.client.runtime import CHUNK_BYTES, runtime_channel
 from pyswarm.cli.client.ssh_agent import Agent, converse
 from pyswarm.cli.settings import Settings
 from pyswarm.common.dockerfile.patterns import walk
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.errors import Internal, SwarmError, Unavailable
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import build_pb2_grpc, local_pb2, local_pb2_grpc
 

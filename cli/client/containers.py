@@ -13,13 +13,13 @@ from pyswarm.common.clients.container_lookup import lookup_container, resolve_bo
 from pyswarm.common.docker_api import container_list
 from pyswarm.common.docker_api.container_state import ContainerView, join_records
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.legacy_imports import serve_old_names
 from pyswarm.common.rules.reference_resolution import (
     named_candidate,
     resolve,
 )
 from pyswarm.common.values.container_name import is_standalone_config
 from pyswarm.proto.errors import NotFound
+from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.v1 import local_pb2, types_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -141,7 +141,7 @@ class ContainersClient:
 
     async def wait(self, name: str) -> int:
         """Wait for the container to stop and return its exit code. Has no deadline and survives daemon restarts."""
-        from pyswarm.proto.rpc.reconnect import retry_while_unavailable
+        from pyswarm.common.rpc.reconnect import retry_while_unavailable
 
         container = await self.get(name)
         if is_standalone_config(container.config):
@@ -186,7 +186,7 @@ class ContainersClient:
 
     async def _follow_logs(self, request: pb.ReadLogsRequest) -> AsyncIterator[pb.LogRecord]:
         """Follow the log across restarts of the runtime, during which the container keeps writing."""
-        from pyswarm.proto.rpc.log_following import follow_logs
+        from pyswarm.common.rpc.log_following import follow_logs
         from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
 
         async def read_logs(options: LogOptions) -> AsyncIterator[LogMessage]:

@@ -387,8 +387,8 @@ async def connect(settings: Settings) -> AsyncIterator[ControlClient]:
         await ensure_event_loop()
         from pyswarm.cli.client.admin_certificate import administrator_certificates
         from pyswarm.common.node.addresses import with_port
-        from pyswarm.proto.rpc.client import open_channel
-        from pyswarm.proto.rpc.tls import channel_credentials
+        from pyswarm.common.rpc.client import open_channel
+        from pyswarm.common.rpc.tls import channel_credentials
 
         certificates = await administrator_certificates(settings)
         channel = open_channel(with_port(settings.host), channel_credentials(certificates))

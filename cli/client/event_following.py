@@ -6,8 +6,8 @@ After a failure the stream is requested again from the last event on, and duplic
 from collections.abc import AsyncIterator, Callable
 from typing import Protocol, TypeVar
 
+from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.errors import Unavailable
-from pyswarm.proto.rpc.reconnect import ReconnectPolicy
 
 
 class Event(Protocol):

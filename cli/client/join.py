@@ -9,8 +9,8 @@ from typing import Any
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
 from pyswarm.common.backoff import Backoff
-from pyswarm.common.legacy_imports import serve_old_names
 from pyswarm.proto.errors import FailedPrecondition, Reason, SwarmError, Unavailable
+from pyswarm.proto.legacy_imports import serve_old_names
 
 REPLY_TIMEOUT_SECONDS = 300.0
 """Idle timeout for pyswarmd's reply. Release 7de8cba sends nothing while it waits, for up to three minutes."""

@@ -12,9 +12,9 @@ from pyswarm.cli.records import NetworkList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.common.legacy_imports import serve_old_names
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import NotFound, Unavailable
+from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.networks import BUILT_IN, NetworkSpec
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.standalone import StandaloneEndpoint

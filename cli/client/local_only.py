@@ -1,9 +1,9 @@
 """Reject `--host` and contexts for commands that can only act on this machine: its daemons have no TCP listener."""
 
 from pyswarm.cli.settings import Settings
-from pyswarm.common.legacy_imports import serve_old_names
 from pyswarm.common.platforms import require_linux
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.legacy_imports import serve_old_names
 
 
 def require_local_node(settings: Settings) -> None:

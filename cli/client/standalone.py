@@ -11,8 +11,8 @@ from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS
 from pyswarm.cli.client.worker import worker_channel
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.common.legacy_imports import serve_old_names
 from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.v1 import local_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 

@@ -32,7 +32,7 @@ async def watch_usage(
     # Not at the top: a single call works without asyncio, which is slow to import.
     import asyncio
 
-    from pyswarm.proto.rpc.reconnect import ReconnectPolicy
+    from pyswarm.common.rpc.reconnect import ReconnectPolicy
 
     response, retry = await get_usage(channel, request), ReconnectPolicy()
     while True:

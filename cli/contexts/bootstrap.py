@@ -15,9 +15,9 @@ from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.pki.csr import check_issued
 from pyswarm.common.pki.join_token import root_digest, same_token
 from pyswarm.common.pki.roles import MANAGER_NAME
+from pyswarm.common.rpc.root_download import request_roots, unverified_tls_context
+from pyswarm.common.rpc.tls import pinned_root_credentials
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, SwarmError, Unreachable
-from pyswarm.proto.rpc.root_download import request_roots, unverified_tls_context
-from pyswarm.proto.rpc.tls import pinned_root_credentials
 from pyswarm.proto.v1 import users_pb2
 
 CERTIFY_SECONDS: Final = 30.0

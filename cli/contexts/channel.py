@@ -16,8 +16,8 @@ from pyswarm.cli.contexts.connector import Connector
 from pyswarm.cli.contexts.dialer import Connection, open_dialer
 from pyswarm.cli.contexts.store import Context, load_context
 from pyswarm.cli.settings import SelectedContext
+from pyswarm.common.rpc.access import rule_of
 from pyswarm.proto.errors import NoLeader, OutcomeUnknown, PermissionDenied, Reason, Unavailable, Unreachable
-from pyswarm.proto.rpc.access import rule_of
 
 T = TypeVar("T")
 

@@ -16,9 +16,9 @@ from pyswarm.cli.contexts.store import Context
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.contexts import format_date
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.rpc.tls import Certificates, channel_credentials
+from pyswarm.common.rpc.tls_reasons import tls_reason
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, PermissionDenied, SwarmError, Unreachable
-from pyswarm.proto.rpc.tls import Certificates, channel_credentials
-from pyswarm.proto.rpc.tls_reasons import tls_reason
 from pyswarm.proto.v1 import users_pb2
 
 EXPIRY_WARNING_SECONDS: Final = 14 * 86400.0

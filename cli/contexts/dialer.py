@@ -10,8 +10,8 @@ import grpc.aio
 
 from pyswarm.cli.contexts.addresses import Address, SshDestination
 from pyswarm.cli.contexts.ssh import LOGIN_SECONDS, SshLoginFailed, Tunnel
+from pyswarm.common.rpc.client import CONNECT_SECONDS, open_channel
 from pyswarm.proto.errors import SwarmError, Unreachable
-from pyswarm.proto.rpc.client import CONNECT_SECONDS, open_channel
 
 T = TypeVar("T")
 

@@ -12,9 +12,9 @@ from pyswarm.cli.dashboard.mirror import error_text
 from pyswarm.cli.view.tasks import task_name
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rpc.log_following import follow_logs
 from pyswarm.common.rules.log_deduplication import chunks_of
 from pyswarm.proto.errors import FailedPrecondition, SwarmError, Unavailable
-from pyswarm.proto.rpc.log_following import follow_logs
 from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
 
 LINES_MAX: Final = 5000

@@ -11,12 +11,12 @@ from pyswarm.common.dedicated_thread import run_in_dedicated_thread
 from pyswarm.common.node.resource_pressure import disk_conditions, disk_unresponsive, memory_conditions, pid_conditions
 from pyswarm.common.node.resource_probes import container_cgroups, sample_disks, sample_memory, sample_pids
 from pyswarm.common.node.settings_file import peek_startup_settings
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, NodeCondition
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import runtime_pb2, runtime_pb2_grpc
 
 

@@ -18,10 +18,10 @@ from msgspec.structs import replace
 
 from pyswarm.cli.doctor.facts import ManagerProbe, Reply
 from pyswarm.common.pki.roles import MANAGER_NAME
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.tls import pinned_root_credentials
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import LAYERS_PORT, RAFT_PORT
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.tls import pinned_root_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
 
 RESPONSE_TIMEOUT_SECONDS = 3.5

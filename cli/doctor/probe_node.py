@@ -24,6 +24,8 @@ from pyswarm.cli.view.backup_problems import BackupOverview
 from pyswarm.cli.view.routes import RouteOverview
 from pyswarm.common.node.apparmor import HostAppArmor
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, older_agents
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.pool_space import pool_usage
@@ -34,8 +36,6 @@ from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.paths import API_PORT, LAYERS_PORT, RAFT_PORT, NodePaths
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import dispatcher_pb2, dispatcher_pb2_grpc, metrics_pb2, volume_jobs_pb2
 
 

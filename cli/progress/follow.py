@@ -14,10 +14,10 @@ from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.records import ServiceRow
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.rpc.reconnect import ReconnectPolicy
 
 READ_GAP_SECONDS = 0.1
 """Minimum time between two reads, so that a burst of commits does not become a burst of reads."""

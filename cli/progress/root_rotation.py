@@ -13,8 +13,8 @@ from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.root_rotation import progress_lines, remedy_lines
 from pyswarm.common.clock import SYSTEM_CLOCK, Clock
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.errors import NotLeader, Reason, SwarmError, Unavailable
-from pyswarm.proto.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.v1 import root_rotation_pb2 as pb
 
 POLL_SECONDS: Final = 0.25

@@ -7,10 +7,10 @@ from typing import Final
 from pyswarm.cli.client.volumes import VolumesClient, connect_volumes
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volume_operations import describe_operation, phase_line
+from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.errors import NotFound, NotLeader, Unavailable
 from pyswarm.proto.model.volumes import VolumeOperation
-from pyswarm.proto.rpc.reconnect import ReconnectPolicy
 
 POLL_SECONDS: Final = 0.2
 

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from msgspec import Struct
 
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.errors import SwarmError, Unavailable
-from pyswarm.proto.rpc.reconnect import ReconnectPolicy
 
 CHECK_GAP_SECONDS = 0.2
 """Minimum time between two checks, so that a burst of commits does not become a burst of reads."""

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyswarm.common.deferred_loop import ensure_event_loop, is_loop_deferred
+from pyswarm.common.rpc.limits import CALL_SECONDS
 from pyswarm.proto.codec.http2 import Reply, ReplyDecoder, Unsupported, encode_call
-from pyswarm.proto.rpc.limits import CALL_SECONDS
 
 READ_VERBS: Final = ("Get", "List", "Explain")
 """The methods whose names start with these have no side effects."""
@@ -84,7 +84,7 @@ def _unix_socket() -> socket.socket:
 
 
 def _open_grpc_channel(path: Path) -> Any:
-    from pyswarm.proto.rpc.client import open_unix_channel
+    from pyswarm.common.rpc.client import open_unix_channel
 
     return open_unix_channel(path)
 

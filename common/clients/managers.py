@@ -12,9 +12,9 @@ from typing import Any, TypeVar
 import grpc.aio
 
 from pyswarm.common.node.node_record import NodeRecord
+from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.proto.errors import PermissionDenied, Reason
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import ManagerPool
 
 T = TypeVar("T")
 
@@ -67,6 +67,6 @@ def needs_manager_pool(record: NodeRecord) -> bool:
 
 def open_manager_pool(paths: NodePaths, record: NodeRecord) -> ManagerPool:
     """Return a pool of the managers in `record`. Each new connection reads the node's current certificate."""
-    from pyswarm.proto.rpc.tls import channel_credentials
+    from pyswarm.common.rpc.tls import channel_credentials
 
     return ManagerPool([manager.addr for manager in record.managers], lambda: channel_credentials(paths.certificates))

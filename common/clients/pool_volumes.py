@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Final
 
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.errors import FailedPrecondition, Reason, SwarmError, Unavailable
 from pyswarm.proto.paths import POOL_FILE, NodePaths
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc
 

@@ -9,8 +9,8 @@ import shutil
 from pathlib import Path
 
 from pyswarm.common.atomic_file import rename, retry_while_in_use, sync_directory
+from pyswarm.common.rpc.tls import CERTIFICATE, KEY, ROOT_CA
 from pyswarm.common.stored_paths import path_exists
-from pyswarm.proto.rpc.tls import CERTIFICATE, KEY, ROOT_CA
 
 
 def write_certificates(directory: Path, *, root_pem: str, certificate_pem: str, key_pem: str) -> None:

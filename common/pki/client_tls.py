@@ -1,7 +1,7 @@
 """TLS contexts for servers outside the cluster: registries, log collectors, CAs and cloud APIs.
 
 Python 3.13 changed how `ssl.create_default_context` verifies certificates, and urllib, aiohttp and urllib3 follow it.
-These contexts verify as curl does, on every Python. Connections within the cluster use `proto/rpc/tls.py`.
+These contexts verify as curl does, on every Python. Connections within the cluster use `common/rpc/tls.py`.
 """
 
 import ssl

@@ -15,8 +15,8 @@ from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.trust import TrustStep, bundle_digest, drops_root, issuer_digest, next_step
 from pyswarm.common.retry import retry
+from pyswarm.common.rpc.tls import Certificates
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.rpc.tls import Certificates
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
 log = get_logger(__name__)

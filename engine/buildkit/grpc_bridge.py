@@ -16,10 +16,10 @@ from typing import Any, Final, Protocol
 import grpc
 import grpc.aio
 
+from pyswarm.common.rpc.limits import FLOW, MESSAGE_MAX_BYTES
 from pyswarm.engine.concurrency import run_alongside
 from pyswarm.engine.http.errors import ClientDisconnected
 from pyswarm.engine.http.wire import CHUNK_BYTES, Wire
-from pyswarm.proto.rpc.limits import FLOW, MESSAGE_MAX_BYTES
 
 _CONNECT_SECONDS: Final = 30.0
 _CALLS_MAX: Final = 1024

@@ -15,12 +15,12 @@ from pyswarm.common.daemon.engine_sockets import CLIENT_UNIT, SERVER_UNIT, Engin
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.node_record import read_node_record
 from pyswarm.common.pki.roles import OU_OF_ROLE, USER_OU
+from pyswarm.common.rpc.tls import ROOT_CA
 from pyswarm.engine.http.errors import ClientDisconnected
 from pyswarm.engine.http.revoked import RevokedFile
 from pyswarm.engine.http.wire import CHUNK_BYTES, UserCertificate, Wire
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.tls import ROOT_CA
 
 log = get_logger(__name__)
 

@@ -13,6 +13,8 @@ from typing import Final
 import grpc.aio
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.identity import user_metadata
+from pyswarm.common.rpc.limits import CALL_SECONDS
 from pyswarm.engine.concurrency import run_alongside
 from pyswarm.engine.http.connection import serve_connection
 from pyswarm.engine.http.errors import ClientDisconnected
@@ -27,8 +29,6 @@ from pyswarm.engine.users.user_node import UserNode, channel_as_user
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.model.users import User, UserRole, UserSpec
-from pyswarm.proto.rpc.identity import user_metadata
-from pyswarm.proto.rpc.limits import CALL_SECONDS
 from pyswarm.proto.v1 import audit_pb2, audit_pb2_grpc, users_pb2, users_pb2_grpc
 
 log = get_logger(__name__)

@@ -1,6 +1,6 @@
 """What users may read and write, by their role and scope (pure). docs/reference/roles.md describes the rules.
 
-The gRPC gate (proto/rpc) has already checked the lowest role of each method. manager/api calls this package.
+The gRPC gate (common/rpc) has already checked the lowest role of each method. manager/api calls this package.
 
     rights.py       a caller's role and scope
     scope.py        which stacks, names, networks and ports a scope covers

@@ -10,6 +10,7 @@ import grpc.aio
 
 from pyswarm.common.audit_record import Operation
 from pyswarm.common.clock import Clock
+from pyswarm.common.rpc.identity import current_caller, current_user
 from pyswarm.manager.audit.auditor import Auditor, can_replicate_records
 from pyswarm.manager.audit.interceptor import AuditInterceptor
 from pyswarm.manager.audit.merge import select_spans
@@ -21,7 +22,6 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.rpc.identity import current_caller, current_user
 from pyswarm.proto.v1 import audit_pb2 as pb
 from pyswarm.proto.v1 import audit_pb2_grpc
 

@@ -15,6 +15,7 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.identity import NodeIdentity
+from pyswarm.common.rpc.identity import Caller, current_caller
 from pyswarm.manager.ca.docker_api import docker_api_profile
 from pyswarm.manager.ca.issue import check_clock, check_valid_for_client
 from pyswarm.manager.ca.lifetimes import record_certificate_until
@@ -47,7 +48,6 @@ from pyswarm.proto.errors import (
 from pyswarm.proto.model.objects import Cluster, Node, NodeStatus
 from pyswarm.proto.model.spec import NodeSpec
 from pyswarm.proto.model.states import Availability, NodeState, Role
-from pyswarm.proto.rpc.identity import Caller, current_caller
 from pyswarm.proto.v1 import ca_pb2 as pb
 from pyswarm.proto.v1 import ca_pb2_grpc
 

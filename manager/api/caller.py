@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.common.rpc.identity import current_user, is_in_call
 from pyswarm.manager.access.checks import authorize
 from pyswarm.manager.access.rights import Rights, rights_of
 from pyswarm.manager.access.view import EventFilter, view_of
@@ -12,7 +13,6 @@ from pyswarm.manager.routes.ownership import check_callers_changes
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.watch import Commit
-from pyswarm.proto.rpc.identity import current_user, is_in_call
 
 
 def caller_rights() -> Rights:

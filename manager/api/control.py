@@ -2,7 +2,7 @@
 
 Each method decodes the request, calls a pure function for a plan, writes it, and encodes the response. Reads go through
 a read barrier, so they see every write acknowledged before them. All methods except `Watch` and `GetInfo` run on the
-leader; `proto/rpc/forward.py` forwards them.
+leader; `common/rpc/forward.py` forwards them.
 """
 
 import asyncio

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
+from pyswarm.common.rpc.identity import current_caller
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.cluster import require_cluster
 from pyswarm.manager.api.listing import ServiceListEncoder, with_reachability
@@ -18,7 +19,6 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import PermissionDenied, ResourceExhausted
-from pyswarm.proto.rpc.identity import current_caller
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, types_pb2
 

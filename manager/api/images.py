@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
 
 from pyswarm.common.clock import Clock
+from pyswarm.common.rpc.identity import current_caller
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.operations import cluster_images as decide
@@ -14,7 +15,6 @@ from pyswarm.manager.store.store import Selector, Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.model.objects import ClusterImage
-from pyswarm.proto.rpc.identity import current_caller
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.identity import check_caller, current_caller
 from pyswarm.common.rules.container_choice import check_container_name
 from pyswarm.common.rules.log_deduplication import LogDeduplicator
 from pyswarm.manager.access.rights import Rights
@@ -27,7 +28,6 @@ from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError, Unavaila
 from pyswarm.proto.model.objects import Object, Task
 from pyswarm.proto.model.spec import container_names
 from pyswarm.proto.model.states import NodeState, TaskState
-from pyswarm.proto.rpc.identity import check_caller, current_caller
 from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1 import logs_pb2_grpc, needs_pb2
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from pyswarm.common.entropy import Entropy
+from pyswarm.common.rpc.identity import current_caller
 from pyswarm.common.validation.network import RESERVED_NAMES, validate_network
 from pyswarm.common.validation.network_attachments import alias_problems
 from pyswarm.common.validation.problems import raise_if_any
@@ -35,7 +36,6 @@ from pyswarm.proto.model.network_views import NetworkViewUpdate
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Attachment, Network, Task
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.identity import current_caller
 from pyswarm.proto.v1 import networks_pb2 as pb
 from pyswarm.proto.v1 import networks_pb2_grpc, types_pb2
 

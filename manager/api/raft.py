@@ -8,6 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.identity import current_caller
 from pyswarm.manager.raft.port import Consensus, Member
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.changes import Plan, Update
@@ -16,7 +17,6 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.model.objects import ManagerStatus, Node
 from pyswarm.proto.model.states import Reachability, Role
-from pyswarm.proto.rpc.identity import current_caller
 from pyswarm.proto.v1 import raft_pb2 as pb
 from pyswarm.proto.v1 import raft_pb2_grpc
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.common.values.logins import parse_registry, username_of
 from pyswarm.manager.api.caller import caller_rights
@@ -22,7 +23,6 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound, OutcomeUnknown, PermissionDenied, Unavailable, Unreachable
 from pyswarm.proto.model.logins import ANONYMOUS, Login, StoredLogin
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 

@@ -13,6 +13,8 @@ from pyswarm.common.pki.identity import key_id_of
 from pyswarm.common.pki.invitation import InvitationToken, parse_invitation
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.common.pki.roles import USER_OU
+from pyswarm.common.rpc.identity import current_caller
+from pyswarm.common.rpc.user_access import check_not_expired
 from pyswarm.common.validation.users import key_label
 from pyswarm.manager.api.ca import manager_addresses
 from pyswarm.manager.api.cluster import require_cluster
@@ -30,8 +32,6 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.users import User, UserKey
-from pyswarm.proto.rpc.identity import current_caller
-from pyswarm.proto.rpc.user_access import check_not_expired
 from pyswarm.proto.v1 import users_pb2 as pb
 from pyswarm.proto.v1 import users_pb2_grpc
 

@@ -8,6 +8,7 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.invitation import SECRET_BYTES, make_invitation
+from pyswarm.common.rpc.identity import current_caller, current_user
 from pyswarm.manager.access.scope import check_scope
 from pyswarm.manager.api.cluster import require_cluster
 from pyswarm.manager.api.user_certificates import cluster_contact, requested_key
@@ -19,7 +20,6 @@ from pyswarm.manager.store.store import Overrun, Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.users import Invitation, User, UserSpec
-from pyswarm.proto.rpc.identity import current_caller, current_user
 from pyswarm.proto.v1 import users_pb2 as pb
 from pyswarm.proto.v1 import users_pb2_grpc
 

@@ -12,6 +12,7 @@ from typing import Any, cast
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
+from pyswarm.common.rpc.identity import check_caller
 from pyswarm.common.specs.newer_fields import check_keeps_newer_fields, has_stripped_task_volume
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.access.checks import check_request
@@ -36,7 +37,6 @@ from pyswarm.proto.codec.messages import check_understood, from_message
 from pyswarm.proto.errors import InvalidArgument, NotLeader, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.model.objects import AsSent
 from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.rpc.identity import check_caller
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 

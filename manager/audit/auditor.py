@@ -17,6 +17,8 @@ import msgspec
 
 from pyswarm.common.audit_record import OK, REFUSED, ROOT, Actor, Operation, Origin, encode_records
 from pyswarm.common.clock import Clock
+from pyswarm.common.rpc.access import rule_of
+from pyswarm.common.rpc.identity import CALLER_KEY, Caller, current_caller, host_of
 from pyswarm.manager.audit.log import AuditLog, AuditLogs
 from pyswarm.manager.audit.operations import action_of, describe_write, name_of_node, shorten
 from pyswarm.manager.audit.refusal_limit import RefusalLimit
@@ -28,8 +30,6 @@ from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.users import RemovedUser, User
-from pyswarm.proto.rpc.access import rule_of
-from pyswarm.proto.rpc.identity import CALLER_KEY, Caller, current_caller, host_of
 
 WINDOW_SECONDS: Final = 1.0
 

@@ -9,6 +9,7 @@ import msgspec
 
 from pyswarm.common.audit_record import Operation
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.identity import CALLER_KEY, FORWARDED_KEY, current_caller
 from pyswarm.manager.audit.auditor import Auditor, can_replicate_records
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
@@ -20,7 +21,6 @@ from pyswarm.proto.errors import (
     ResourceExhausted,
     SwarmError,
 )
-from pyswarm.proto.rpc.identity import CALLER_KEY, FORWARDED_KEY, current_caller
 from pyswarm.proto.v1 import audit_pb2, audit_pb2_grpc
 
 log = get_logger(__name__)

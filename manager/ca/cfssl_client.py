@@ -15,9 +15,9 @@ import h11
 
 from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.common.pki.external_ca import EXTERNAL_CAS_MAX, SIGN_PATH
+from pyswarm.common.rpc.tls import Certificates
 from pyswarm.manager.ca.cfssl_protocol import ExternalCAFailure
 from pyswarm.proto.model.objects import ExternalCA
-from pyswarm.proto.rpc.tls import Certificates
 
 _RESPONSE_BYTES_MAX: Final = 256 * 1024
 _REACH_REMEDY: Final = "Check that cfssl runs, and that the managers can reach it."

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from pyswarm.common.pki.csr import is_renewal_signed
 from pyswarm.common.pki.identity import NodeIdentity, identity_of_subject
 from pyswarm.common.pki.trust import REJOIN_REMEDY, is_trusted
+from pyswarm.common.rpc.identity import Caller
 from pyswarm.manager.ca.root import BACKDATE_SECONDS
 from pyswarm.manager.store.changes import Expect, Plan, Update
 from pyswarm.manager.store.formats import can_store
@@ -19,7 +20,6 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import RESET_MANAGER_REMEDY, NodeRemoved, NotFound, PermissionDenied
 from pyswarm.proto.model.objects import Node, RootCA
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.identity import Caller
 
 
 def renewal(snapshot: Snapshot, caller: Caller, role: Role, *, now: float) -> Plan:

@@ -10,13 +10,13 @@ from pyswarm.common.clock import SYSTEM_CLOCK, Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.identity import NodeIdentity
+from pyswarm.common.rpc.tls import Certificates
 from pyswarm.common.values.human import utc_time
 from pyswarm.manager.ca.issue import public_key_of, sign_locally
 from pyswarm.manager.ca.profile import Profile, node_profile
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import ExternalCA, RootCA
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.tls import Certificates
 
 log = get_logger(__name__)
 

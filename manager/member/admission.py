@@ -14,6 +14,9 @@ import grpc.aio
 from pyswarm.common.backoff import Backoff
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.expired import RENEWAL_SECONDS
+from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
+from pyswarm.common.rpc.tls import Certificates, Source, server_credentials
 from pyswarm.manager.api.raft import PingServicer, member_of, message_of
 from pyswarm.manager.config import ManagerConfig
 from pyswarm.manager.member.certificate import request_certificates
@@ -21,9 +24,6 @@ from pyswarm.manager.raft.conf_changes import CATCH_UP_SECONDS
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import Kek
 from pyswarm.proto.errors import SwarmError, Unavailable
-from pyswarm.proto.rpc.expired import RENEWAL_SECONDS
-from pyswarm.proto.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
-from pyswarm.proto.rpc.tls import Certificates, Source, server_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, control_pb2, control_pb2_grpc, raft_pb2, raft_pb2_grpc
 
 T = TypeVar("T")

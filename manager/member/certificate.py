@@ -18,10 +18,10 @@ from pyswarm.common.pki.csr import check_issued, make_csr
 from pyswarm.common.pki.identity import identity_of
 from pyswarm.common.pki.renewal import run_renewal
 from pyswarm.common.pki.trust import check_not_older
+from pyswarm.common.rpc.tls import Certificates, read_certificates
 from pyswarm.manager.sealing.keys import KeyFile
 from pyswarm.proto.errors import DISK_FULL_REMEDY, RESET_MANAGER_REMEDY, FailedPrecondition, ResourceExhausted
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.tls import Certificates, read_certificates
 from pyswarm.proto.v1 import ca_pb2, types_pb2
 
 log = get_logger(__name__)

@@ -10,11 +10,11 @@ import grpc.aio
 
 from pyswarm.common.clock import SYSTEM_CLOCK, Clock
 from pyswarm.common.pki.identity import identity_of, is_valid_at, issued_at_of
+from pyswarm.common.rpc.expired import RENEWAL_SECONDS, renew_expired
+from pyswarm.common.rpc.forward import Leadership
+from pyswarm.common.rpc.identity import Caller
+from pyswarm.common.rpc.tls import Source, certificates_of
 from pyswarm.proto.errors import NoLeader
-from pyswarm.proto.rpc.expired import RENEWAL_SECONDS, renew_expired
-from pyswarm.proto.rpc.forward import Leadership
-from pyswarm.proto.rpc.identity import Caller
-from pyswarm.proto.rpc.tls import Source, certificates_of
 from pyswarm.proto.v1 import ca_pb2 as pb
 from pyswarm.proto.v1 import ca_pb2_grpc
 

@@ -13,6 +13,7 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.trust import is_trusted
 from pyswarm.common.pki.trust_follower import SYNC_SECONDS, CertificateHolder, TrustFollower
+from pyswarm.common.rpc.forward import LeaderForwarder
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.trust_reports import is_report_due
 from pyswarm.manager.raft.engine import RaftEngine
@@ -20,7 +21,6 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Overrun, Store
 from pyswarm.proto.errors import NoLeader
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.forward import LeaderForwarder
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import dispatcher_pb2_grpc
 

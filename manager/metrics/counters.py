@@ -11,6 +11,7 @@ from typing import Final
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.procfs import read_stat
+from pyswarm.common.rpc.server import STATUS_CODES
 from pyswarm.manager.histogram import BOUNDS_SECONDS, Histogram
 from pyswarm.manager.leader.leadership import during_leadership
 from pyswarm.manager.metrics.outcomes import Outcomes
@@ -18,7 +19,6 @@ from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Leadership
 from pyswarm.manager.store.store import Overrun, Store
 from pyswarm.proto.codec.errors import ERROR_STATUSES
-from pyswarm.proto.rpc.server import STATUS_CODES
 from pyswarm.proto.v1 import metrics_pb2 as pb
 
 log = get_logger(__name__)

@@ -6,6 +6,7 @@ The leader keeps no state about streams, so a change of leader leaves the open o
 import asyncio
 from typing import Final
 
+from pyswarm.common.rpc.identity import current_caller
 from pyswarm.common.rules.container_choice import check_container_name
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.api.caller import caller_rights, visible_part
@@ -20,7 +21,6 @@ from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Unavailable
 from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.spec import TaskSpec, container_names, named_containers
-from pyswarm.proto.rpc.identity import current_caller
 from pyswarm.proto.v1 import logs_pb2
 from pyswarm.proto.v1 import relay_pb2 as pb
 

@@ -13,6 +13,8 @@ import grpc.aio
 from google.protobuf.message import DecodeError
 
 from pyswarm.common.entropy import Entropy
+from pyswarm.common.rpc.identity import check_caller, current_caller
+from pyswarm.common.rpc.relay import RELAYED_BYTES_MAX, error_in, is_end
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.relay.budget import RelayBudget
@@ -29,8 +31,6 @@ from pyswarm.proto.errors import (
     Unavailable,
 )
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.rpc.identity import check_caller, current_caller
-from pyswarm.proto.rpc.relay import RELAYED_BYTES_MAX, error_in, is_end
 from pyswarm.proto.v1 import relay_pb2 as pb
 
 ANSWER_SECONDS: Final = 10.0

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Any, Final
 import grpc
 
 from pyswarm.common.entropy import Entropy
+from pyswarm.common.rpc.forward import LeaderForwarder
+from pyswarm.common.rpc.handlers import ReportedRefusal
+from pyswarm.common.rpc.relay import STREAM_ID_KEY
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.audit.auditor import note_request
 from pyswarm.manager.audit.recorder import Recorder
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, OutcomeUnknown, Reason, Unavailable
-from pyswarm.proto.rpc.forward import LeaderForwarder
-from pyswarm.proto.rpc.handlers import ReportedRefusal
-from pyswarm.proto.rpc.relay import STREAM_ID_KEY
 from pyswarm.proto.v1 import relay_pb2 as pb
 
 if TYPE_CHECKING:

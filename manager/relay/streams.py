@@ -11,8 +11,8 @@ from contextvars import copy_context
 from typing import Final, Literal
 
 from pyswarm.common.entropy import Entropy
+from pyswarm.common.rpc.identity import check_caller, current_caller
 from pyswarm.proto.errors import NotFound, ResourceExhausted, SwarmError, Unavailable
-from pyswarm.proto.rpc.identity import check_caller, current_caller
 from pyswarm.proto.v1 import relay_pb2 as pb
 
 STREAMS_MAX: Final = 256

@@ -25,10 +25,10 @@ from msgspec.structs import replace
 from pyswarm.common.atomic_file import sync_directory
 from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES
+from pyswarm.common.rpc.tls import Certificates
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.manager.sealing.sealer import DATA_KEY_BYTES, KeysUnchanged, Sealer
 from pyswarm.proto.errors import Internal, Locked
-from pyswarm.proto.rpc.tls import Certificates
 
 T = TypeVar("T")
 

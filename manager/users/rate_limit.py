@@ -9,8 +9,8 @@ import grpc
 import grpc.aio
 
 from pyswarm.common.clock import Clock
+from pyswarm.common.rpc.identity import current_caller, host_of
 from pyswarm.proto.errors import ResourceExhausted
-from pyswarm.proto.rpc.identity import current_caller, host_of
 
 METHOD: Final = "/pyswarm.v1.UserBootstrap/CertifyUser"
 

@@ -4,10 +4,10 @@ from typing import Any
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.identity import current_caller
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.volumes.cluster.pools import PoolReports
-from pyswarm.proto.rpc.identity import current_caller
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc
 

@@ -1,7 +1,7 @@
 """Convert a `SwarmError` to a gRPC status and back to the same class (pure).
 
 Statuses are plain numbers here (google/rpc/code.proto), so this module does not import gRPC; the interceptors in
-`proto/rpc` translate them. Metadata carries what a status cannot: the stable error code, the remedy, and a few fields
+`common/rpc` translate them. Metadata carries what a status cannot: the stable error code, the remedy, and a few fields
 of particular errors. Keys that end in `-bin` hold UTF-8 bytes, because other metadata is ASCII only. An unknown code
 from a newer peer becomes the base class of its status.
 """

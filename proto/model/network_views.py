@@ -4,7 +4,7 @@ A node computes its routes, firewall rules and DNS records from these alone. An 
 earlier one.
 """
 
-from pyswarm.common.legacy_imports import serve_old_names
+from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.strict import Struct
 
 SLOT_WILDCARD = "*"

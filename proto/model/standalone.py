@@ -6,7 +6,7 @@ Field names equal those of `proto/v1/local.proto`. Flags of `pyswarm run` and Do
 from collections.abc import Mapping
 from typing import Final
 
-from pyswarm.common.legacy_imports import serve_old_names
+from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.spec import ContainerSpec, LogDriver
 from pyswarm.proto.model.strict import Struct

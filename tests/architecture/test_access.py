@@ -7,8 +7,8 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.descriptor_pb2 import MethodOptions
 from lib.access_table import declared_lines, documented_lines, every_method
 
+from pyswarm.common.rpc.access import rules
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.rpc.access import rules
 from pyswarm.proto.v1 import options_pb2
 
 VERBS_THAT_LOOK = {
@@ -65,7 +65,7 @@ def test_a_method_declares_which_users_may_call_it(method: MethodDescriptor) -> 
     else:
         assert access.user in ("viewer", "operator", "admin", "nobody"), "add `user:` to its `option (access)`"
         assert not access.scoped or access.user in ("viewer", "operator"), "only these roles can be limited to stacks"
-    assert f"/{method.containing_service.full_name}/{method.name}" in rules(), "add its file to proto/rpc/access.py"
+    assert f"/{method.containing_service.full_name}/{method.name}" in rules(), "add its file to common/rpc/access.py"
 
 
 def test_a_viewer_may_call_only_read_only_methods() -> None:

@@ -21,9 +21,9 @@ from typing import Any
 
 import grpc.aio
 
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.server import OPTIONS
-from pyswarm.proto.rpc.tls import channel_credentials, server_credentials
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.server import OPTIONS
+from pyswarm.common.rpc.tls import channel_credentials, server_credentials
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, types_pb2
 

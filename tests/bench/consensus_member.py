@@ -24,6 +24,9 @@ from msgspec.structs import replace
 from pyswarm.common import log as logging
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
+from pyswarm.common.rpc.tls import channel_credentials, raft_ssl_contexts, server_credentials
 from pyswarm.manager.api.audit import AuditServicer
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.audit.auditor import Auditor
@@ -41,9 +44,6 @@ from pyswarm.proto.errors import NotLeader, SwarmError, Unavailable
 from pyswarm.proto.model.objects import Config
 from pyswarm.proto.model.spec import ConfigSpec
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
-from pyswarm.proto.rpc.tls import channel_credentials, raft_ssl_contexts, server_credentials
 from pyswarm.proto.v1 import control_pb2_grpc
 
 KEYS = 10_000

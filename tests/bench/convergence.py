@@ -24,12 +24,12 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.docker_swarm import DockerSwarm
 
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.deploy.lab import demo, images
 from pyswarm.deploy.lab.lab import Lab, running_lab
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.spec import ContainerSpec, ReplicatedMode, ServiceMode, ServiceSpec, TaskSpec
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, types_pb2
 

@@ -31,11 +31,11 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from lib.cluster import daemon_pid
 from lib.nemesis.host import NemesisHost
 
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab, running_lab
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.states import NodeState, TaskState
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, types_pb2
 

@@ -23,9 +23,9 @@ import pyswarm.proto  # noqa: F401 - settles gRPC's settings before gRPC is impo
 # isort: split
 from lib.relay_client import opened, run, shell
 
+from pyswarm.common.rpc.client import open_unix_channel
+from pyswarm.common.rpc.relay import CHUNK_BYTES
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import open_unix_channel
-from pyswarm.proto.rpc.relay import CHUNK_BYTES
 from pyswarm.proto.v1 import control_pb2, control_pb2_grpc, runtime_pb2, runtime_pb2_grpc
 
 PATHS = NodePaths(Path(os.environ["PYSWARM_ROOT"]))

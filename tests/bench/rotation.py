@@ -26,8 +26,8 @@ from lib.scale.run import Run, Size, cluster, run_folder
 
 from pyswarm.common.pki.trust import is_trusted
 from pyswarm.common.retry import poll
-from pyswarm.proto.rpc.client import open_unix_channel
-from pyswarm.proto.rpc.tls import read_certificates
+from pyswarm.common.rpc.client import open_unix_channel
+from pyswarm.common.rpc.tls import read_certificates
 from pyswarm.proto.v1 import control_pb2, root_rotation_pb2, root_rotation_pb2_grpc, types_pb2
 
 TASKS_PER_AGENT = 10

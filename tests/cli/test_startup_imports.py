@@ -16,7 +16,7 @@ from pyswarm.cli.main import cli
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import local_pb2, local_pb2_grpc, runtime_pb2, runtime_pb2_grpc
 
-HEAVY = {"cryptography", "uvloop", "pysyncobj", "yaml", "pyswarm.proto.rpc.server"}
+HEAVY = {"cryptography", "uvloop", "pysyncobj", "yaml", "pyswarm.common.rpc.server"}
 """What only managers, certificates and stack files need."""
 
 UNUSED_BY_READS = HEAVY | {"asyncio", "grpc", "ssl", "logging", "subprocess", "google.protobuf.text_format"}

@@ -9,10 +9,10 @@ from lib.leaks import census
 from lib.pool import pool_job
 from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 from pyswarm.proto.v1.volume_jobs_pb2_grpc import VolumeDataStub
 

@@ -12,7 +12,7 @@ from pyswarm.deploy.lab.lab import records
 STALE_UPDATE = """
 import asyncio, sys
 from pyswarm.proto.errors import OutOfSequence
-from pyswarm.proto.rpc.client import open_unix_channel
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import control_pb2 as pb, control_pb2_grpc
 async def main(socket, name):
     async with open_unix_channel(socket) as channel:

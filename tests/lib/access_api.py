@@ -7,6 +7,7 @@ from lib.builders import FakeClock, a_cluster, a_node, a_service_spec, with_over
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.caller import authorize_caller
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.api.networks import NetworksServicer
@@ -21,7 +22,6 @@ from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL, Service
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.model.users import PortRange, User, UserRole, UserSpec
-from pyswarm.proto.rpc.identity import Caller, set_caller
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import networks_pb2, types_pb2
 

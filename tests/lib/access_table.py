@@ -6,8 +6,8 @@ from typing import NamedTuple
 from google.protobuf.descriptor import MethodDescriptor
 from lib.source import ROOT
 
+from pyswarm.common.rpc.access import rule_of
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.access import rule_of
 
 HEADER = "| service | methods | no certificate | worker | manager | root's socket | lowest user role | scoped users |"
 ALL = "all"

@@ -22,8 +22,8 @@ SERVICE = "web_web"
 LIST_NODES = """
 import asyncio, sys
 from pathlib import Path
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.tls import channel_credentials
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import control_pb2, control_pb2_grpc
 async def main():
     async with open_channel(sys.argv[1], channel_credentials(Path(sys.argv[2]))) as channel:

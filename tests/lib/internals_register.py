@@ -17,7 +17,7 @@ class Dependency(NamedTuple):
 
 
 _IDLE_MEMORY = "architecture/test_idle_memory.py::test_an_idle_daemon_imports_no_heavy_module_it_does_not_need"
-_CLIENT = "proto/rpc/test_client.py::"
+_CLIENT = "common/rpc/test_client.py::"
 _CORE = "manager/raft/guard/test_core_pinned.py::"
 _GC = "manager/store/test_gc_tuning.py::"
 _STALLS = "manager/raft/test_stalls.py::"
@@ -35,25 +35,25 @@ REGISTER = (
         ),
     ),
     Dependency(
-        "proto/rpc/core_calls.py",
+        "common/rpc/core_calls.py",
         ("_cython_call",),
         "grpcio replaces a peer's status after a failed write, and redials for a closed channel while a call exists.",
         "Calls go on without the workaround, and one warning names the consequence.",
         (
             _CLIENT + "test_a_client_that_still_writes_gets_the_peers_final_status",
             _CLIENT + "test_a_closed_channel_connects_no_more_while_the_error_of_its_call_is_kept",
-            "proto/rpc/test_core_calls.py::test_a_call_of_an_unknown_form_is_left_alone_with_one_warning",
+            "common/rpc/test_core_calls.py::test_a_call_of_an_unknown_form_is_left_alone_with_one_warning",
         ),
     ),
     Dependency(
-        "proto/rpc/event_loop.py",
+        "common/rpc/event_loop.py",
         ("PollerCompletionQueue",),
         "grpcio takes one wake-up per loop iteration, and falls seconds behind on a busy manager.",
         "An unknown reader is left as it is: slower under load, and still correct.",
-        ("proto/rpc/test_event_loop.py::test_a_burst_of_events_does_not_cost_a_loop_iteration_each",),
+        ("common/rpc/test_event_loop.py::test_a_burst_of_events_does_not_cost_a_loop_iteration_each",),
     ),
     Dependency(
-        "proto/rpc/calls.py",
+        "common/rpc/calls.py",
         (),
         "Only the text of grpcio's error tells a refused connection from a slow or an untrusted peer.",
         "An unknown text is shown as it is, and a busy manager gets no extra time to connect.",
@@ -63,13 +63,13 @@ REGISTER = (
         ),
     ),
     Dependency(
-        "proto/rpc/core_lines.py",
+        "common/rpc/core_lines.py",
         (),
         "Only the trace of gRPC's core names the peer of a failed handshake.",
         "Lines of an unknown form reach the log unchanged.",
         (
-            "proto/rpc/test_handshake_log.py::test_every_refused_handshake_is_logged_with_the_peer_and_the_cause",
-            "proto/rpc/test_handshake_log.py::test_records_of_an_unknown_form_pass_unchanged",
+            "common/rpc/test_handshake_log.py::test_every_refused_handshake_is_logged_with_the_peer_and_the_cause",
+            "common/rpc/test_handshake_log.py::test_records_of_an_unknown_form_pass_unchanged",
         ),
     ),
     Dependency(

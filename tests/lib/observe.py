@@ -7,7 +7,7 @@ import asyncio
 import json
 import sys
 
-from pyswarm.proto.rpc.client import open_unix_channel
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, types_pb2
 

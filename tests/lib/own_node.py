@@ -23,11 +23,11 @@ from pathlib import Path
 
 from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.deploy.lab import images
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import local_pb2_grpc, runtime_pb2_grpc
 
 IMAGE = "busybox:latest"

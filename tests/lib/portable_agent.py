@@ -23,15 +23,15 @@ from lib.timeouts import eventually
 from pyswarm.common.node.instance import Instance
 from pyswarm.common.node.settings_file import check_settings, peek_startup_settings
 from pyswarm.common.pki.certificate_files import recover, replace_certificates
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.root_download import request_roots
+from pyswarm.common.rpc.tls import channel_credentials, read_certificates
 from pyswarm.proto.errors import Unreachable
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.resources import Platform
 from pyswarm.proto.model.spec import HealthConfig
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.root_download import request_roots
-from pyswarm.proto.rpc.tls import channel_credentials, read_certificates
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.dispatcher.reporter import Reporter
 from pyswarm.worker.agent.healthcheck.probes import probe_container

@@ -17,12 +17,12 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.client import ManagerPool
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.objects import STACK_LABEL, Task
 from pyswarm.proto.model.spec import ContainerSpec
 from pyswarm.proto.model.states import TaskState
-from pyswarm.proto.rpc.client import ManagerPool
-from pyswarm.proto.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import control_pb2, control_pb2_grpc, runtime_pb2, types_pb2
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.describe import describe_node

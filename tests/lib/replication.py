@@ -15,9 +15,9 @@ from lib.timeouts import eventually
 
 from pyswarm.agent_runtime.volume.servicer import VolumeDataService
 from pyswarm.common.node.node_record import NodeRecord
+from pyswarm.common.rpc.client import open_unix_channel
+from pyswarm.common.rpc.server import serve_unix
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.client import open_unix_channel
-from pyswarm.proto.rpc.server import serve_unix
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1.volume_jobs_pb2_grpc import add_VolumeDataServicer_to_server
 from pyswarm.worker.peer_listener import PeerListener

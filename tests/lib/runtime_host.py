@@ -23,8 +23,8 @@ from pyswarm.agent_runtime.kernel.cgroups import layout
 from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
 from pyswarm.agent_runtime.kernel.process import start_ticks
 from pyswarm.agent_runtime.pool.storage import PoolFile
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeStub
 from pyswarm.proto.v1.volume_jobs_pb2_grpc import VolumeDataStub

@@ -30,6 +30,9 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.common.pki.certificate_files import write_certificates
 from pyswarm.common.pki.csr import make_csr
+from pyswarm.common.rpc.client import open_channel, open_unix_channel
+from pyswarm.common.rpc.expired import bootstrap_address
+from pyswarm.common.rpc.tls import Certificates, channel_credentials, pinned_root_credentials
 from pyswarm.manager.api.cluster import require_cluster
 from pyswarm.manager.config import load_config
 from pyswarm.manager.daemon import ManagerDaemon
@@ -41,9 +44,6 @@ from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.objects import RootCA
 from pyswarm.proto.model.users import UserRole, UserSpec
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import open_channel, open_unix_channel
-from pyswarm.proto.rpc.expired import bootstrap_address
-from pyswarm.proto.rpc.tls import Certificates, channel_credentials, pinned_root_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, users_pb2, users_pb2_grpc
 
 T = TypeVar("T")

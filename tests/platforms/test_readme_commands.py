@@ -18,7 +18,7 @@ VERSION_DEPENDENT_TESTS = (
     "tests/common/test_stored_paths.py",
     "tests/common/test_tar_stream.py",
     "tests/engine/http",
-    "tests/proto/rpc",
+    "tests/common/rpc",
 )
 """The tests of code whose behaviour has differed between versions of Python."""
 

@@ -18,10 +18,10 @@ from pyswarm.common.pki.csr import check_issued, make_csr
 from pyswarm.common.pki.identity import NodeIdentity, expiry_of, identity_of, is_valid_at
 from pyswarm.common.pki.renewal import run_renewal
 from pyswarm.common.pki.trust import check_not_older
+from pyswarm.common.rpc.client import ManagerPool
+from pyswarm.common.rpc.expired import RENEWAL_SECONDS, renew_expired
+from pyswarm.common.rpc.tls import Certificates, read_certificates
 from pyswarm.proto.errors import CLOCK_REMEDY, DISK_FULL_REMEDY, ResourceExhausted, SwarmError, Unavailable, Unreachable
-from pyswarm.proto.rpc.client import ManagerPool
-from pyswarm.proto.rpc.expired import RENEWAL_SECONDS, renew_expired
-from pyswarm.proto.rpc.tls import Certificates, read_certificates
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, types_pb2
 from pyswarm.worker.agent.dispatcher.contact import Contact
 

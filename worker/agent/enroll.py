@@ -22,6 +22,9 @@ from pyswarm.common.pki.certificate_files import write_certificates
 from pyswarm.common.pki.csr import check_issued, make_csr
 from pyswarm.common.pki.join_token import JoinToken, parse_join_token, root_digest, same_token
 from pyswarm.common.pki.roles import MANAGER_NAME
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.root_download import request_roots, unverified_tls_context
+from pyswarm.common.rpc.tls import pinned_root_credentials
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.common.values.human import utc_time
 from pyswarm.common.values.units import whole_number
@@ -38,9 +41,6 @@ from pyswarm.proto.errors import (
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import Availability, Role
 from pyswarm.proto.paths import API_PORT, NodePaths
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.root_download import request_roots, unverified_tls_context
-from pyswarm.proto.rpc.tls import pinned_root_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, types_pb2
 
 T = TypeVar("T")

@@ -12,10 +12,10 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.identity import identity_of
 from pyswarm.common.pki.trust import is_trusted, left_behind_error, roots_of
+from pyswarm.common.rpc.expired import bootstrap_address
+from pyswarm.common.rpc.tls import Certificates
+from pyswarm.common.rpc.tls_reasons import OTHER_CLUSTER
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.rpc.expired import bootstrap_address
-from pyswarm.proto.rpc.tls import Certificates
-from pyswarm.proto.rpc.tls_reasons import OTHER_CLUSTER
 
 log = get_logger(__name__)
 

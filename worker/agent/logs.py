@@ -10,9 +10,9 @@ from itertools import islice
 
 from pyswarm.common.dedicated_task import run_in_dedicated_task
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.rules.log_deduplication import split_into_lines
 from pyswarm.proto.errors import NotFound, SwarmError
-from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1 import logs_pb2_grpc
 from pyswarm.worker.agent.interfaces import RelayPort

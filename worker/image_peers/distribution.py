@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER
 from pyswarm.proto.errors import SwarmError, Unreachable
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.worker.image_peers.assigned_images import AssignedImages
 from pyswarm.worker.image_peers.pull_status import PullStatus

@@ -10,9 +10,9 @@ from typing import Any
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.image_tickets import check_ticket
+from pyswarm.common.rpc.identity import current_caller
+from pyswarm.common.rpc.tls import read_certificates
 from pyswarm.proto.errors import NotFound, ResourceExhausted
-from pyswarm.proto.rpc.identity import current_caller
-from pyswarm.proto.rpc.tls import read_certificates
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 from pyswarm.worker.image_peers.speed import chunk_bytes

@@ -7,9 +7,9 @@ from pathlib import Path
 import grpc.aio
 
 from pyswarm.common.node.addresses import with_port
+from pyswarm.common.rpc.client import open_node_channel
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.proto.errors import Unavailable, Unreachable
-from pyswarm.proto.rpc.client import open_node_channel
-from pyswarm.proto.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 from pyswarm.worker.image_peers import speed

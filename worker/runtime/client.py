@@ -3,11 +3,11 @@
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.rules.runtime_features import check_runtime_features, required_runtime_features
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.logins import ANONYMOUS, Login
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
 from pyswarm.worker.runtime.port import OUTPUT_BYTES, ExecResult

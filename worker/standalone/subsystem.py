@@ -12,9 +12,9 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.log import get_logger
 from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.rpc.server import serve_unix
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.server import serve_unix
 from pyswarm.proto.v1 import local_pb2_grpc
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.runtime.client import CREATE_SECONDS, RuntimeClient

@@ -6,7 +6,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pyswarm.proto.rpc.client import ManagerPool
+from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.worker.peer_listener import PeerListener
 from pyswarm.worker.volumes.jobs import VolumeJobs, is_pool_job

@@ -5,8 +5,8 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Any
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.identity import current_caller
 from pyswarm.proto.errors import PermissionDenied, Unavailable
-from pyswarm.proto.rpc.identity import current_caller
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
 

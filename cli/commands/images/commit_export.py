@@ -17,9 +17,9 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.docker_api.build import committed_config
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.values.container_name import is_standalone_config
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import build_pb2_grpc, local_pb2, local_pb2_grpc, runtime_pb2
 

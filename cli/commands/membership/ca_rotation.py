@@ -20,9 +20,9 @@ from pyswarm.common.pki.imported_ca import import_ca
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.common.pki.pem_files import read_file
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rpc.reconnect import retry_while_unavailable
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.objects import RootCA
-from pyswarm.proto.rpc.reconnect import retry_while_unavailable
 from pyswarm.proto.v1 import users_pb2
 from pyswarm.proto.v1.root_rotation_pb2 import RootRotationStatus
 

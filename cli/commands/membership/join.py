@@ -145,7 +145,7 @@ async def _join(
 def _check_token_matches_cluster(settings: Settings, token: str) -> None:
     """The token's digest identifies the cluster, even after the token's secret has been rotated."""
     # Imported late: it loads gRPC.
-    from pyswarm.proto.rpc.tls import read_certificates
+    from pyswarm.common.rpc.tls import read_certificates
 
     if parse_join_token(token).digest != root_digest(read_certificates(settings.paths.certificates).root.decode()):
         raise FailedPrecondition(

@@ -17,12 +17,12 @@ from pyswarm.cli.view.logs import LogStyle, log_lines, origin_of, write_chunks
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rpc.log_following import follow_logs
+from pyswarm.common.rpc.log_order import in_timestamp_order
 from pyswarm.common.rules.log_deduplication import chunks_of
 from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.spec import container_names
 from pyswarm.proto.model.states import TaskState
-from pyswarm.proto.rpc.log_following import follow_logs
-from pyswarm.proto.rpc.log_order import in_timestamp_order
 from pyswarm.proto.v1.logs_pb2 import LogOptions
 
 

@@ -6,6 +6,8 @@ from typing import Any
 
 from pyswarm.common.docker_api.frames import STDERR, STDOUT, frame
 from pyswarm.common.docker_api.times import rfc3339
+from pyswarm.common.rpc.log_following import follow_logs
+from pyswarm.common.rpc.log_order import in_timestamp_order
 from pyswarm.common.rules.log_deduplication import chunks_of
 from pyswarm.common.values.units import whole_number
 from pyswarm.engine.http.request import Request
@@ -14,8 +16,6 @@ from pyswarm.engine.http.router import Routes
 from pyswarm.engine.routes.cluster.managers import list_services
 from pyswarm.engine.routes.cluster.tasks import one_task
 from pyswarm.proto.errors import InvalidArgument, Unavailable
-from pyswarm.proto.rpc.log_following import follow_logs
-from pyswarm.proto.rpc.log_order import in_timestamp_order
 from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions, SubscribeLogsRequest
 from pyswarm.proto.v1.logs_pb2_grpc import LogsStub
 

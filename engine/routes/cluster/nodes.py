@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from pyswarm.common.docker_api.cluster.list_filters import NODE_FILTERS, check_filter_values, node_matches
 from pyswarm.common.docker_api.cluster.meta_json import Json
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.rpc.tls import read_certificates
 from pyswarm.engine.docker_json.certificate import node_tls_info, tls_info
 from pyswarm.engine.docker_json.responses import node_response
 from pyswarm.engine.docker_json.swarm_json import read_node
@@ -20,7 +21,6 @@ from pyswarm.engine.routes.cluster.managers import (
 )
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.objects import Cluster, Node
-from pyswarm.proto.rpc.tls import read_certificates
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 

@@ -8,11 +8,11 @@ from collections.abc import Collection, Mapping
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.heartbeat_timing import OUTAGE_RECONNECT_SECONDS
+from pyswarm.common.rpc.identity import Caller
 from pyswarm.manager.dispatcher.clock_skew import DISRUPTIVE_SECONDS, SkewTracker
 from pyswarm.manager.dispatcher.serving.node_writer import NodeWriter
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.model.conditions import CLOCK_SKEW
-from pyswarm.proto.rpc.identity import Caller
 
 
 class ClockWatch:

@@ -12,6 +12,7 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.identity import Caller
 from pyswarm.manager.api.batched_encoding import in_batches
 from pyswarm.manager.dispatcher.assignments import affects_assignments, changes_logins, replaces_in_place
 from pyswarm.manager.dispatcher.network_table import changes_data_path_roles
@@ -36,7 +37,6 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.usage.collector import UsageCollector
 from pyswarm.proto.errors import NodeRemoved, PermissionDenied
 from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Service, Task, VolumeHome
-from pyswarm.proto.rpc.identity import Caller
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
 log = get_logger(__name__)

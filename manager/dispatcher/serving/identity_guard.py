@@ -15,6 +15,7 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.heartbeat_timing import DUPLICATE_BACKOFF, REFUSED_BACKOFF
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.instance import DUPLICATE_REMEDY
+from pyswarm.common.rpc.identity import Caller, current_caller, host_of
 from pyswarm.common.rules.silent_nodes import is_silent
 from pyswarm.manager.dispatcher.duplicates import (
     Machine,
@@ -31,7 +32,6 @@ from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.errors import NodeRemoved, NotFound, PermissionDenied, Unavailable
 from pyswarm.proto.model.conditions import DUPLICATE_IDENTITY, NodeCondition
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.rpc.identity import Caller, current_caller, host_of
 
 log = get_logger(__name__)
 

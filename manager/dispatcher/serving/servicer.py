@@ -11,6 +11,7 @@ from contextlib import aclosing, suppress
 from typing import Any
 
 from pyswarm.common.heartbeat_timing import QUEUED_NOTICE_SECONDS
+from pyswarm.common.rpc.identity import Caller, current_caller
 from pyswarm.manager.dispatcher.duplicates import SessionClaim, SessionHolder, machine_of
 from pyswarm.manager.dispatcher.serving.descriptions import conditions_in, description_in
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
@@ -20,7 +21,6 @@ from pyswarm.manager.dispatcher.serving.session import Session
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import InvalidArgument, NodeRemoved, NotFound, Unavailable
 from pyswarm.proto.model.objects import DOCKER_RUNTIME
-from pyswarm.proto.rpc.identity import Caller, current_caller
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import dispatcher_pb2_grpc, types_pb2
 

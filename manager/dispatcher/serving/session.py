@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterable
 from typing import Any
 
+from pyswarm.common.rpc.identity import Caller, check_caller
 from pyswarm.manager.dispatcher.data_paths import sanitize_problems
 from pyswarm.manager.dispatcher.duplicates import SessionHolder
 from pyswarm.manager.dispatcher.reports import Report
@@ -22,7 +23,6 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.identity import Caller, check_caller
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
 

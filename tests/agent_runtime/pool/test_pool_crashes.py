@@ -23,9 +23,9 @@ from lib.timeouts import eventually
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.layout import VolumeDirectory, subvolumes_below
 from pyswarm.agent_runtime.pool.storage import PoolFile
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.values.container_name import TASK_LABEL
 from pyswarm.proto.errors import OutcomeUnknown, Unavailable
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import runtime_pb2
 from pyswarm.proto.v1 import types_pb2 as types
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb

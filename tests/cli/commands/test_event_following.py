@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 import pytest
 
 from pyswarm.cli.client.event_following import follow_events
+from pyswarm.common.rpc import reconnect
 from pyswarm.proto.errors import Unavailable
-from pyswarm.proto.rpc import reconnect
 from pyswarm.proto.v1.runtime_pb2 import ContainerEvent
 
 

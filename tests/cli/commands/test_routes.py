@@ -15,10 +15,10 @@ from pyswarm.cli.commands import following
 from pyswarm.cli.commands.routes import deployed
 from pyswarm.cli.doctor.route_findings import route_findings
 from pyswarm.cli.view.routes import RouteOverview
+from pyswarm.common.rpc import access
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.routes import DEFAULT_ACME_DIRECTORY, DEFAULT_ACME_TERMS
-from pyswarm.proto.rpc import access
 from pyswarm.proto.v1 import control_pb2_grpc, routes_pb2_grpc
 from pyswarm.proto.v1 import routes_pb2 as pb
 

@@ -18,10 +18,10 @@ from pyswarm.cli.contexts.credentials import Credentials
 from pyswarm.cli.contexts.dialer import Connection, open_dialer
 from pyswarm.cli.contexts.store import ContextConfig, create_context
 from pyswarm.common.pki.trust import RootRetired
+from pyswarm.common.rpc.client import CONNECT_SECONDS
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.proto.errors import NoLeader, NotFound, OutcomeUnknown
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.client import CONNECT_SECONDS
-from pyswarm.proto.rpc.tls import channel_credentials
 
 
 class NodeConnector(Connector):

@@ -18,10 +18,10 @@ from msgspec.structs import replace
 from pyswarm.cli.metrics.scraper import CACHE_SECONDS, Scraper
 from pyswarm.cli.metrics.server import parse_listen_address, serve
 from pyswarm.cli.settings import Settings
+from pyswarm.common.rpc import access
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
-from pyswarm.proto.rpc import access
 
 
 def values(text: str, name: str) -> list[float]:

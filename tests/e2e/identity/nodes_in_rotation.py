@@ -7,7 +7,7 @@ from lib.cluster import Cluster, daemon_pid
 from lib.docker_hosts import DEBIANS_CLIENT
 from lib.pki.rotation_lab import assert_only_root
 
-from pyswarm.proto.rpc.tls import read_certificates
+from pyswarm.common.rpc.tls import read_certificates
 
 COUNTER = "n=0; while :; do n=$((n+1)); echo $n; sleep 0.2; done"
 

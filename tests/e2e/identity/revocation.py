@@ -20,9 +20,9 @@ import asyncio, json, sys, time
 import pyswarm.proto
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.expired import bootstrap_address
-from pyswarm.proto.rpc.tls import Certificates, channel_credentials, pinned_root_credentials
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.expired import bootstrap_address
+from pyswarm.common.rpc.tls import Certificates, channel_credentials, pinned_root_credentials
 from pyswarm.proto.v1 import control_pb2, control_pb2_grpc, users_pb2, users_pb2_grpc
 
 async def ended(stream):

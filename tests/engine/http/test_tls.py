@@ -13,9 +13,9 @@ from lib.pki.cluster_ca import ClusterCA
 from lib.pki.imported_cas import make_ca
 from msgspec.structs import replace
 
+from pyswarm.common.rpc.tls import CERTIFICATE, KEY
 from pyswarm.engine.http import tls
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.tls import CERTIFICATE, KEY
 
 PING = b"GET /_ping HTTP/1.0\r\n\r\n"
 OURS, OTHERS = ClusterCA(), ClusterCA()

@@ -19,9 +19,9 @@ from lib.docker_api.field_table import OPERATIONS
 from lib.source import ROOT
 
 from pyswarm.common.node.addresses import InterfaceAddress
+from pyswarm.common.rpc.tls import Certificates
 from pyswarm.engine.routes import usage
 from pyswarm.engine.routes.cluster import membership, nodes
-from pyswarm.proto.rpc.tls import Certificates
 
 Observe = Callable[[Operation, Values], Awaitable[Observation]]
 

@@ -11,11 +11,11 @@ from lib.docker_api.user_clients import TlsClient, WatchedNode, audit_records, d
 from lib.pki.cluster_ca import ClusterCA
 from lib.user_cluster import UserCluster, user_cluster
 
+from pyswarm.common.rpc.tls import ROOT_CA
 from pyswarm.engine.users import session
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.users import UserRole, UserSpec
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.tls import ROOT_CA
 from pyswarm.proto.v1 import users_pb2, users_pb2_grpc
 
 pytestmark = pytest.mark.long

@@ -11,11 +11,11 @@ from lib.source import ROOT
 from lib.user_cluster import UserCluster
 from msgspec.structs import replace
 
+from pyswarm.common.rpc.tls import Certificates, read_certificates
 from pyswarm.engine import routes
 from pyswarm.engine.users.permissions import PERMISSIONS, RoleTooLow, authorize
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.users import UserRole, UserSpec
-from pyswarm.proto.rpc.tls import Certificates, read_certificates
 from pyswarm.proto.v1 import users_pb2, users_pb2_grpc
 
 PATTERNS = sorted(

@@ -20,9 +20,9 @@ from lib.user_cluster import UserCluster
 from pyswarm.common.audit_record import Record, parse_line
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.pki.csr import make_csr
+from pyswarm.common.rpc.tls import Certificates
 from pyswarm.engine.node import Node
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.tls import Certificates
 from pyswarm.proto.v1 import audit_pb2, audit_pb2_grpc, ca_pb2, ca_pb2_grpc
 
 

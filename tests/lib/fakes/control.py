@@ -17,6 +17,7 @@ from typing import Any
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
+from pyswarm.common.rpc.server import serve_unix
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, OutOfSequence
@@ -38,7 +39,6 @@ from pyswarm.proto.model.objects import (
 )
 from pyswarm.proto.model.spec import ClusterSpec, ConfigSpec, NodeSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.model.states import Reachability, Role, UpdateState
-from pyswarm.proto.rpc.server import serve_unix
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, networks_pb2, networks_pb2_grpc, types_pb2
 

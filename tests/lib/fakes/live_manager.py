@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.server import AddServicer, serve_unix
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.api.needs import NeedsServicer, PathQueries
 from pyswarm.manager.api.networks import NetworksServicer
@@ -32,7 +33,6 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.proto.model.objects import Node, Task, TaskStatus
 from pyswarm.proto.model.states import NodeState, TaskState
-from pyswarm.proto.rpc.server import AddServicer, serve_unix
 from pyswarm.proto.v1 import control_pb2_grpc, needs_pb2_grpc, networks_pb2_grpc
 
 T = TypeVar("T")

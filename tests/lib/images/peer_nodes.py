@@ -19,10 +19,10 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.node_config.parse import read_text
 from pyswarm.common.pki.image_tickets import make_ticket
+from pyswarm.common.rpc.client import open_unix_channel
+from pyswarm.common.rpc.server import serve_unix
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import open_unix_channel
-from pyswarm.proto.rpc.server import serve_unix
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1.layers_pb2_grpc import add_LayerExchangeServicer_to_server
 from pyswarm.worker.image_peers.distribution import ImageDistribution

@@ -36,9 +36,9 @@ from lib.nemesis.host import NemesisHost
 from lib.nemesis.linearizability import Violation
 
 from pyswarm.cli.client.audit import list_audit_records
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.errors import AlreadyExists, NotFound, NotLeader, SwarmError, Unavailable
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import audit_pb2, control_pb2_grpc, types_pb2
 from pyswarm.proto.v1 import control_pb2 as pb
 

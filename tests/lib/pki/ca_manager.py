@@ -8,6 +8,8 @@ from lib.pki.cluster_ca import ClusterCA
 
 from pyswarm.common.clock import SYSTEM_CLOCK, Clock
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
+from pyswarm.common.rpc.tls import bootstrap_credentials, server_credentials
 from pyswarm.manager.api.ca import BootstrapServicer, CAServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
@@ -15,8 +17,6 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.objects import Cluster
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
-from pyswarm.proto.rpc.tls import bootstrap_credentials, server_credentials
 from pyswarm.proto.v1 import ca_pb2_grpc
 
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import grpc.aio
 
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.identity import Caller, check_caller, current_caller
-from pyswarm.proto.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
-from pyswarm.proto.rpc.tls import bootstrap_credentials, channel_credentials, server_credentials
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.identity import Caller, check_caller, current_caller
+from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
+from pyswarm.common.rpc.tls import bootstrap_credentials, channel_credentials, server_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, control_pb2, control_pb2_grpc, logs_pb2, logs_pb2_grpc
 
 

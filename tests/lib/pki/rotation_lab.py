@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from cryptography import x509
 from lib.cluster import Cluster
 
-from pyswarm.proto.rpc.tls import read_certificates
+from pyswarm.common.rpc.tls import read_certificates
 
 DOWN_MESSAGE = "node is down"
 """Logged by manager/dispatcher/serving/node_watch.py."""

@@ -11,11 +11,11 @@ from lib.ports import free_port
 from lib.raft.faulty_disk import FaultyDisk
 from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.common.rpc.tls import raft_ssl_contexts
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.manager.sealing.keys import open_sealer
-from pyswarm.proto.rpc.tls import raft_ssl_contexts
 
 SETTINGS = RaftSettings()
 

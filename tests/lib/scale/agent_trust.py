@@ -6,8 +6,8 @@ from pathlib import Path
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.trust_follower import TrustFollower
-from pyswarm.proto.rpc.client import ManagerPool
-from pyswarm.proto.rpc.tls import channel_credentials
+from pyswarm.common.rpc.client import ManagerPool
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import dispatcher_pb2
 from pyswarm.worker.agent.credentials import Credentials
 from pyswarm.worker.agent.dispatcher.contact import Contact

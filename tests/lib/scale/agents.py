@@ -30,14 +30,14 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.certificate_files import write_certificates
 from pyswarm.common.pki.csr import make_csr
+from pyswarm.common.rpc.client import ManagerPool, open_channel
+from pyswarm.common.rpc.fast_loop import GrpcUvloop
+from pyswarm.common.rpc.tls import Certificates, Source, channel_credentials, pinned_root_credentials
 from pyswarm.common.rules.agent_features import ROOT_ROTATION, USAGE_SAMPLES
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.resources import Platform, Resources
-from pyswarm.proto.rpc.client import ManagerPool, open_channel
-from pyswarm.proto.rpc.fast_loop import GrpcUvloop
-from pyswarm.proto.rpc.tls import Certificates, Source, channel_credentials, pinned_root_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, dispatcher_pb2, types_pb2
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.dispatcher import assignments

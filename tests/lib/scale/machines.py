@@ -6,9 +6,9 @@ from typing import Any
 
 from lib.scale.sessions import Leader
 
+from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.identity import Caller, set_caller
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 

@@ -18,6 +18,7 @@ from lib.scale.fleet import Fleet, fleet
 from lib.scale.managers import Managers, first_manager
 from lib.scale.probe import Probe
 
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import NotLeader, SwarmError, Unavailable
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, Subnet
@@ -31,7 +32,6 @@ from pyswarm.proto.model.spec import (
     TaskSpec,
     UpdateConfig,
 )
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, networks_pb2, networks_pb2_grpc, types_pb2
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import SeededEntropy
+from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.servicer import DispatcherServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
@@ -22,7 +23,6 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.objects import NodeDescription, Object
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.identity import Caller, set_caller
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 

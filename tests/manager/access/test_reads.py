@@ -24,6 +24,7 @@ from lib.timeouts import TIMEOUT_SECONDS
 from lib.user_cluster import UserCluster, user_cluster
 from msgspec.structs import replace
 
+from pyswarm.common.rpc.access import rules
 from pyswarm.manager.access.redaction import mask
 from pyswarm.manager.access.scope import Scope
 from pyswarm.manager.api import logs
@@ -34,7 +35,6 @@ from pyswarm.proto.model.objects import Attachment, ClusterImage, Network, Task
 from pyswarm.proto.model.spec import ConfigSpec, LogDriver, Mount, SecretSpec, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.states import MountType, TaskState
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.rpc.access import rules
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import needs_pb2, types_pb2
 from pyswarm.proto.v1.control_pb2_grpc import ControlStub

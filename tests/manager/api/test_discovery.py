@@ -9,6 +9,8 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.access import rules
+from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.discovery import CALLS_PER_NODE_MAX, DiscoveryServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
@@ -20,8 +22,6 @@ from pyswarm.proto.model import spec
 from pyswarm.proto.model.networks import VirtualAddress
 from pyswarm.proto.model.objects import AsSent, Hold, JobStatus, TaskStatus, UpdateStatus
 from pyswarm.proto.model.states import Role, TaskState
-from pyswarm.proto.rpc.access import rules
-from pyswarm.proto.rpc.identity import Caller, set_caller
 from pyswarm.proto.v1 import control_pb2 as pb
 
 WORKER = Caller("w1", Role.WORKER)

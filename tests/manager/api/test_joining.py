@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.raft.fake import FAKE_MEMBER, SingleNodeConsensus
 from pyswarm.manager.raft.port import Member
@@ -18,7 +19,6 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.identity import Caller, set_caller
 from pyswarm.proto.v1 import raft_pb2 as pb
 
 JOIN = pb.RaftJoinRequest(member=pb.RaftMember(raft_id="raft-m2", node_id="m2", raft_addr="a:1", api_addr="a:2"))

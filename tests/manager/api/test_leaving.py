@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.leader.roles import RoleChanges
 from pyswarm.manager.raft.fake import FAKE_MEMBER, SingleNodeConsensus
@@ -20,7 +21,6 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import PermissionDenied, Unavailable
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.identity import Caller, set_caller
 from pyswarm.proto.v1 import raft_pb2 as pb
 
 LEAVE = pb.RaftLeaveRequest(node_id="m2")

@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.access import rule_of
+from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.explain.events import user_events
@@ -25,8 +27,6 @@ from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgum
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
 from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Task, TaskStatus
 from pyswarm.proto.model.states import Role, TaskState
-from pyswarm.proto.rpc.access import rule_of
-from pyswarm.proto.rpc.identity import Caller, set_caller
 from pyswarm.proto.v1 import control_pb2, types_pb2
 from pyswarm.proto.v1 import networks_pb2 as pb
 

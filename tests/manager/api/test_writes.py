@@ -7,6 +7,7 @@ from lib.builders import FakeClock, a_cluster, a_service
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
@@ -16,7 +17,6 @@ from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import PermissionDenied, Unavailable
 from pyswarm.proto.model.objects import UpdateStatus
 from pyswarm.proto.model.states import Role, UpdateState
-from pyswarm.proto.rpc.identity import Caller, set_caller
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 

@@ -14,6 +14,8 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.audit import list_audit_records
 from pyswarm.common.pki.csr import make_csr
+from pyswarm.common.rpc.access import rules
+from pyswarm.common.rpc.identity import CALLER_KEY, Caller
 from pyswarm.deploy.boot.node import LocalNode
 from pyswarm.manager.audit import auditor
 from pyswarm.manager.audit.interceptor import SENSITIVE_METHODS
@@ -21,8 +23,6 @@ from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import AlreadyExists, JoinTokenInvalid, PermissionDenied
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.rpc.access import rules
-from pyswarm.proto.rpc.identity import CALLER_KEY, Caller
 from pyswarm.proto.v1 import audit_pb2, ca_pb2, types_pb2
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1.audit_pb2_grpc import AuditStub

@@ -13,13 +13,13 @@ from lib.elevated import volume
 from lib.user_cluster import EnrolledUser, UserCluster, user_cluster
 
 from pyswarm.cli.client.audit import list_audit_records
+from pyswarm.common.rpc.access import rules
 from pyswarm.manager.audit.requests import describe_request
 from pyswarm.manager.operations import users
 from pyswarm.manager.store.changes import Create, Delete
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.users import RemovedUser, User, UserRole
-from pyswarm.proto.rpc.access import rules
 from pyswarm.proto.v1 import audit_pb2, relay_pb2, runtime_pb2, users_pb2, volumes_pb2
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1.control_pb2_grpc import ControlStub

@@ -24,6 +24,7 @@ from pyswarm.common.pki.ca_options import encode_ca
 from pyswarm.common.pki.csr import check_issued, make_csr
 from pyswarm.common.pki.identity import expiry_of, issued_at_of
 from pyswarm.common.pki.join_token import root_digest
+from pyswarm.common.rpc.tls import read_certificates
 from pyswarm.manager.api.ca import CAStatusServicer, LocalCAServicer
 from pyswarm.manager.ca.lifetimes import ca_expiry_warnings
 from pyswarm.manager.ca.signer import Signer
@@ -37,7 +38,6 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.proto.model.objects import Cluster, RootCA
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.tls import read_certificates
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
 from pyswarm.worker.agent.enroll import enroll
 

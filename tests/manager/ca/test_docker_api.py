@@ -8,10 +8,10 @@ from lib.pki.ca_manager import CAManager
 from lib.pki.cluster_ca import ClusterCA
 
 from pyswarm.common.pki.csr import make_csr
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.expired import renew_expired
+from pyswarm.common.rpc.tls import Certificates, channel_credentials
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, SwarmError
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.expired import renew_expired
-from pyswarm.proto.rpc.tls import Certificates, channel_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
 
 

@@ -12,6 +12,9 @@ from msgspec.structs import replace
 
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.identity import NodeIdentity, identity_of, issued_at_of
+from pyswarm.common.rpc.expired import renew_expired
+from pyswarm.common.rpc.identity import Caller
+from pyswarm.common.rpc.tls import Certificates, read_certificates
 from pyswarm.manager.ca.issue import sign_locally
 from pyswarm.manager.ca.profile import node_profile
 from pyswarm.manager.ca.renewal import check_renewable, renewal
@@ -21,9 +24,6 @@ from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.errors import NotFound, PermissionDenied
 from pyswarm.proto.model.objects import ManagerStatus
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.expired import renew_expired
-from pyswarm.proto.rpc.identity import Caller
-from pyswarm.proto.rpc.tls import Certificates, read_certificates
 
 
 class Cluster:

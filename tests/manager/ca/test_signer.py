@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.pki.csr import check_issued, make_csr
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
+from pyswarm.common.rpc.tls import Certificates
 from pyswarm.manager.ca.cfssl_protocol import ExternalCAFailure, decode_response, verify_certificate
 from pyswarm.manager.ca.docker_api import docker_api_profile
 from pyswarm.manager.ca.issue import public_key_of, sign_locally
@@ -27,7 +28,6 @@ from pyswarm.manager.ca.signer import ExternalCAUnavailable, Signer
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.objects import RootCA
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.tls import Certificates
 
 DAY = 24 * 3600.0
 IDENTITY = NodeIdentity("n1", Role.MANAGER, "ours")

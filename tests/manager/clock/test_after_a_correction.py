@@ -5,6 +5,7 @@ from lib.scale.sessions import SettableClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
+from pyswarm.common.rpc.identity import Caller
 from pyswarm.manager.ca.renewal import renewal
 from pyswarm.manager.ca.root import BACKDATE_SECONDS
 from pyswarm.manager.leader.dead_nodes import remove_dead_nodes
@@ -13,7 +14,6 @@ from pyswarm.manager.leader.offload import run_inline
 from pyswarm.manager.raft.guard.elections import Elections
 from pyswarm.proto.model.spec import ClusterSpec, CronSchedule, ReplicatedJob, ServiceMode
 from pyswarm.proto.model.states import NodeState, Role
-from pyswarm.proto.rpc.identity import Caller
 
 DAY = 24 * 3600.0
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.tls import Certificates
 from pyswarm.manager.member.autolock import Autolock
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.sealing.keys import FILE, NO_KEK, Kek, KeyFile, create_key_file, open_key_file
@@ -20,7 +21,6 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import Locked
 from pyswarm.proto.model.objects import Cluster
-from pyswarm.proto.rpc.tls import Certificates
 
 OLD, NEW, OTHER = b"o" * 32, b"n" * 32, b"x" * 32
 

@@ -11,6 +11,7 @@ from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.pki.csr import check_issued
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
 from pyswarm.common.pki.unlock_key import parse_unlock_key
+from pyswarm.common.rpc.tls import read_certificates
 from pyswarm.manager.ca.tokens import role_of_token
 from pyswarm.manager.member.bootstrap import bootstrap
 from pyswarm.manager.member.initial_objects import initial_objects_file, read_initial_objects
@@ -20,7 +21,6 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked
 from pyswarm.proto.model.objects import Cluster, Node, Object
 from pyswarm.proto.model.states import Availability, Role
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.tls import read_certificates
 
 
 @pytest.fixture

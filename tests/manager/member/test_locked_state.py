@@ -9,13 +9,13 @@ from lib.backups import CLOCK, a_backup
 from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
 from pyswarm.common.pki.unlock_key import format_unlock_key, parse_unlock_key
+from pyswarm.common.rpc.tls import read_certificates
 from pyswarm.manager.member.recover import recover
 from pyswarm.manager.member.restore import restore
 from pyswarm.manager.sealing.keys import open_key_file, open_sealer
 from pyswarm.proto.errors import Locked
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.tls import read_certificates
 
 
 async def test_a_restored_cluster_is_locked_under_the_key_it_had(tmp_path: Path):

@@ -9,14 +9,14 @@ from lib.user_cluster import Manager, UserCluster, user_cluster
 from msgspec.structs import replace
 
 from pyswarm.common.pki.trust import is_trusted
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.manager.dispatcher.trust_reports import is_report_due
 from pyswarm.manager.member.certificate import ManagerCertificate
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.errors import PermissionDenied, Reason
 from pyswarm.proto.model.objects import RootCA, RootRotation
 from pyswarm.proto.model.states import Role, RotationPhase
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import control_pb2, control_pb2_grpc, dispatcher_pb2, dispatcher_pb2_grpc
 
 pytestmark = pytest.mark.long

@@ -15,11 +15,11 @@ from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.identity import identity_of
+from pyswarm.common.rpc.client import open_unix_channel
+from pyswarm.common.rpc.tls import read_certificates
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import RAFT_PORT
-from pyswarm.proto.rpc.client import open_unix_channel
-from pyswarm.proto.rpc.tls import read_certificates
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, control_pb2, control_pb2_grpc, raft_pb2, raft_pb2_grpc, types_pb2
 
 Call = Callable[[grpc.aio.Channel], Awaitable[Any]]

@@ -7,10 +7,10 @@ import pytest
 from lib.raft.raft_lab import raft_lab
 from lib.timeouts import TIMEOUT_SECONDS, eventually
 
+from pyswarm.common.rpc.tls import raft_ssl_contexts
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import Removed, encode_frame
 from pyswarm.proto.errors import NodeRemoved
-from pyswarm.proto.rpc.tls import raft_ssl_contexts
 
 
 async def test_removed_members_learn_of_their_removal_and_form_no_second_group(

@@ -10,9 +10,9 @@ from lib.raft.raft_lab import LabMember, RaftLab, caught_up, raft_lab
 from lib.timeouts import eventually
 
 from pyswarm.common.pki.trust import is_trusted
+from pyswarm.common.rpc.tls import ROOT_CA, read_certificates
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.tls import ROOT_CA, read_certificates
 
 
 async def replace_links(member: LabMember) -> None:

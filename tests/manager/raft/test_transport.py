@@ -16,6 +16,7 @@ from lib.raft.raft_lab import LabMember, RaftLab, raft_lab
 from lib.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.common.backoff import Backoff
+from pyswarm.common.rpc.tls import raft_ssl_contexts
 from pyswarm.manager.raft import transport
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
@@ -33,7 +34,6 @@ from pyswarm.manager.raft.records.codec import (
 from pyswarm.manager.raft.transport import PROTOCOL
 from pyswarm.proto.errors import NotLeader, OutcomeUnknown, Unavailable
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.tls import raft_ssl_contexts
 
 STRANGER = Member("raft-9", "node-9", "127.0.0.1:9", "127.0.0.1:9")
 

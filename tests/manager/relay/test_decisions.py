@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 from lib.builders import a_node, a_revision, a_service, a_task
 
+from pyswarm.common.rpc.relay import CHUNK_BYTES
 from pyswarm.manager.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.relay.budget import BYTE_SECONDS, MESSAGE_SECONDS, RelayBudget
 from pyswarm.manager.relay.permissions import check_permitted, rule_of_request
@@ -14,7 +15,6 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, 
 from pyswarm.proto.model.spec import ContainerSpec, Mount
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.rpc.relay import CHUNK_BYTES
 from pyswarm.proto.v1 import relay_pb2 as pb
 
 WEB, DB, IDLE = a_service("svc1", name="web", replicas=5), a_service("svc2", name="db"), a_service("svc3", name="idle")

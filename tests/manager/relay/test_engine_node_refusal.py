@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.relay.authorizer import Authorizer
@@ -18,7 +19,6 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import DOCKER_RUNTIME
-from pyswarm.proto.rpc.identity import Caller, set_caller
 from pyswarm.proto.v1 import relay_pb2, runtime_pb2
 
 

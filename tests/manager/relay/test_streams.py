@@ -20,6 +20,9 @@ from lib.runtime_host import runtime_host
 from lib.timeouts import eventually
 from lib.user_cluster import user_cluster
 
+from pyswarm.common.rpc.client import open_channel, open_unix_channel
+from pyswarm.common.rpc.relay import CHUNK_BYTES, STREAM_ID_KEY
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.manager.relay import relay, servicer, streams
 from pyswarm.proto.errors import (
     FailedPrecondition,
@@ -30,9 +33,6 @@ from pyswarm.proto.errors import (
     Unavailable,
 )
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.rpc.client import open_channel, open_unix_channel
-from pyswarm.proto.rpc.relay import CHUNK_BYTES, STREAM_ID_KEY
-from pyswarm.proto.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import (
     audit_pb2,
     audit_pb2_grpc,

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY, SeededEntropy
+from pyswarm.common.rpc.tls import Certificates
 from pyswarm.manager.sealing.keys import (
     FILE,
     NO_KEK,
@@ -17,7 +18,6 @@ from pyswarm.manager.sealing.keys import (
 )
 from pyswarm.manager.sealing.sealer import SealBroken, Sealer
 from pyswarm.proto.errors import Locked
-from pyswarm.proto.rpc.tls import Certificates
 
 KEK, OTHER_KEK = b"k" * 32, b"o" * 32
 FIRST, SECOND = Certificates(b"root", b"first", b"first key"), Certificates(b"root", b"second", b"second key")

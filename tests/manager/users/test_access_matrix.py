@@ -25,6 +25,10 @@ from msgspec.structs import replace
 
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.roles import OU_OF_ROLE, USER_OU
+from pyswarm.common.rpc.access import rule_of
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.identity import current_caller, user_metadata
+from pyswarm.common.rpc.tls import Certificates, channel_credentials, pinned_root_credentials
 from pyswarm.common.rules.agent_features import ROOT_ROTATION
 from pyswarm.manager.api.cluster import require_cluster
 from pyswarm.manager.ca.issue import sign_locally
@@ -36,10 +40,6 @@ from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError, Unreach
 from pyswarm.proto.model.objects import NodeTrust, RootCA
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.users import User, UserRole
-from pyswarm.proto.rpc.access import rule_of
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.identity import current_caller, user_metadata
-from pyswarm.proto.rpc.tls import Certificates, channel_credentials, pinned_root_credentials
 from pyswarm.proto.v1.root_rotation_pb2 import RotateRootCARequest
 from pyswarm.proto.v1.root_rotation_pb2_grpc import RootRotationsStub
 from pyswarm.proto.v1.users_pb2 import WhoAmIRequest

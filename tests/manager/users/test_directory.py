@@ -6,13 +6,13 @@ from collections.abc import AsyncIterator
 import pytest
 from lib.builders import FakeClock
 
+from pyswarm.common.rpc.handlers import RECHECK_SECONDS
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.users import directory
 from pyswarm.manager.users.directory import LEASE_SECONDS, RENEW_AFTER_SECONDS, StoredUsers
 from pyswarm.proto.errors import NoLeader
-from pyswarm.proto.rpc.handlers import RECHECK_SECONDS
 from pyswarm.proto.v1.raft_pb2 import RaftMemberReport
 
 LEADER = Member("r2", "n2", "10.0.0.2:7946", "10.0.0.2:2377")

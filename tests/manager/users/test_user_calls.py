@@ -17,11 +17,11 @@ from msgspec.structs import replace
 from pyswarm.common.pki.csr import make_csr, sign_renewal
 from pyswarm.common.pki.identity import identity_of
 from pyswarm.common.pki.invitation import make_invitation, parse_invitation
+from pyswarm.common.rpc.identity import CALLER_KEY, FORWARDED_KEY, USER_PEER_KEY, Caller, user_metadata
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument, PermissionDenied
 from pyswarm.proto.model.users import User, UserRole, UserSpec
-from pyswarm.proto.rpc.identity import CALLER_KEY, FORWARDED_KEY, USER_PEER_KEY, Caller, user_metadata
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, control_pb2
 from pyswarm.proto.v1 import users_pb2 as pb
 from pyswarm.proto.v1.control_pb2_grpc import ControlStub

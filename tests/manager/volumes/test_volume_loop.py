@@ -11,6 +11,7 @@ from lib.pool_world import database
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SeededEntropy
+from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.manager.api.needs import NeedsServicer, PathQueries
 from pyswarm.manager.api.volumes import VolumesServicer
@@ -33,7 +34,6 @@ from pyswarm.proto.model.volumes import (
     OperationVolume,
     VolumeOperation,
 )
-from pyswarm.proto.rpc.identity import Caller, set_caller
 from pyswarm.proto.v1 import needs_pb2, types_pb2, volumes_pb2
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 

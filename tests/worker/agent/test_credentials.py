@@ -15,11 +15,11 @@ from msgspec.structs import replace
 from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.pki.identity import NodeIdentity
 from pyswarm.common.pki.renewal import EARLIEST, LATEST, renewal_time
+from pyswarm.common.rpc.client import ManagerPool
+from pyswarm.common.rpc.tls import channel_credentials, read_certificates
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
 from pyswarm.proto.errors import NotFound, ResourceExhausted
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.client import ManagerPool
-from pyswarm.proto.rpc.tls import channel_credentials, read_certificates
 from pyswarm.worker.agent.credentials import Credentials
 from pyswarm.worker.agent.dispatcher.contact import Contact
 

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
+from pyswarm.common.rpc.tls import read_certificates
 from pyswarm.manager.ca.tokens import rotate_join_token
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.proto.errors import (
@@ -35,7 +36,6 @@ from pyswarm.proto.errors import (
 )
 from pyswarm.proto.model.states import Availability, Role
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.tls import read_certificates
 from pyswarm.worker.agent.enroll import ATTEMPTS, enroll, split_address
 
 

@@ -6,8 +6,8 @@ import grpc
 import pytest
 from lib.fakes.runtime import FakeRuntime
 
+from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.proto.errors import Unreachable
-from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.worker.agent import logs as module
 from pyswarm.worker.agent.logs import LogPublisher
 

@@ -2,8 +2,8 @@
 
 import asyncio
 
+from pyswarm.common.rpc.relay import CHUNK_BYTES, end_message, error_in, is_end
 from pyswarm.proto.errors import NotFound
-from pyswarm.proto.rpc.relay import CHUNK_BYTES, end_message, error_in, is_end
 from pyswarm.proto.v1 import relay_pb2 as pb
 from pyswarm.worker.agent.relay.outbox import Outbox
 

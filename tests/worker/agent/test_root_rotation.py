@@ -14,13 +14,13 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.pki.certificate_files import write_certificates
 from pyswarm.common.pki.trust import RootRetired, is_trusted
+from pyswarm.common.rpc.client import ManagerPool
+from pyswarm.common.rpc.tls import Certificates, channel_credentials, read_certificates
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import PermissionDenied, SwarmError, Unavailable, Unreachable
 from pyswarm.proto.model.objects import RootCA
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import ManagerPool
-from pyswarm.proto.rpc.tls import Certificates, channel_credentials, read_certificates
 from pyswarm.worker.agent.credentials import Credentials
 from pyswarm.worker.agent.dispatcher.contact import Contact
 from pyswarm.worker.agent.enroll import enroll

@@ -10,9 +10,9 @@ from lib.pki.certificates import CertificateMaker
 from lib.ports import free_port
 from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.common.rpc.tls import ROOT_CA
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.tls import ROOT_CA
 from pyswarm.worker.image_peers.servicer import LayersServicer
 
 pytestmark = pytest.mark.kernel

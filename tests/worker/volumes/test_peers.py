@@ -15,10 +15,10 @@ from lib.ports import free_port
 from lib.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.common.node.node_record import NodeRecord
+from pyswarm.common.rpc.client import open_unix_channel
+from pyswarm.common.rpc.server import serve_unix
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.client import open_unix_channel
-from pyswarm.proto.rpc.server import serve_unix
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
 from pyswarm.worker.peer_listener import PeerListener

@@ -38,11 +38,11 @@ from pyswarm.common.heartbeat_timing import (
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.instance import Instance
 from pyswarm.common.pki.trust_follower import SYNC_SECONDS
+from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import NotFound, NotLeader, PermissionDenied, SwarmError, Unavailable, Unreachable
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
-from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import dispatcher_pb2_grpc, types_pb2
 from pyswarm.worker.agent.agent import Agent

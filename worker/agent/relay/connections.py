@@ -14,8 +14,8 @@ from typing import Final
 from pyswarm.common.dedicated_task import run_together
 from pyswarm.common.dedicated_thread import run_in_dedicated_thread
 from pyswarm.common.node.addresses import machine_addresses
+from pyswarm.common.rpc.relay import CHUNK_BYTES
 from pyswarm.proto.errors import Reason, Unavailable
-from pyswarm.proto.rpc.relay import CHUNK_BYTES
 from pyswarm.proto.v1 import relay_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 from pyswarm.worker.agent.relay.outbox import Outbox

@@ -12,9 +12,9 @@ from typing import Final
 import grpc.aio
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.tls import Certificates, Source, certificates_of, channel_credentials
 from pyswarm.proto.errors import NotFound, SwarmError, Unreachable
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.tls import Certificates, Source, certificates_of, channel_credentials
 
 log = get_logger(__name__)
 

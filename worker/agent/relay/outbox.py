@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import AsyncIterator
 from typing import Final
 
-from pyswarm.proto.rpc.relay import CHUNK_BYTES
+from pyswarm.common.rpc.relay import CHUNK_BYTES
 from pyswarm.proto.v1 import relay_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 import grpc.aio
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.relay import STREAM_ID_KEY, end_message
 from pyswarm.proto.errors import Internal, SwarmError, Unavailable
-from pyswarm.proto.rpc.relay import STREAM_ID_KEY, end_message
 from pyswarm.proto.v1 import relay_pb2 as pb
 from pyswarm.proto.v1 import relay_pb2_grpc
 from pyswarm.worker.agent.relay.outbox import Outbox

@@ -11,10 +11,10 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.objects import Network
-from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import networks_pb2 as pb
 from pyswarm.proto.v1.networks_pb2_grpc import NetworksStub
 

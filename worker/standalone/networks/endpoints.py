@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.networks import BRIDGE, NONE, DataPath, NetworkSpec
@@ -25,7 +26,6 @@ from pyswarm.proto.model.standalone import (
     StandaloneSpec,
 )
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.worker.network.host.joining import Joining
 from pyswarm.worker.network.periodic_repair import repair_periodically
 from pyswarm.worker.network.standalone.sandbox import Sandbox, with_attachments

@@ -11,9 +11,9 @@ from pyswarm.common.exception_groups import first_error
 from pyswarm.common.keyed_locks import KeyedLocks
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.addresses import with_port
+from pyswarm.common.rpc.client import open_node_channel
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
-from pyswarm.proto.rpc.client import open_node_channel
-from pyswarm.proto.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
 from pyswarm.worker.volumes.latest_job import LatestJob

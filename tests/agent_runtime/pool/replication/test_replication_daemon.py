@@ -9,8 +9,8 @@ from lib.replication import replication_nodes
 from lib.runtime_host import RuntimeHost
 from lib.timeouts import eventually
 
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.errors import Unavailable
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1.volume_jobs_pb2_grpc import VolumeDataStub
 from pyswarm.worker.volumes.replication.pipes import SnapshotPipes

@@ -8,8 +8,8 @@ import pytest
 from lib.runtime_host import RuntimeHost
 from lib.timeouts import eventually
 
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailable
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import runtime_pb2 as runtime
 from pyswarm.proto.v1 import types_pb2 as types
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb

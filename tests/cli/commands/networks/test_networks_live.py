@@ -13,10 +13,10 @@ from lib.fakes.live_manager import LiveManager, live_manager
 from lib.pki.certificates import CertificateMaker
 
 from pyswarm.common.node.node_record import ManagerAddress, NodeRecord, to_json
+from pyswarm.common.rpc import access, server
+from pyswarm.common.rpc.tls import server_credentials
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc import access, server
-from pyswarm.proto.rpc.tls import server_credentials
 from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, networks_pb2_grpc, runtime_pb2_grpc
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

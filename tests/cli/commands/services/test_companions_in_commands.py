@@ -16,10 +16,10 @@ from pyswarm.cli.flags.service_spec import changed_spec
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.logs import LogStyle, origin_of
 from pyswarm.cli.view.service_pretty import service_pretty
+from pyswarm.common.rpc.log_order import in_timestamp_order
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.spec import SecretReference, images_of
 from pyswarm.proto.model.states import StableSlots
-from pyswarm.proto.rpc.log_order import in_timestamp_order
 from pyswarm.proto.v1 import runtime_pb2, runtime_pb2_grpc
 from pyswarm.proto.v1.logs_pb2 import LogMessage
 from pyswarm.proto.v1.types_pb2 import LogLines

@@ -6,9 +6,9 @@ from contextlib import suppress
 import pytest
 from lib.builders import FakeClock
 
+from pyswarm.common.rpc import log_following, reconnect
+from pyswarm.common.rpc.log_following import follow_logs
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
-from pyswarm.proto.rpc import log_following, reconnect
-from pyswarm.proto.rpc.log_following import follow_logs
 from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
 
 GONE = NotFound("no such service: web")

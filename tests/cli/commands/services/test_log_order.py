@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator
 
-from pyswarm.proto.rpc.log_order import in_timestamp_order
+from pyswarm.common.rpc.log_order import in_timestamp_order
 from pyswarm.proto.v1.logs_pb2 import LogMessage
 
 

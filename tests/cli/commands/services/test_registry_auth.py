@@ -11,10 +11,10 @@ from lib.builders import a_node, with_overlay
 from lib.fakes.control import FakeControl, serving
 from lib.fakes.live_manager import LiveManager, live_manager
 
+from pyswarm.common.rpc.access import CLOSED
 from pyswarm.common.values.logins import password_login
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.logins import Login
-from pyswarm.proto.rpc.access import CLOSED
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
 

@@ -19,9 +19,9 @@ from lib.timeouts import TIMEOUT_SECONDS
 from pyswarm.cli.client.relay import RelayClient, StreamBroken
 from pyswarm.cli.commands.tasks.forwarder import Forwarder, PortMapping
 from pyswarm.cli.commands.tasks.port_forward import parse_port_mapping
+from pyswarm.common.rpc.client import open_unix_channel
+from pyswarm.common.rpc.server import serve_unix
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
-from pyswarm.proto.rpc.client import open_unix_channel
-from pyswarm.proto.rpc.server import serve_unix
 from pyswarm.proto.v1 import relay_pb2_grpc
 from pyswarm.proto.v1.relay_pb2 import RelayOutput
 

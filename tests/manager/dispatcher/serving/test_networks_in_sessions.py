@@ -15,6 +15,7 @@ from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
+from pyswarm.common.rpc.identity import set_caller
 from pyswarm.manager.dispatcher import update_throttle
 from pyswarm.manager.dispatcher.serving import assigner, hub, messages, network_watch
 from pyswarm.manager.dispatcher.serving.descriptions import description_in
@@ -27,7 +28,6 @@ from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.proto.model.objects import Node, NodeDescription, Object, Secret, Task
 from pyswarm.proto.model.spec import ContainerSpec, SecretReference, SecretSpec
 from pyswarm.proto.model.states import NodeState, TaskState
-from pyswarm.proto.rpc.identity import set_caller
 from pyswarm.proto.v1 import ca_pb2, types_pb2
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.worker.agent.dispatcher.assignments import read_assignments

@@ -17,6 +17,7 @@ from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SeededEntropy
+from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.values.logins import password_login
 from pyswarm.manager.store.changes import Delete
 from pyswarm.manager.store.formats import FORMAT
@@ -25,7 +26,6 @@ from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.proto.model.objects import Object, Secret, Task, TaskStatus, VolumeHome
 from pyswarm.proto.model.spec import ClusterSpec, ContainerSpec, Mount, MountType, SecretReference, SecretSpec
 from pyswarm.proto.model.states import TaskState
-from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.dispatcher.assignments import AssignmentUpdate

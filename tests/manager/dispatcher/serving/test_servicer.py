@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.heartbeat_timing import FIRST_SESSION_SECONDS
+from pyswarm.common.rpc.identity import Caller, current_caller, set_caller
 from pyswarm.manager.dispatcher.reports import Report
 from pyswarm.manager.dispatcher.serving import hub as edge
 from pyswarm.manager.dispatcher.serving import messages as assignments
@@ -26,7 +27,6 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable
 from pyswarm.proto.model.objects import ManagerStatus, NodeDescription, TaskStatus
 from pyswarm.proto.model.states import NodeState, Role, TaskState
-from pyswarm.proto.rpc.identity import Caller, current_caller, set_caller
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 

@@ -15,6 +15,8 @@ from msgspec.structs import replace
 from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.pki.trust import bundle_digest, issuer_digest
 from pyswarm.common.pki.trust_follower import TrustFollower
+from pyswarm.common.rpc.identity import Caller, set_caller
+from pyswarm.common.rpc.tls import Certificates
 from pyswarm.manager.dispatcher.trust_reports import (
     TURNS_PER_SECOND,
     TrustReport,
@@ -27,8 +29,6 @@ from pyswarm.proto.errors import ResourceExhausted, Unavailable
 from pyswarm.proto.model.objects import Node, RootCA
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.identity import Caller, set_caller
-from pyswarm.proto.rpc.tls import Certificates
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
 ROOTS = TwoRoots()

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from lib.raft.raft_lab import RaftLab, raft_lab
 from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.common.rpc.tls import raft_ssl_contexts
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
     BUFFER_BYTES,
@@ -28,7 +29,6 @@ from pyswarm.manager.raft.records.codec import (
 from pyswarm.manager.raft.records.commands import MemberChange, change_in, check, encode_change
 from pyswarm.manager.raft.transport import PROTOCOL
 from pyswarm.proto.errors import NotLeader, OutcomeUnknown, Unavailable
-from pyswarm.proto.rpc.tls import raft_ssl_contexts
 
 EXIT_BY_PICKLE = b"cos\n_exit\n(I3\ntR."
 """A pickle that ends the process which reads it."""

@@ -14,10 +14,10 @@ from lib.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.heartbeat_timing import STALL_SECONDS
+from pyswarm.common.rpc.client import ManagerPool, open_unix_channel
 from pyswarm.proto.model.conditions import DISK_FULL, NodeCondition
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.proto.model.states import TaskState
-from pyswarm.proto.rpc.client import ManagerPool, open_unix_channel
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import dispatcher_pb2_grpc
 from pyswarm.worker.agent.agent import Agent

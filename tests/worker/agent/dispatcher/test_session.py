@@ -17,12 +17,12 @@ from lib.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.common.backoff import Backoff
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import Unreachable
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import TaskState
-from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import dispatcher_pb2_grpc, networks_pb2, runtime_pb2, types_pb2
 from pyswarm.worker.agent.agent import Agent

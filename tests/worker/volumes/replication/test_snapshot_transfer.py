@@ -22,9 +22,9 @@ from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.replication import catalog, jobs, state
 from pyswarm.agent_runtime.pool.storage import PoolFile
 from pyswarm.agent_runtime.volume.copies.digest import tree_digest
+from pyswarm.common.rpc.client import open_node_channel
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.proto.errors import Internal, PermissionDenied, Unavailable
-from pyswarm.proto.rpc.client import open_node_channel
-from pyswarm.proto.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob as Job
 from pyswarm.proto.v1.volume_jobs_pb2_grpc import VolumePeerStub

@@ -14,12 +14,12 @@ from weakref import WeakSet
 import grpc
 import grpc.aio
 
-from pyswarm.common.legacy_imports import serve_old_names
+from pyswarm.common.rpc.core_calls import preserve_status, release_call
+from pyswarm.common.rpc.limits import CALL_SECONDS
+from pyswarm.common.rpc.tls_reasons import HUNG_UP, tls_reason
 from pyswarm.proto.codec.errors import from_status
 from pyswarm.proto.errors import SwarmError, Unreachable
-from pyswarm.proto.rpc.core_calls import preserve_status, release_call
-from pyswarm.proto.rpc.limits import CALL_SECONDS
-from pyswarm.proto.rpc.tls_reasons import HUNG_UP, tls_reason
+from pyswarm.proto.legacy_imports import serve_old_names
 
 _NEVER_CONNECTED = "failed to connect to all addresses"
 """How gRPC core's error begins for a call that never had a connection (`pick_first.cc`)."""

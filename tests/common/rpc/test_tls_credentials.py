@@ -20,9 +20,9 @@ from lib.pki.cluster_ca import ClusterCA
 from lib.pki.grpc_servers import Greeter, connect, renew, serving
 
 from pyswarm.common.pki.certificate_files import recover, replace_certificates
+from pyswarm.common.rpc.tls import raft_ssl_contexts, read_certificates
 from pyswarm.proto.errors import FailedPrecondition, Unreachable
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.tls import raft_ssl_contexts, read_certificates
 
 
 @pytest.fixture
@@ -197,7 +197,7 @@ def test_certificates_and_key_are_for_their_owner_only(ca: ClusterCA, tmp_path: 
 
 
 def test_no_credentials_are_made_when_grpc_was_imported_too_early(tmp_path: Path):
-    script = "import grpc; from pyswarm.proto.rpc.tls import pinned_root_credentials; pinned_root_credentials(b'')"
+    script = "import grpc; from pyswarm.common.rpc.tls import pinned_root_credentials; pinned_root_credentials(b'')"
     environment = {name: value for name, value in os.environ.items() if name != "GRPC_SSL_CIPHER_SUITES"}
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, env=environment, check=False)
     assert "imported before pyswarm.proto" in done.stderr

@@ -1,8 +1,8 @@
 """Renew an expired certificate over the bootstrap port, since no mutual TLS handshake accepts it."""
 
 from pyswarm.common.pki.csr import sign_renewal
-from pyswarm.proto.rpc.client import open_channel
-from pyswarm.proto.rpc.tls import Certificates, pinned_root_credentials
+from pyswarm.common.rpc.client import open_channel
+from pyswarm.common.rpc.tls import Certificates, pinned_root_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
 
 RENEWAL_SECONDS = 30.0

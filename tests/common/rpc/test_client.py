@@ -14,11 +14,11 @@ from lib.pki.grpc_servers import Greeter, connect, info, listen, publish, raw, r
 from lib.ports import free_port
 
 from pyswarm.common.heartbeat_timing import UNANSWERED_CONNECT_SECONDS
+from pyswarm.common.rpc.client import ManagerPool, open_unix_channel
+from pyswarm.common.rpc.limits import MESSAGE_MAX_BYTES
+from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.proto.errors import AlreadyExists, NotFound, PermissionDenied, ResourceExhausted, Unavailable, Unreachable
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.client import ManagerPool, open_unix_channel
-from pyswarm.proto.rpc.limits import MESSAGE_MAX_BYTES
-from pyswarm.proto.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import runtime_pb2, runtime_pb2_grpc
 
 

@@ -5,8 +5,8 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from pyswarm.common.pki.identity import expiry_of, identity_of, issued_at_of, user_identity_of
+from pyswarm.common.rpc.identity import Caller
 from pyswarm.proto.errors import PermissionDenied
-from pyswarm.proto.rpc.identity import Caller
 
 
 def caller_of(certificate_pem: bytes, peer: str) -> Caller:

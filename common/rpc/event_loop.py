@@ -18,7 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVarTuple
 
-from pyswarm.common.legacy_imports import serve_old_names
+from pyswarm.proto.legacy_imports import serve_old_names
 
 Ts = TypeVarTuple("Ts")
 

@@ -7,8 +7,8 @@ from typing import TypeVar
 from pyswarm.common.backoff import Backoff
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.common.legacy_imports import serve_old_names
 from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.legacy_imports import serve_old_names
 
 T = TypeVar("T")
 

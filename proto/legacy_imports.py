@@ -18,7 +18,7 @@ MOVED_MODULES = {
     "pyswarm.cli.client.needs": "pyswarm.cli.client.requirements",
     "pyswarm.cli.client.own": "pyswarm.cli.client.standalone",
     "pyswarm.proto.codec.stack_file": "pyswarm.cli.compose",
-    "pyswarm.proto.rpc.patience": "pyswarm.proto.rpc.reconnect",
+    "pyswarm.common.rpc.patience": "pyswarm.common.rpc.reconnect",
     "pyswarm.proto.model.own_containers": "pyswarm.proto.model.standalone",
     "pyswarm.worker.names": "pyswarm.worker.dns",
     # Started by name.
@@ -57,25 +57,25 @@ RENAMED: dict[str, dict[str, str]] = {
         "NodePaths.engine_door": "engine_handover_socket",
         "NodePaths.given_cgroup": "delegated_cgroup_file",
     },
-    "pyswarm.proto.rpc.calls": {
+    "pyswarm.common.rpc.calls": {
         "UnderWay": "InFlightCalls",
         "Waiting": "ConnectPhase",
         "ConnectPhase.FOR_A_GREETING": "HANDSHAKE",
         "ConnectPhase.FOR_THE_MACHINE": "TCP_CONNECT",
     },
-    "pyswarm.proto.rpc.client": {"ManagerPool.move_on": "fail_over"},
-    "pyswarm.proto.rpc.core_calls": {"hear_out": "preserve_status", "let_go": "release_call"},
-    "pyswarm.proto.rpc.core_lines": {"CoreLines": "CoreLogParser"},
-    "pyswarm.proto.rpc.core_log": {"Refusals": "HandshakeFailureLog"},
-    "pyswarm.proto.rpc.event_loop": {"all_at_once": "draining_reader"},
-    "pyswarm.proto.rpc.log_order": {"in_time": "in_timestamp_order"},
-    "pyswarm.proto.rpc.reconnect": {
+    "pyswarm.common.rpc.client": {"ManagerPool.move_on": "fail_over"},
+    "pyswarm.common.rpc.core_calls": {"hear_out": "preserve_status", "let_go": "release_call"},
+    "pyswarm.common.rpc.core_lines": {"CoreLines": "CoreLogParser"},
+    "pyswarm.common.rpc.core_log": {"Refusals": "HandshakeFailureLog"},
+    "pyswarm.common.rpc.event_loop": {"all_at_once": "draining_reader"},
+    "pyswarm.common.rpc.log_order": {"in_time": "in_timestamp_order"},
+    "pyswarm.common.rpc.reconnect": {
         "Patience": "ReconnectPolicy",
         "ReconnectPolicy.after": "wait_or_raise",
         "ReconnectPolicy.answered": "reset",
         "patiently": "retry_while_unavailable",
     },
-    "pyswarm.proto.rpc.server": {"Door": "ListenerKind", "Gate": "AuthInterceptor"},
+    "pyswarm.common.rpc.server": {"Door": "ListenerKind", "Gate": "AuthInterceptor"},
     "pyswarm.proto.v1.build_pb2": {
         "BuildAnswer": "SessionReply",
         "BuildNews": "BuildProgress",

@@ -4,11 +4,11 @@ from collections.abc import Callable
 from typing import Protocol
 
 from pyswarm.common.clock import Clock
+from pyswarm.common.rpc.access import Rule
+from pyswarm.common.rpc.identity import Caller
+from pyswarm.common.rpc.user_access import check_may_call, check_same_rights, valid_user
 from pyswarm.proto.errors import NoLeader, PermissionDenied
 from pyswarm.proto.model.users import User
-from pyswarm.proto.rpc.access import Rule
-from pyswarm.proto.rpc.identity import Caller
-from pyswarm.proto.rpc.user_access import check_may_call, check_same_rights, valid_user
 
 
 class UserDirectory(Protocol):

@@ -8,8 +8,8 @@ from typing import Any, Final, TypeVar
 
 import grpc
 
+from pyswarm.common.rpc.identity import Check
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.rpc.identity import Check
 
 T = TypeVar("T")
 

@@ -10,6 +10,9 @@ import grpc.aio
 import msgspec
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.access import rule_of
+from pyswarm.common.rpc.handlers import ReportedRefusal, encode_response
+from pyswarm.common.rpc.identity import CALLER_KEY, FORWARDED_KEY, current_caller
 from pyswarm.proto.codec.messages import check_understood
 from pyswarm.proto.errors import (
     NoLeader,
@@ -20,9 +23,6 @@ from pyswarm.proto.errors import (
     Unavailable,
     Unreachable,
 )
-from pyswarm.proto.rpc.access import rule_of
-from pyswarm.proto.rpc.handlers import ReportedRefusal, encode_response
-from pyswarm.proto.rpc.identity import CALLER_KEY, FORWARDED_KEY, current_caller
 
 log = get_logger(__name__)
 

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from lib.fakes.control import serving
 
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.errors import PermissionDenied, Reason
-from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import control_pb2, control_pb2_grpc
 
 

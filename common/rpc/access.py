@@ -11,10 +11,10 @@ from typing import Any
 
 from msgspec import Struct
 
+from pyswarm.common.rpc.identity import Caller
 from pyswarm.proto import v1
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.rpc.identity import Caller
 from pyswarm.proto.v1 import options_pb2
 
 _ROLE_NAMES = {"manager": Role.MANAGER, "worker": Role.WORKER}

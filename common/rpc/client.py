@@ -11,11 +11,11 @@ import grpc.aio
 
 from pyswarm.common.heartbeat_timing import CONNECT_SECONDS as FIRST_SECONDS
 from pyswarm.common.heartbeat_timing import connect_seconds, handshake_timeout_seconds
-from pyswarm.common.legacy_imports import serve_old_names
 from pyswarm.common.pki.roles import MANAGER_NAME
+from pyswarm.common.rpc.calls import ConnectPhase, InFlightCalls, SwarmChannel
+from pyswarm.common.rpc.limits import FLOW, MESSAGE_MAX_BYTES, NO_LIMIT
 from pyswarm.proto.errors import Unavailable
-from pyswarm.proto.rpc.calls import ConnectPhase, InFlightCalls, SwarmChannel
-from pyswarm.proto.rpc.limits import FLOW, MESSAGE_MAX_BYTES, NO_LIMIT
+from pyswarm.proto.legacy_imports import serve_old_names
 
 T = TypeVar("T")
 

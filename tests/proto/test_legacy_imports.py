@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from pyswarm.common.legacy_imports import MOVED_MODULES, RENAMED
+from pyswarm.proto.legacy_imports import MOVED_MODULES, RENAMED
 
 CHECK = """
 import importlib, sys, warnings

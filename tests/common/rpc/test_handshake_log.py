@@ -10,18 +10,18 @@ from pathlib import Path
 import pytest
 from lib.pki.certificates import CertificateMaker, insecure_client_context
 
-from pyswarm.proto.rpc.core_lines import PENDING_REASONS_MAX, CoreLogParser, HandshakeFailure
-from pyswarm.proto.rpc.core_log import LINES_PER_SECOND_MAX, HandshakeFailureLog
-from pyswarm.proto.rpc.tls_reasons import Reason
+from pyswarm.common.rpc.core_lines import PENDING_REASONS_MAX, CoreLogParser, HandshakeFailure
+from pyswarm.common.rpc.core_log import LINES_PER_SECOND_MAX, HandshakeFailureLog
+from pyswarm.common.rpc.tls_reasons import Reason
 
 DAEMON = """
-from pyswarm.proto.rpc import core_log
+from pyswarm.common.rpc import core_log
 core_log.install()
 import asyncio, os, sys
 from pathlib import Path
 from pyswarm.common import log
-from pyswarm.proto.rpc.server import ListenerKind, AuthInterceptor, add_secure_port, build_server
-from pyswarm.proto.rpc.tls import server_credentials
+from pyswarm.common.rpc.server import ListenerKind, AuthInterceptor, add_secure_port, build_server
+from pyswarm.common.rpc.tls import server_credentials
 log.configure(component="test")
 async def main():
     server = build_server(AuthInterceptor(ListenerKind.MUTUAL, cluster_id="ours"), [])

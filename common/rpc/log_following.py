@@ -6,9 +6,9 @@ The stream is then requested again from shortly before the newest line, and dupl
 from collections.abc import AsyncIterator, Callable
 
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.common.rules.log_deduplication import LogDeduplicator
 from pyswarm.proto.errors import NotFound, Unavailable
-from pyswarm.proto.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
 
 OVERLAP_SECONDS = 10.0

@@ -9,8 +9,8 @@ from typing import Any
 
 import grpc.aio
 
-from pyswarm.common.legacy_imports import serve_old_names
 from pyswarm.common.log import get_logger
+from pyswarm.proto.legacy_imports import serve_old_names
 
 
 def preserve_status(call: Any) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 LEFT_UNREAD = """
 import asyncio, socket, sys
-from pyswarm.proto.rpc import event_loop, fast_loop
+from pyswarm.common.rpc import event_loop, fast_loop
 
 WAKE_UPS, TURNS = 100, 10
 pairs, make_pair = [], socket.socketpair

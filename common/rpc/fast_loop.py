@@ -5,7 +5,7 @@ from typing import Any
 
 import uvloop
 
-from pyswarm.proto.rpc.event_loop import Ts, draining_reader
+from pyswarm.common.rpc.event_loop import Ts, draining_reader
 
 
 class GrpcUvloop(uvloop.Loop):

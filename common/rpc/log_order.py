@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 from itertools import count
 from math import inf
 
-from pyswarm.common.legacy_imports import serve_old_names
+from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.v1.logs_pb2 import LogMessage
 
 HELD_BYTES_MAX = 32 * 1024 * 1024

@@ -25,8 +25,21 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from pyswarm.common.clock import SYSTEM_CLOCK, Clock
-from pyswarm.common.legacy_imports import serve_old_names
 from pyswarm.common.log import get_logger
+from pyswarm.common.rpc.access import CLOSED, Rule, rule_of
+from pyswarm.common.rpc.handlers import ReportedRefusal, wrap
+from pyswarm.common.rpc.identity import (
+    CALLER_KEY,
+    FORWARDED_KEY,
+    USER_CERTIFICATE_KEY,
+    USER_PEER_KEY,
+    Caller,
+    Check,
+    current_caller,
+    set_caller,
+)
+from pyswarm.common.rpc.limits import FLOW, MESSAGE_MAX_BYTES, NO_LIMIT
+from pyswarm.common.rpc.user_gate import UserDirectory, admit_user
 from pyswarm.common.rules.node_faults import node_condition_of
 from pyswarm.proto.codec.errors import NODE_CONDITION_KEY, to_status
 from pyswarm.proto.errors import (
@@ -40,21 +53,8 @@ from pyswarm.proto.errors import (
     SwarmError,
     Unavailable,
 )
+from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.access import CLOSED, Rule, rule_of
-from pyswarm.proto.rpc.handlers import ReportedRefusal, wrap
-from pyswarm.proto.rpc.identity import (
-    CALLER_KEY,
-    FORWARDED_KEY,
-    USER_CERTIFICATE_KEY,
-    USER_PEER_KEY,
-    Caller,
-    Check,
-    current_caller,
-    set_caller,
-)
-from pyswarm.proto.rpc.limits import FLOW, MESSAGE_MAX_BYTES, NO_LIMIT
-from pyswarm.proto.rpc.user_gate import UserDirectory, admit_user
 
 log = get_logger(__name__)
 
@@ -221,7 +221,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         if not certificates:
             raise PermissionDenied("the caller presented no certificate")
         # Not with the other imports: the runtime sees no certificate, and the library takes 3 MB.
-        from pyswarm.proto.rpc.certificate_callers import caller_of
+        from pyswarm.common.rpc.certificate_callers import caller_of
 
         return caller_of(certificates[0], peer), certificates[0]
 
@@ -229,7 +229,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         """Return the user as whom root calls (`user_metadata`). Anything amiss is refused, and never runs as root."""
         if self._users is None:
             raise PermissionDenied("this daemon serves no users", remedy="Connect to a manager.")
-        from pyswarm.proto.rpc.certificate_callers import user_caller_of
+        from pyswarm.common.rpc.certificate_callers import user_caller_of
 
         return user_caller_of(metadata.get(USER_CERTIFICATE_KEY, b""), metadata.get(USER_PEER_KEY, ""))
 

@@ -18,10 +18,10 @@ import threading
 import time
 from typing import TextIO
 
-from pyswarm.common.legacy_imports import serve_old_names
 from pyswarm.common.log import get_logger
-from pyswarm.proto.rpc.core_lines import TRACER, CoreLogParser, HandshakeFailure
-from pyswarm.proto.rpc.tls_reasons import HUNG_UP
+from pyswarm.common.rpc.core_lines import TRACER, CoreLogParser, HandshakeFailure
+from pyswarm.common.rpc.tls_reasons import HUNG_UP
+from pyswarm.proto.legacy_imports import serve_old_names
 
 log = get_logger(__name__)
 

@@ -11,6 +11,13 @@ import pytest
 from lib.pki.cluster_ca import ClusterCA
 from lib.pki.grpc_servers import Greeter, connect, info, listen, nodes, publish, raw, relay, renew, serving
 
+from pyswarm.common.rpc import forward
+from pyswarm.common.rpc.access import Rule, rules
+from pyswarm.common.rpc.client import open_channel, open_unix_channel
+from pyswarm.common.rpc.forward import LeaderForwarder
+from pyswarm.common.rpc.identity import CALLER_KEY, FORWARDED_KEY
+from pyswarm.common.rpc.server import ListenerKind, serve_unix
+from pyswarm.common.rpc.tls import pinned_root_credentials
 from pyswarm.proto.errors import (
     AlreadyExists,
     InvalidArgument,
@@ -23,13 +30,6 @@ from pyswarm.proto.errors import (
     Unavailable,
 )
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc import forward
-from pyswarm.proto.rpc.access import Rule, rules
-from pyswarm.proto.rpc.client import open_channel, open_unix_channel
-from pyswarm.proto.rpc.forward import LeaderForwarder
-from pyswarm.proto.rpc.identity import CALLER_KEY, FORWARDED_KEY
-from pyswarm.proto.rpc.server import ListenerKind, serve_unix
-from pyswarm.proto.rpc.tls import pinned_root_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
 
 BOTH = "/pyswarm.v1.Test/Both"

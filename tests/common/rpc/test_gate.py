@@ -13,6 +13,10 @@ from lib.builders import FakeClock
 from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.pki.grpc_servers import Greeter, connect, info, listen, publish, raw, renew, serving
 
+from pyswarm.common.rpc.client import open_channel, open_unix_channel
+from pyswarm.common.rpc.identity import CALLER_KEY, FORWARDED_KEY, Caller
+from pyswarm.common.rpc.server import ListenerKind, serve_unix
+from pyswarm.common.rpc.tls import pinned_root_credentials
 from pyswarm.proto.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -24,10 +28,6 @@ from pyswarm.proto.errors import (
     SwarmError,
 )
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.client import open_channel, open_unix_channel
-from pyswarm.proto.rpc.identity import CALLER_KEY, FORWARDED_KEY, Caller
-from pyswarm.proto.rpc.server import ListenerKind, serve_unix
-from pyswarm.proto.rpc.tls import pinned_root_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, logs_pb2, logs_pb2_grpc
 
 

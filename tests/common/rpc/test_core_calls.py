@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from pyswarm.proto.rpc import core_calls
+from pyswarm.common.rpc import core_calls
 
 
 @pytest.mark.parametrize("workaround", [core_calls.preserve_status, core_calls.release_call])

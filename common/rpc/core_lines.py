@@ -12,8 +12,8 @@ from urllib.parse import unquote
 
 from msgspec import Struct
 
-from pyswarm.common.legacy_imports import serve_old_names
-from pyswarm.proto.rpc.tls_reasons import Reason, tls_reason
+from pyswarm.common.rpc.tls_reasons import Reason, tls_reason
+from pyswarm.proto.legacy_imports import serve_old_names
 
 TRACER: Final = "handshaker"
 

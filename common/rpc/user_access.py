@@ -7,9 +7,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.rpc.access import Rule
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.users import User, UserRole
-from pyswarm.proto.rpc.access import Rule
 
 _ASK_FOR_INVITATION: Final = "Ask an admin for an invitation (`pyswarm user invite {name}`) and create a new context."
 
