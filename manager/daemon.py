@@ -40,9 +40,9 @@ from pyswarm.common.rpc.tls import (
     server_credentials,
 )
 from pyswarm.common.stored_paths import path_exists
-from pyswarm.manager.api.audit import AuditServicer
-from pyswarm.manager.api.ca import manager_addresses
 from pyswarm.manager.api.caller import authorize_caller
+from pyswarm.manager.api.identity.audit import AuditServicer
+from pyswarm.manager.api.identity.ca import manager_addresses
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.audit.auditor import Auditor
 from pyswarm.manager.audit.log import AuditLogs

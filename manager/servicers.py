@@ -11,26 +11,26 @@ from pyswarm.common.rpc.forward import LeaderForwarder
 from pyswarm.common.rpc.server import (
     AddServicer,
 )
-from pyswarm.manager.api.audit import AuditServicer
-from pyswarm.manager.api.backup_targets import BackupTargetsServicer
-from pyswarm.manager.api.ca import BootstrapServicer, CAServicer, CAStatusServicer, LocalCAServicer
-from pyswarm.manager.api.control import ControlServicer
+from pyswarm.manager.api.control.explain import AutoscaleStatusOf
+from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.discovery import DiscoveryServicer
-from pyswarm.manager.api.explain import AutoscaleStatusOf
+from pyswarm.manager.api.identity.audit import AuditServicer
+from pyswarm.manager.api.identity.ca import BootstrapServicer, CAServicer, CAStatusServicer, LocalCAServicer
+from pyswarm.manager.api.identity.root_rotation import RootRotationsServicer
+from pyswarm.manager.api.identity.user_certificates import UserBootstrapServicer
+from pyswarm.manager.api.identity.users import UsersServicer
 from pyswarm.manager.api.images import ClusterImagesServicer
 from pyswarm.manager.api.logs import LogBroker, LogBrokerServicer, LogsServicer
 from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.networks import NetworksServicer
-from pyswarm.manager.api.node_storage import NodeStorageServicer
 from pyswarm.manager.api.overview import OverviewServicer
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.api.raft_status import CONFIRM_TIMEOUT_SECONDS, RaftOperationsServicer
-from pyswarm.manager.api.root_rotation import RootRotationsServicer
 from pyswarm.manager.api.routes import RoutesServicer
-from pyswarm.manager.api.target_backups import TargetBackupsServicer
-from pyswarm.manager.api.user_certificates import UserBootstrapServicer
-from pyswarm.manager.api.users import UsersServicer
-from pyswarm.manager.api.volumes import VolumesServicer
+from pyswarm.manager.api.storage.backup_targets import BackupTargetsServicer
+from pyswarm.manager.api.storage.node_storage import NodeStorageServicer
+from pyswarm.manager.api.storage.target_backups import TargetBackupsServicer
+from pyswarm.manager.api.storage.volumes import VolumesServicer
 from pyswarm.manager.ca.signer import Signer
 from pyswarm.manager.config import ManagerConfig
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher

@@ -7,7 +7,7 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
 from pyswarm.cli.client.older_managers import none_if_unknown
 from pyswarm.cli.client.volumes import volume_reports
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.backup_problems import BackupOverview
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.volumes import BackupTarget
 from pyswarm.proto.v1 import backup_targets_pb2, volumes_pb2

@@ -8,7 +8,7 @@ from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, Runtim
 from pyswarm.cli.client.standalone import connect_standalone
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.containers import StoredContainer, published_at
+from pyswarm.cli.view.containers.container_rows import StoredContainer, published_at
 from pyswarm.common.clients.container_lookup import lookup_container, resolve_bounds
 from pyswarm.common.docker_api import container_list
 from pyswarm.common.docker_api.container_state import ContainerView, join_records
@@ -90,7 +90,7 @@ class ContainersClient:
 
     async def inspect(self, name: str) -> dict[str, Any]:
         """Return the runtime's data about a container, with Docker's field names."""
-        from pyswarm.cli.view.container_json import container_json
+        from pyswarm.cli.view.containers.container_json import container_json
         from pyswarm.common.docker_api.container_json import inspect_json
 
         message = await self.get(name)

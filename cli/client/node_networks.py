@@ -14,7 +14,7 @@ from msgspec import Struct
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, runtime_channel
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.container_json import own_address
+from pyswarm.cli.view.containers.container_json import own_address
 from pyswarm.common.docker_api.container_state import name_of
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.errors import OutcomeUnknown

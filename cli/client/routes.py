@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS
 from pyswarm.cli.client.older_managers import none_if_unknown, requiring_upgraded_managers
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.routes import RouteOverview, RouteReport
+from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.routes import CertificateStatus, ProxySpec, Route
 from pyswarm.proto.v1 import routes_pb2 as pb

@@ -14,8 +14,8 @@ from pyswarm.cli.client.worker import have_served
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.images import StoredImage, split_reference
-from pyswarm.cli.view.volumes import StoredVolume, stored_volume
+from pyswarm.cli.view.images.local_images import StoredImage, split_reference
+from pyswarm.cli.view.volumes.local_volumes import StoredVolume, stored_volume
 from pyswarm.common.docker_api import image_list
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason, Unavailable

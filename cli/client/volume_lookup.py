@@ -12,7 +12,7 @@ from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.table import Row
-from pyswarm.cli.view.volumes import volume_json, volume_rows
+from pyswarm.cli.view.volumes.local_volumes import volume_json, volume_rows
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.proto.errors import NotFound
@@ -27,7 +27,7 @@ async def list_volume_rows(settings: Settings, filters: Filters) -> tuple[list[R
         if not is_served(settings.paths.manager_socket):
             return rows, []
     from pyswarm.cli.client.volumes import connect_volumes
-    from pyswarm.cli.view.cluster_volumes import short_row
+    from pyswarm.cli.view.volumes.cluster_volumes import short_row
 
     async with connect_volumes(settings) as client:
         if settings.is_remote:
@@ -71,7 +71,7 @@ class VolumeLookup:
                 return ""
         if self._asks_managers():
             from pyswarm.cli.client.volumes import connect_volumes
-            from pyswarm.cli.view.volume_removal import removal_notice
+            from pyswarm.cli.view.volumes.removal import removal_notice
 
             async with connect_volumes(self._settings) as client:
                 if info := await client.cluster.find(name):

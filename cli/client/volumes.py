@@ -8,7 +8,7 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, conn
 from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.managed_volumes import RestorePlan, VolumeReport
+from pyswarm.cli.view.volumes.managed_volumes import RestorePlan, VolumeReport
 from pyswarm.common.clients.cluster_volumes import ClusterVolumesClient
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.volumes import ManagedVolume, VolumeOperation

@@ -9,7 +9,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.audit import HEADER, record_lines
+from pyswarm.cli.view.cluster.audit import HEADER, record_lines
 from pyswarm.common.audit_record import parse_line
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line

@@ -11,8 +11,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.images.build_cache import cache_records
 from pyswarm.cli.commands.shared import echo_list, echo_objects, format_option
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.build_cache import CACHE_COLUMNS, cache_rows
-from pyswarm.cli.view.containers import container_rows
+from pyswarm.cli.view.containers.container_rows import container_rows
 from pyswarm.cli.view.disk_usage import (
     CONTAINER_COLUMNS,
     IMAGE_USAGE_COLUMNS,
@@ -24,7 +23,8 @@ from pyswarm.cli.view.disk_usage import (
     totals_row,
     volume_usage_rows,
 )
-from pyswarm.cli.view.image_gc import GC_COLUMNS, GcPlan, gc_note, gc_rows
+from pyswarm.cli.view.images.build_cache import CACHE_COLUMNS, cache_rows
+from pyswarm.cli.view.images.image_gc import GC_COLUMNS, GcPlan, gc_note, gc_rows
 from pyswarm.cli.view.table import render_list
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rules.disk_totals import cache_totals

@@ -12,7 +12,7 @@ from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_template, object_format_option
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.info import (
+from pyswarm.cli.view.cluster.info import (
     engine_node_settings_info,
     info_text,
     manager_info,

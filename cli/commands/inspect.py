@@ -16,7 +16,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.networks.inspect import inspect_network, with_container_networks
 from pyswarm.cli.commands.shared import echo_each_failure, echo_objects, object_format_option, run_for_each
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.images import find_image, image_json
+from pyswarm.cli.view.images.local_images import find_image, image_json
 from pyswarm.common.clients.container_lookup import TaskNotHere
 from pyswarm.common.docker_api.cluster.node_json import node_json
 from pyswarm.common.docker_api.cluster.payload_json import payload_json

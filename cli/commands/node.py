@@ -28,8 +28,8 @@ from pyswarm.cli.flags.types import AVAILABILITY, DURATION, ROLE
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.cluster.nodes import node_columns, node_pretty, node_row, node_warnings
 from pyswarm.cli.view.filters import filter_nodes
-from pyswarm.cli.view.nodes import node_columns, node_pretty, node_row, node_warnings
 from pyswarm.common.docker_api.cluster.node_json import node_json
 from pyswarm.proto.errors import NotFound, SwarmError
 from pyswarm.proto.model.objects import Node
@@ -275,7 +275,7 @@ def _role_message(name: str, before: Node, role: Role) -> str:
 
 async def _change(client: ControlClient, name: str, change: Callable[[NodeSpec], NodeSpec]) -> Node:
     """Apply `change` to the node's spec, write it if it differs, and return the node as it was before."""
-    from pyswarm.cli.view.node_changes import stranded_service_warnings
+    from pyswarm.cli.view.cluster.node_changes import stranded_service_warnings
 
     async def write(current: Node) -> Node:
         spec = change(current.spec)

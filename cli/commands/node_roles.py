@@ -6,7 +6,7 @@ from typing import Final
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
-from pyswarm.cli.view.nodes import pending_role_change
+from pyswarm.cli.view.cluster.nodes import pending_role_change
 from pyswarm.common.clients.ca_status import external_ca_statuses
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rules.node_names import node_name

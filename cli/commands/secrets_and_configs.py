@@ -25,7 +25,7 @@ from pyswarm.cli.commands.shared import (
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.secrets_and_configs import (
+from pyswarm.cli.view.services.secrets_and_configs import (
     CONFIG_COLUMNS,
     SECRET_COLUMNS,
     Payload,

@@ -26,7 +26,7 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.flags.users import USER_ROLE, parse_domains, parse_expiry, parse_list, parse_port_ranges, parse_stacks
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view import users as view
+from pyswarm.cli.view.cluster import users as view
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.validation.users import validate_user_spec
 from pyswarm.proto.errors import InvalidArgument

@@ -8,7 +8,7 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_template, object_format_option
 from pyswarm.cli.settings import DEFAULT_CONTEXT, Settings, pass_settings
-from pyswarm.cli.view.contexts import identity_json, identity_text
+from pyswarm.cli.view.cluster.contexts import identity_json, identity_text
 from pyswarm.proto.model.users import UserRole, UserSpec
 
 _ROOT = UserSpec(name="root", role=UserRole.ADMIN)

@@ -10,7 +10,7 @@ from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_template, format_option
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.why import explanation_text
+from pyswarm.cli.view.services.why import explanation_text
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.v1 import control_pb2 as pb
 

@@ -14,7 +14,7 @@ from pyswarm.cli.contexts.dialer import Connection, Dialer, NoManagerAnswered, T
 from pyswarm.cli.contexts.ssh import LOGIN_SECONDS, SshLoginFailed
 from pyswarm.cli.contexts.store import Context
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.contexts import format_date
+from pyswarm.cli.view.cluster.contexts import format_date
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rpc.tls import Certificates, channel_credentials
 from pyswarm.common.rpc.tls_reasons import tls_reason

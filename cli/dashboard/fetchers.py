@@ -17,7 +17,7 @@ from pyswarm.cli.client.routes import RoutesClient
 from pyswarm.cli.client.usage import get_usage_history, watch_usage
 from pyswarm.cli.dashboard import records
 from pyswarm.cli.dashboard.mirror import Mirror, pause_after
-from pyswarm.cli.view.raft import raft_json
+from pyswarm.cli.view.cluster.raft import raft_json
 from pyswarm.common.audit_record import Record, parse_line
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.model.users import UserRole

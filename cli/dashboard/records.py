@@ -10,8 +10,8 @@ from typing import Any, Final, Generic, TypeVar
 from msgspec import Struct
 
 from pyswarm.cli.records import ServiceRow, TaskList
-from pyswarm.cli.view.backup_problems import BackupOverview
-from pyswarm.cli.view.routes import RouteOverview
+from pyswarm.cli.view.services.routes import RouteOverview
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.audit_record import Record
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.users import UserRole
@@ -133,7 +133,7 @@ class RoutesQuery(Query[RouteOverview], frozen=True):
 
 
 class RaftQuery(Query[Mapping[str, Any]], frozen=True):
-    """The Raft status, as `raft_json` in cli/view/raft.py returns it."""
+    """The Raft status, as `raft_json` in cli/view/cluster/raft.py returns it."""
 
 
 class Usage(Struct, frozen=True):

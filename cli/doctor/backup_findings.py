@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 
 from pyswarm.cli.doctor.facts import Finding, Pool
-from pyswarm.cli.view.backup_problems import BackupOverview, backup_problems
-from pyswarm.cli.view.retained_copies import copies_notice
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview, backup_problems
+from pyswarm.cli.view.volumes.retained_copies import copies_notice
 
 
 def backup_findings(overview: BackupOverview, *, now: float) -> Iterator[Finding]:

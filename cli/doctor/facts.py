@@ -6,8 +6,8 @@ from typing import Literal, NamedTuple
 
 from msgspec import Struct
 
-from pyswarm.cli.view.backup_problems import BackupOverview
-from pyswarm.cli.view.routes import RouteOverview
+from pyswarm.cli.view.services.routes import RouteOverview
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.rules.pool_space import PoolUsage
 from pyswarm.proto.model.conditions import NodeCondition
 

@@ -20,8 +20,8 @@ from pyswarm.cli.doctor.probe_machine import probe_machine
 from pyswarm.cli.doctor.probe_manager import RESPONSE_TIMEOUT_SECONDS, probe_manager
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.backup_problems import BackupOverview
-from pyswarm.cli.view.routes import RouteOverview
+from pyswarm.cli.view.services.routes import RouteOverview
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.node.apparmor import HostAppArmor
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.rpc.client import open_channel

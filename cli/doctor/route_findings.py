@@ -3,7 +3,12 @@
 from collections.abc import Iterable, Iterator
 
 from pyswarm.cli.doctor.facts import Finding
-from pyswarm.cli.view.routes import RouteOverview, certificate_problems, certificate_remedy, certificate_summary
+from pyswarm.cli.view.services.routes import (
+    RouteOverview,
+    certificate_problems,
+    certificate_remedy,
+    certificate_summary,
+)
 
 
 def port_findings(problems: Iterable[tuple[str, str]]) -> Iterator[Finding]:

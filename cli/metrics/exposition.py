@@ -14,9 +14,9 @@ from prometheus_client.utils import floatToGoString
 
 from pyswarm.cli.metrics.catalog import METRICS, PREFIX
 from pyswarm.cli.metrics.readings import Readings
-from pyswarm.cli.view.cluster_volumes import UNUSABLE_STATES
-from pyswarm.cli.view.managed_volumes import UNHEALTHY_STATES, VolumeReport, last_backup_at
-from pyswarm.cli.view.routes import RouteOverview
+from pyswarm.cli.view.services.routes import RouteOverview
+from pyswarm.cli.view.volumes.cluster_volumes import UNUSABLE_STATES
+from pyswarm.cli.view.volumes.managed_volumes import UNHEALTHY_STATES, VolumeReport, last_backup_at
 from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
 from pyswarm.common.printable import escape_line
 from pyswarm.common.values.routes import ANY_HOST

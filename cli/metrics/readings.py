@@ -11,8 +11,8 @@ from pyswarm.cli.client.older_managers import none_if_unknown, requiring_upgrade
 from pyswarm.cli.client.routes import RoutesClient
 from pyswarm.cli.client.usage import get_usage
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.backup_problems import BackupOverview
-from pyswarm.cli.view.routes import RouteOverview
+from pyswarm.cli.view.services.routes import RouteOverview
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.v1 import ca_pb2, metrics_pb2, raft_pb2, usage_pb2, users_pb2
 

@@ -8,7 +8,7 @@ from typing import Final, Literal, NamedTuple
 
 import yaml
 
-from pyswarm.cli.view.routes import EXPIRING_DAYS
+from pyswarm.cli.view.services.routes import EXPIRING_DAYS
 
 
 class Alert(NamedTuple):

@@ -10,7 +10,7 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.root_rotation import RootRotationClient
 from pyswarm.cli.progress.reporter import LiveLines
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.root_rotation import progress_lines, remedy_lines
+from pyswarm.cli.view.cluster.root_rotation import progress_lines, remedy_lines
 from pyswarm.common.clock import SYSTEM_CLOCK, Clock
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rpc.reconnect import ReconnectPolicy

@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 from pyswarm.cli.client.backup_overview import read_backup_overview
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.view.managed_volumes import VolumeReport
-from pyswarm.cli.view.volume_operations import phase_line
+from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
+from pyswarm.cli.view.volumes.operations import phase_line
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.volumes import OperationKind, VolumeOperation

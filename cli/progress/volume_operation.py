@@ -6,7 +6,7 @@ from typing import Final
 
 from pyswarm.cli.client.volumes import VolumesClient, connect_volumes
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.volume_operations import describe_operation, phase_line
+from pyswarm.cli.view.volumes.operations import describe_operation, phase_line
 from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.errors import NotFound, NotLeader, Unavailable

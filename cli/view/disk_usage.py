@@ -5,10 +5,10 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
-from pyswarm.cli.view.containers import StoredContainer
-from pyswarm.cli.view.images import IMAGE_COLUMNS, StoredImage, image_rows
+from pyswarm.cli.view.containers.container_rows import StoredContainer
+from pyswarm.cli.view.images.local_images import IMAGE_COLUMNS, StoredImage, image_rows
 from pyswarm.cli.view.table import Row, column
-from pyswarm.cli.view.volumes import StoredVolume
+from pyswarm.cli.view.volumes.local_volumes import StoredVolume
 from pyswarm.common.rules.disk_totals import BUILD_CACHE, Totals, container_totals, image_totals, volume_totals
 from pyswarm.common.values.human import size
 

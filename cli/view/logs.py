@@ -9,8 +9,8 @@ from msgspec import Struct
 
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.pretty import rfc3339
+from pyswarm.cli.view.services.tasks import task_name
 from pyswarm.cli.view.table import SHORT_ID
-from pyswarm.cli.view.tasks import task_name
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.v1.types_pb2 import LogLines
 

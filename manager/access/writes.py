@@ -17,7 +17,7 @@ from pyswarm.manager.access.scope import Labelled, is_reserved_stack, stack_of
 from pyswarm.manager.access.services import ServiceRules
 from pyswarm.manager.operations.cluster_volumes import named_mounts
 from pyswarm.manager.operations.secrets import Payload
-from pyswarm.manager.orchestrator.update import revision_for
+from pyswarm.manager.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.routes.ownership import is_managed
 from pyswarm.manager.scheduler.cluster_users import is_created
 from pyswarm.manager.store.changes import Change, Create, Delete, Expect, Update

@@ -8,11 +8,11 @@ from typing import Any, Final
 
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.manager.api.batched_encoding import encode_in_batches
-from pyswarm.manager.api.cluster import require_cluster
+from pyswarm.manager.api.control.cluster import require_cluster
+from pyswarm.manager.api.control.tasks import list_tasks
 from pyswarm.manager.api.listing import ServiceListEncoder, with_reachability
 from pyswarm.manager.api.public import public
 from pyswarm.manager.api.selection import find_nodes
-from pyswarm.manager.api.tasks import list_tasks
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot

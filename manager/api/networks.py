@@ -20,7 +20,7 @@ from pyswarm.manager.access.scope import stack_of
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.selection import find_networks, one_network
-from pyswarm.manager.dispatcher.networks import full_network_update
+from pyswarm.manager.dispatcher.networks.views import full_network_update
 from pyswarm.manager.operations.attachments import connect, connect_standalone, disconnect, disconnect_standalone
 from pyswarm.manager.operations.network_references import awaits_upgrade, check_networks_supported
 from pyswarm.manager.operations.network_removal import is_used, prune_networks, remove_network

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.data_paths import printable_line
+from pyswarm.manager.dispatcher.networks.data_paths import printable_line
 from pyswarm.proto.model.conditions import CLOCK_SKEW, DUPLICATE_IDENTITY, NodeCondition
 
 Conditions = tuple[NodeCondition, ...]

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.served_ports import LISTENERS_MAX
 from pyswarm.common.values.ports import is_chosen_by_node
-from pyswarm.manager.dispatcher.data_paths import knows_networks
+from pyswarm.manager.dispatcher.networks.data_paths import knows_networks
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot

@@ -32,8 +32,8 @@ from pyswarm.manager.explain.volume_waits import (
 )
 from pyswarm.manager.operations.services import service_counts
 from pyswarm.manager.orchestrator.autoscale import AutoscaleStatus
-from pyswarm.manager.orchestrator.drain import disruption_budget, drained_by, starts_first
-from pyswarm.manager.orchestrator.placement_violations import how_to_enforce, placement_violations
+from pyswarm.manager.orchestrator.moves.drain import disruption_budget, drained_by, starts_first
+from pyswarm.manager.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.orchestrator.scaling import decide_scaling
 from pyswarm.manager.orchestrator.slots import slot_key, slots_of
 from pyswarm.manager.scheduler.affinity import affinity_filter_for

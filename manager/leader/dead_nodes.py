@@ -1,11 +1,11 @@
-"""Remove nodes that stay down, while this manager leads. Which ones is decided in orchestrator/node_departures.py."""
+"""Remove nodes that stay down, while this manager leads. Which ones is decided in orchestrator/moves/node_departures.py."""
 
 import asyncio
 from functools import partial
 
 from pyswarm.common.clock import Clock, JumpDetector
 from pyswarm.common.log import get_logger
-from pyswarm.manager.orchestrator.node_departures import remove_if_dead
+from pyswarm.manager.orchestrator.moves.node_departures import remove_if_dead
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.store import Store

@@ -22,7 +22,7 @@ from pyswarm.manager.leader.offload import Offload, run_inline
 from pyswarm.manager.leader.roles import RoleChanges
 from pyswarm.manager.leader.scheduler_loop import SchedulerLoop
 from pyswarm.manager.leader.volume_owners import keep_volume_owners
-from pyswarm.manager.orchestrator.overcommit import evict_overcommitted
+from pyswarm.manager.orchestrator.moves.overcommit import evict_overcommitted
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.reconcile import reconcile
 from pyswarm.manager.orchestrator.replica_count import desired_replicas

@@ -11,7 +11,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.pki.identity import expiry_of
 from pyswarm.manager.api.batched_encoding import TIME_SLICE_SECONDS
 from pyswarm.manager.api.caller import caller_rights
-from pyswarm.manager.api.cluster import require_cluster
+from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.api.raft_status import REPORT_TIMEOUT_SECONDS
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.metrics.counters import ManagerCounters

@@ -21,7 +21,7 @@ from pyswarm.manager.operations.secrets import with_preconditions, with_referenc
 from pyswarm.manager.orchestrator.jobs import completed_slots
 from pyswarm.manager.orchestrator.replica_count import desired_replicas, scale_changes, with_count_kept
 from pyswarm.manager.orchestrator.slots import NewId
-from pyswarm.manager.orchestrator.update import revision_for
+from pyswarm.manager.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.orchestrator.volume_records import prune_volume_locations
 from pyswarm.manager.routes.network import PROXY_NETWORK, without_proxy_network
 from pyswarm.manager.routes.ownership import check_unmanaged

@@ -14,10 +14,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
-from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
-from pyswarm.manager.orchestrator.pending_revision import with_current_version
+from pyswarm.manager.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.orchestrator.restart import restart_after_exit, restart_after_node_loss
 from pyswarm.manager.orchestrator.slots import NewId, Slot, SlotKey, next_attempt, slot_key, slots_of
+from pyswarm.manager.orchestrator.updates.pending_revision import with_current_version
 from pyswarm.manager.scheduler.volume_holds import has_operations, stopping_hold
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -17,18 +17,12 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
-from pyswarm.manager.orchestrator.connection_draining import (
-    may_drain_connections,
-    stop_first_fallback_at,
-    tasks_that_keep_draining,
-)
 from pyswarm.manager.orchestrator.cron import reconcile_scheduled
-from pyswarm.manager.orchestrator.drain import decide_moves, reason_to_move
 from pyswarm.manager.orchestrator.jobs import reconcile_job
-from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
-from pyswarm.manager.orchestrator.pending_revision import differs_only_in_placement, with_current_version
-from pyswarm.manager.orchestrator.port_waits import PortWaits
-from pyswarm.manager.orchestrator.rebalance import can_be_rebalanced, rebalance, should_rebalance
+from pyswarm.manager.orchestrator.moves.drain import decide_moves, reason_to_move
+from pyswarm.manager.orchestrator.moves.node_conditions import ConditionPolicy
+from pyswarm.manager.orchestrator.moves.rebalance import can_be_rebalanced, rebalance, should_rebalance
+from pyswarm.manager.orchestrator.moves.volume_moves import eviction_deadline, may_wait_for_move, why_update_awaits_move
 from pyswarm.manager.orchestrator.replica_count import change_text, desired_replicas
 from pyswarm.manager.orchestrator.restart import (
     RestartDecision,
@@ -38,16 +32,27 @@ from pyswarm.manager.orchestrator.restart import (
 )
 from pyswarm.manager.orchestrator.scaling import decide_scaling, slot_being_removed
 from pyswarm.manager.orchestrator.slots import NewId, Slot, SlotKey, SlotTable, next_attempt, slot_key
-from pyswarm.manager.orchestrator.start_first_capacity import StartFirstCapacity
 from pyswarm.manager.orchestrator.start_order import apply_start_order
 from pyswarm.manager.orchestrator.timestamps import past_timestamp
-from pyswarm.manager.orchestrator.update import UpdateStep, decide_update, superseded, updates_start_first
-from pyswarm.manager.orchestrator.update_retry import (
+from pyswarm.manager.orchestrator.updates.connection_draining import (
+    may_drain_connections,
+    stop_first_fallback_at,
+    tasks_that_keep_draining,
+)
+from pyswarm.manager.orchestrator.updates.pending_revision import differs_only_in_placement, with_current_version
+from pyswarm.manager.orchestrator.updates.port_waits import PortWaits
+from pyswarm.manager.orchestrator.updates.retry import (
     keep_old_task_until,
     restarts_beside_old_task,
     retries_failed_tasks,
 )
-from pyswarm.manager.orchestrator.volume_moves import eviction_deadline, may_wait_for_move, why_update_awaits_move
+from pyswarm.manager.orchestrator.updates.rolling_update import (
+    UpdateStep,
+    decide_update,
+    superseded,
+    updates_start_first,
+)
+from pyswarm.manager.orchestrator.updates.start_first_capacity import StartFirstCapacity
 from pyswarm.manager.orchestrator.volume_records import record_volume_locations
 from pyswarm.manager.scheduler.volume_holds import has_operations, stopping_hold
 from pyswarm.manager.scheduler.volume_placement import is_pinned_to_data

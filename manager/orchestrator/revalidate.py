@@ -18,7 +18,7 @@ from itertools import chain
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.slots import SlotKey, slot_key
-from pyswarm.manager.orchestrator.update import update_config
+from pyswarm.manager.orchestrator.updates.rolling_update import update_config
 from pyswarm.manager.store.batch import ATOMIC_PART_BYTES, parts
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -9,7 +9,7 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.in_place import effective_template
+from pyswarm.manager.orchestrator.updates.in_place import effective_template
 from pyswarm.manager.ownership.volume_names import VolumeUse, volumes_used
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Object, Revision, Service, Stack

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from pyswarm.manager.operations.network_removal import removed_network
 from pyswarm.manager.operations.secrets import Payload, newest_secret, with_preconditions
 from pyswarm.manager.operations.services import changed_service, created_service, new_service, removed_service
-from pyswarm.manager.orchestrator.in_place import effective_template, with_files_of
 from pyswarm.manager.orchestrator.slots import NewId
+from pyswarm.manager.orchestrator.updates.in_place import effective_template, with_files_of
 from pyswarm.manager.routes.certificates.pem import inspect_pem
 from pyswarm.manager.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.routes.checks import check_proxy_can_run

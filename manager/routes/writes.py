@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.in_place import with_files_of
+from pyswarm.manager.orchestrator.updates.in_place import with_files_of
 from pyswarm.manager.routes.network import (
     PROXY_NETWORK,
     ensure_proxy_network,

@@ -3,7 +3,7 @@
 Each decision sees the result of the earlier ones, so order is preserved. The prefix ends at a decision that fails,
 changes nothing, writes an object that an earlier one touched, or expects one that an earlier one wrote; the caller must
 decide that one again on a fresh snapshot. Any number of decisions may expect the same object. Versions are checked for
-all of them together when the entry is applied; manager/api/writes.py does the writing.
+all of them together when the entry is applied; manager/api/control/writes.py does the writing.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,6 +1,6 @@
 """Start the moves of cluster volumes that a drain, `service rebalance` or changed constraints call for (pure).
 
-The tasks keep running meanwhile (orchestrator/volume_moves.py). A volume whose node is down stays: failover is manual.
+The tasks keep running meanwhile (orchestrator/moves/volume_moves.py). A volume whose node is down stays: failover is manual.
 """
 
 import hashlib
@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.drain import disruption_budget
+from pyswarm.manager.orchestrator.moves.drain import disruption_budget
 from pyswarm.manager.orchestrator.slots import slots_of
 from pyswarm.manager.scheduler.cluster_users import VolumeUser, cluster_volumes_of, failed_operations
 from pyswarm.manager.store.changes import Plan, Update

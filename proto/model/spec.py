@@ -604,7 +604,7 @@ class ClusterSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     hidden_from_workers: bool = False
     """Whether services, tasks and nodes are hidden from workers (manager/api/discovery.py)."""
     remove_down_nodes_after_seconds: float = 0.0
-    """0 is never (manager/orchestrator/node_departures.py)."""
+    """0 is never (manager/orchestrator/moves/node_departures.py)."""
     labels: Mapping[str, str] = {}
     without_effect: Mapping[str, str] = {}
     """Settings of Docker's that its clients read back, as JSON by their paths: "Raft.ElectionTick"."""

@@ -16,7 +16,11 @@ from lib.source import calls, product_files
 
 FUNCTIONS = ("compile", "match", "fullmatch", "search", "split", "sub", "subn", "findall", "finditer")
 
-USER_PATTERN_FILES = ("cli/view/containers.py", "common/docker_api/filters.py", "common/values/patterns.py")
+USER_PATTERN_FILES = (
+    "cli/view/containers/container_rows.py",
+    "common/docker_api/filters.py",
+    "common/values/patterns.py",
+)
 """`--filter name=PATTERN` and `env-regex`: matched in the caller's own process, or rejected if it may take long."""
 
 

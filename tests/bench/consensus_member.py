@@ -27,8 +27,8 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
 from pyswarm.common.rpc.tls import channel_credentials, raft_ssl_contexts, server_credentials
-from pyswarm.manager.api.audit import AuditServicer
-from pyswarm.manager.api.control import ControlServicer
+from pyswarm.manager.api.control.servicer import ControlServicer
+from pyswarm.manager.api.identity.audit import AuditServicer
 from pyswarm.manager.audit.auditor import Auditor
 from pyswarm.manager.audit.log import AuditLogs
 from pyswarm.manager.main import run

@@ -19,8 +19,8 @@ from pyswarm.cli.main import cli
 from pyswarm.cli.output import echo_document, escaped_streams
 from pyswarm.cli.view.logs import LogStyle, log_lines
 from pyswarm.cli.view.pretty import render_fields
+from pyswarm.cli.view.services.why import explanation_text
 from pyswarm.cli.view.table import column
-from pyswarm.cli.view.why import explanation_text
 from pyswarm.common import log
 from pyswarm.engine.docker_json.responses import TaskResponses, node_response
 from pyswarm.engine.docker_json.top import top_json

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.caller import authorize_caller
-from pyswarm.manager.api.control import ControlServicer
+from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.ownership.volume_owners import record_owners
 from pyswarm.manager.raft.fake import SingleNodeConsensus

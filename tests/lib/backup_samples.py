@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from pyswarm.cli.view.backup_problems import BackupOverview
-from pyswarm.cli.view.managed_volumes import VolumeReport
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview
+from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
 from pyswarm.proto.model.volumes import (
     Backup,
     BackupPolicy,

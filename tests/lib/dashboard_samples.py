@@ -14,9 +14,9 @@ from pyswarm.cli.dashboard import records
 from pyswarm.cli.dashboard.pages import Request, needs
 from pyswarm.cli.dashboard.records import ClusterView, Result, TaskCounts, Usage
 from pyswarm.cli.records import ServiceRow, TaskList
-from pyswarm.cli.view.backup_problems import BackupOverview
-from pyswarm.cli.view.raft import raft_json
-from pyswarm.cli.view.routes import RouteOverview
+from pyswarm.cli.view.cluster.raft import raft_json
+from pyswarm.cli.view.services.routes import RouteOverview
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.audit_record import Operation, Record
 from pyswarm.proto.model import objects, spec
 from pyswarm.proto.model.conditions import NodeCondition

@@ -1,6 +1,6 @@
 """Routes with certificates in every state, for the tests of views."""
 
-from pyswarm.cli.view.routes import RouteOverview, RouteReport
+from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
 from pyswarm.proto.model.routes import CertificateStatus, Route
 
 DAY = 86_400

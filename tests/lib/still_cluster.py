@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.api.control import ControlServicer
+from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.overview import OverviewServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create, Update

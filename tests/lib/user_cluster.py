@@ -33,7 +33,7 @@ from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.rpc.client import open_channel, open_unix_channel
 from pyswarm.common.rpc.expired import bootstrap_address
 from pyswarm.common.rpc.tls import Certificates, channel_credentials, pinned_root_credentials
-from pyswarm.manager.api.cluster import require_cluster
+from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.config import load_config
 from pyswarm.manager.daemon import ManagerDaemon
 from pyswarm.manager.member.bootstrap import bootstrap

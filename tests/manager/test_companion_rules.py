@@ -23,7 +23,7 @@ from pyswarm.manager.explain.volume_warnings import volume_warnings
 from pyswarm.manager.operations.cluster_images import remove_images
 from pyswarm.manager.operations.registry_logins import with_service_logins
 from pyswarm.manager.operations.secret_rotation import prune_payloads
-from pyswarm.manager.orchestrator.pending_revision import differs_only_in_placement
+from pyswarm.manager.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.relay.authorizer import _describe
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Create, Plan, Update

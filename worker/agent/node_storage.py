@@ -1,6 +1,6 @@
 """Answer the leader's queries about this node's volumes and disk usage. The relay carries them, and sets the deadline.
 
-The leader decides what the caller may see of an answer: manager/api/node_storage.py.
+The leader decides what the caller may see of an answer: manager/api/storage/node_storage.py.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -25,7 +25,7 @@ from pyswarm.cli.commands.shared import (
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.containers import (
+from pyswarm.cli.view.containers.container_rows import (
     CONTAINER_COLUMNS,
     SIZE_COLUMNS,
     StoredContainer,

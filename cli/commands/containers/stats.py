@@ -14,7 +14,7 @@ from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option
 from pyswarm.cli.output import write_raw
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.container_stats import (
+from pyswarm.cli.view.containers.container_stats import (
     PRESSURE_COLUMNS,
     STATS_COLUMNS,
     TOP_COLUMNS,

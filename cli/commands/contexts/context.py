@@ -25,7 +25,7 @@ from pyswarm.cli.settings import (
     pass_settings,
     select_settings,
 )
-from pyswarm.cli.view.contexts import CONTEXT_COLUMNS, context_row
+from pyswarm.cli.view.cluster.contexts import CONTEXT_COLUMNS, context_row
 from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Row
 from pyswarm.common.pki.identity import key_id_of

@@ -18,7 +18,7 @@ from pyswarm.cli.contexts.credentials import parse_credentials
 from pyswarm.cli.contexts.enrollment import create_from_credentials, create_from_invitation, invite_over_ssh
 from pyswarm.cli.contexts.store import check_name_is_free, set_current_context
 from pyswarm.cli.settings import SelectedContext, Settings, current_context, pass_settings
-from pyswarm.cli.view.contexts import identity_text
+from pyswarm.cli.view.cluster.contexts import identity_text
 from pyswarm.common.pki.invitation import parse_invitation
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import InvalidArgument

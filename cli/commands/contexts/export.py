@@ -15,7 +15,7 @@ from pyswarm.cli.contexts.certificates import validity_of
 from pyswarm.cli.contexts.enrollment import docker_files
 from pyswarm.cli.contexts.store import load_context
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.contexts import format_date
+from pyswarm.cli.view.cluster.contexts import format_date
 
 _DOCKER_TLS_PORT: Final = 2376
 

@@ -11,7 +11,7 @@ from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option, parse_filters
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.build_cache import CACHE_COLUMNS, cache_rows
+from pyswarm.cli.view.images.build_cache import CACHE_COLUMNS, cache_rows
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.prune import (
     BUILD_CACHE_FILTERS,

@@ -25,9 +25,9 @@ from pyswarm.cli.commands.shared import (
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.progress.pull import PullLines
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.history import COLUMNS as HISTORY_COLUMNS
-from pyswarm.cli.view.history import history_rows
-from pyswarm.cli.view.images import (
+from pyswarm.cli.view.images.history import COLUMNS as HISTORY_COLUMNS
+from pyswarm.cli.view.images.history import history_rows
+from pyswarm.cli.view.images.local_images import (
     DIGEST_COLUMNS,
     IMAGE_COLUMNS,
     StoredImage,
@@ -90,7 +90,7 @@ def list_images(
     wanted = wanted.adding("reference", name) if name else wanted
     if cluster:
         from pyswarm.cli.commands.images.cluster_images import cluster_images
-        from pyswarm.cli.view.cluster_images import COLUMNS, cluster_image_rows
+        from pyswarm.cli.view.images.cluster_images import COLUMNS, cluster_image_rows
 
         cluster_rows = cluster_image_rows(
             run(cluster_images(settings)), now=SYSTEM_CLOCK.now(), full_digest=no_trunc or digests

@@ -13,7 +13,12 @@ from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_list, format_option
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.logins import CLUSTER_LOGIN_COLUMNS, NODE_LOGIN_COLUMNS, cluster_login_rows, node_login_rows
+from pyswarm.cli.view.images.logins import (
+    CLUSTER_LOGIN_COLUMNS,
+    NODE_LOGIN_COLUMNS,
+    cluster_login_rows,
+    node_login_rows,
+)
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.login_lookup import load_logins
 from pyswarm.common.node.registry_logins import MACHINE_IDENTITY, read_logins, use_machine_identity, write_logins

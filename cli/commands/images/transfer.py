@@ -14,7 +14,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.progress.pull import PullLines
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.images import StoredImage
+from pyswarm.cli.view.images.local_images import StoredImage
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidArgument
 

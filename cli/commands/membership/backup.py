@@ -20,8 +20,8 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import decode_token, echo_stderr, read_bytes
 from pyswarm.cli.flags.ca import external_ca_option, restored_ca_options
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.backup_targets import steps_after_restore
-from pyswarm.cli.view.membership import restored, stranded_volumes_text
+from pyswarm.cli.view.cluster.membership import restored, stranded_volumes_text
+from pyswarm.cli.view.volumes.backup_targets import steps_after_restore
 from pyswarm.common.atomic_file import sync_directory
 from pyswarm.common.backup.backup_file import KEY_PREFIX, BackupWriter, new_key, parse_key
 from pyswarm.common.backup.metadata import BackupMetadata

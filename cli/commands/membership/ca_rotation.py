@@ -12,7 +12,7 @@ from pyswarm.cli.commands.following import continues_in_background, run_and_foll
 from pyswarm.cli.progress.root_rotation import RotationReporter, follow_rotation
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.root_rotation import REPLACE_TOKENS, remaining_steps
+from pyswarm.cli.view.cluster.root_rotation import REPLACE_TOKENS, remaining_steps
 from pyswarm.common.clients.root_rotation import rotate_request
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.pki.external_ca import parse_external_cas

@@ -17,7 +17,7 @@ from pyswarm.cli.flags.ca import external_ca_option, new_ca_options
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.membership import how_to_unlock, initialized, only_manager, stranded_volumes_text
+from pyswarm.cli.view.cluster.membership import how_to_unlock, initialized, only_manager, stranded_volumes_text
 from pyswarm.common.heartbeat_timing import FIRST_SESSION_SECONDS
 from pyswarm.common.node.addresses import advertise_address, listen_address, machine_addresses
 from pyswarm.common.node.data_path_options import data_path_address, network_settings

@@ -16,7 +16,7 @@ from pyswarm.cli.commands.shared import decode_token, echo_stderr, read_bytes
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.membership import joined
+from pyswarm.cli.view.cluster.membership import joined
 from pyswarm.common.node.addresses import advertise_address, listen_address, machine_addresses, with_port
 from pyswarm.common.node.data_path_options import data_path_address
 from pyswarm.common.pki.join_token import parse_join_token, root_digest

@@ -6,7 +6,7 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.membership import how_to_join
+from pyswarm.cli.view.cluster.membership import how_to_join
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.states import Role
 

@@ -9,7 +9,7 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import echo_template, format_option
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.raft import raft_json, raft_text, why_no_quorum
+from pyswarm.cli.view.cluster.raft import raft_json, raft_text, why_no_quorum
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import raft_pb2
 

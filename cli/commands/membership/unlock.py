@@ -13,7 +13,7 @@ from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import decode_token, echo_stderr
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.membership import how_to_unlock
+from pyswarm.cli.view.cluster.membership import how_to_unlock
 from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.proto.errors import FailedPrecondition
 

@@ -11,7 +11,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.flags.ca import external_ca_option
 from pyswarm.cli.flags.types import DURATION
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.membership import how_to_unlock
+from pyswarm.cli.view.cluster.membership import how_to_unlock
 from pyswarm.common.specs.constraint import parse_constraint
 
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.routes import RoutesClient
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
-from pyswarm.cli.view.routes import (
+from pyswarm.cli.view.services.routes import (
     RouteOverview,
     certificate_problems,
     certificate_state,

@@ -13,7 +13,7 @@ from pyswarm.cli.commands.shared import echo_objects, echo_warnings, object_form
 from pyswarm.cli.flags.types import COUNT
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.routes import acme_email_warnings, proxy_json, proxy_pretty
+from pyswarm.cli.view.services.routes import acme_email_warnings, proxy_json, proxy_pretty
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, TaskSpec, images_of

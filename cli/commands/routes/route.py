@@ -17,7 +17,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
 )
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.routes import (
+from pyswarm.cli.view.services.routes import (
     CERTIFICATE_STATES,
     ROUTE_COLUMNS,
     RouteOverview,

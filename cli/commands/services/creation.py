@@ -18,7 +18,7 @@ from pyswarm.cli.flags.service_spec import new_spec
 from pyswarm.cli.flags.values import parse_preference
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.images import split_reference
+from pyswarm.cli.view.images.local_images import split_reference
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.specs.constraint import preference_warnings

@@ -16,7 +16,7 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.service_pretty import service_pretty
+from pyswarm.cli.view.services.service_pretty import service_pretty
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.cluster.service_json import service_json
 from pyswarm.proto.errors import SwarmError

@@ -18,7 +18,7 @@ from pyswarm.cli.commands.shared import (
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_services
-from pyswarm.cli.view.services import SERVICE_COLUMNS, service_row
+from pyswarm.cli.view.services.service_rows import SERVICE_COLUMNS, service_row
 
 SERVICE_FILTERS = ("id", "name", "label", "mode")
 

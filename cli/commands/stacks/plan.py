@@ -28,7 +28,7 @@ from pyswarm.cli.commands.stacks.request import (
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import goal_before
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.stack_plan import plan_text
+from pyswarm.cli.view.services.stack_plan import plan_text
 from pyswarm.proto.v1 import control_pb2 as pb
 
 

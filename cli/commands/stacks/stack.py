@@ -23,7 +23,7 @@ from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_services
-from pyswarm.cli.view.services import SERVICE_COLUMNS, STACK_COLUMNS, service_row, stack_rows
+from pyswarm.cli.view.services.service_rows import SERVICE_COLUMNS, STACK_COLUMNS, service_row, stack_rows
 from pyswarm.proto.errors import NotFound, SwarmError
 
 SERVICE_FILTERS = ("id", "name", "label", "mode")

@@ -16,8 +16,8 @@ from pyswarm.cli.commands.tasks.streams import EXIT_BROKEN_STREAM
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.logs import LogStyle, log_lines, write_chunks
+from pyswarm.cli.view.services.tasks import task_name
 from pyswarm.cli.view.table import natural
-from pyswarm.cli.view.tasks import task_name
 from pyswarm.common.printable import escape_line, escape_text
 from pyswarm.common.rules.container_choice import check_container_name
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, SwarmError

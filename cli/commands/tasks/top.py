@@ -8,7 +8,7 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import container_option
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.container_stats import TOP_COLUMNS, top_rows
+from pyswarm.cli.view.containers.container_stats import TOP_COLUMNS, top_rows
 from pyswarm.cli.view.table import render_list
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.v1.relay_pb2 import TopTaskResponse

@@ -9,7 +9,7 @@ from pyswarm.cli.commands.shared import all_of, echo_warnings
 from pyswarm.cli.commands.volumes.operations import call, detach_option, node_option, run_operation
 from pyswarm.cli.flags.cluster_volumes import OPTION_FLAGS, parse_cluster_options
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.volume_operations import LIVE_WARNING
+from pyswarm.cli.view.volumes.operations import LIVE_WARNING
 from pyswarm.proto.errors import InvalidArgument
 
 

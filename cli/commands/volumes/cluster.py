@@ -10,8 +10,8 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_list, echo_warnings, parse_filters
 from pyswarm.cli.commands.volumes.operations import call, confirm, detach_option, run_operation, yes_option
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.backup_problems import cluster_volume_problems
-from pyswarm.cli.view.cluster_volumes import (
+from pyswarm.cli.view.volumes.backup_problems import cluster_volume_problems
+from pyswarm.cli.view.volumes.cluster_volumes import (
     CLUSTER_VOLUME_COLUMNS,
     POOL_COLUMNS,
     cluster_volume_rows,
@@ -19,8 +19,8 @@ from pyswarm.cli.view.cluster_volumes import (
     pool_rows,
     pool_warnings,
 )
-from pyswarm.cli.view.managed_volumes import VolumeReport
-from pyswarm.cli.view.retained_copies import old_copy_warnings
+from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
+from pyswarm.cli.view.volumes.retained_copies import old_copy_warnings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.volume_json import FILTERS
 from pyswarm.common.rules.node_names import node_name

@@ -13,9 +13,9 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.commands.volumes.operations import call, confirm, find_volume, node_option, yes_option
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.managed_volumes import HISTORY_COLUMNS, history_rows, select_history_entry
-from pyswarm.cli.view.retained_copies import KEEP_REMEDY, may_need_copies
-from pyswarm.cli.view.volume_operations import describe_entry, describe_operation
+from pyswarm.cli.view.volumes.managed_volumes import HISTORY_COLUMNS, history_rows, select_history_entry
+from pyswarm.cli.view.volumes.operations import describe_entry, describe_operation
+from pyswarm.cli.view.volumes.retained_copies import KEEP_REMEDY, may_need_copies
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.volumes import Backup

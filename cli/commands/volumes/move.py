@@ -6,8 +6,8 @@ from pyswarm.cli.client.volumes import VolumesClient
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.volumes.operations import call, detach_option, follow, node_option, run_operation
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.managed_volumes import select_operation
-from pyswarm.cli.view.volume_operations import describe_operation
+from pyswarm.cli.view.volumes.managed_volumes import select_operation
+from pyswarm.cli.view.volumes.operations import describe_operation
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.volumes import OperationPhase, VolumeOperation
 

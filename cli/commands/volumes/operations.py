@@ -17,8 +17,8 @@ from pyswarm.cli.client.volumes import VolumesClient, connect_volumes
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.progress.volume_operation import OperationFollower
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.managed_volumes import VolumeReport, select_volume
-from pyswarm.cli.view.volume_operations import describe_operation, operation_error, result_lines, retained_copy_lines
+from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, select_volume
+from pyswarm.cli.view.volumes.operations import describe_operation, operation_error, result_lines, retained_copy_lines
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.volumes import OperationKind, OperationPhase, VolumeOperation

@@ -26,9 +26,9 @@ from pyswarm.cli.commands.volumes.operations import (
 from pyswarm.cli.failure import error_text
 from pyswarm.cli.progress.volume_operation import OperationFollower
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.managed_volumes import RestorePlan
 from pyswarm.cli.view.table import natural
-from pyswarm.cli.view.volume_operations import lost_volumes_notice, not_restored_warning, restore_notice
+from pyswarm.cli.view.volumes.managed_volumes import RestorePlan
+from pyswarm.cli.view.volumes.operations import lost_volumes_notice, not_restored_warning, restore_notice
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError

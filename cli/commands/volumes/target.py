@@ -20,7 +20,7 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.backup_targets import TARGET_COLUMNS, target_row
+from pyswarm.cli.view.volumes.backup_targets import TARGET_COLUMNS, target_row
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import FailedPrecondition
 

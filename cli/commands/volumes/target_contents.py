@@ -18,7 +18,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_list, echo_stderr, format_option, quiet_option
 from pyswarm.cli.commands.volumes.operations import detach_option, node_option, run_operation
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view import target_contents as view
+from pyswarm.cli.view.volumes import target_contents as view
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line

@@ -27,7 +27,7 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.volumes import VOLUME_COLUMNS
+from pyswarm.cli.view.volumes.local_volumes import VOLUME_COLUMNS
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.prune import VOLUME_FILTERS, VolumeSelection, prune_event, select_volumes

@@ -16,7 +16,7 @@ from pyswarm.cli.dashboard.pages.urls import Request, node_url
 from pyswarm.cli.dashboard.pages.usage import history_plot, latest, node_gauges, tile, usage_failure
 from pyswarm.cli.dashboard.pages.why import why_panel, why_summary
 from pyswarm.cli.dashboard.records import ClusterView, EventsQuery, HistoryQuery, Query, RaftQuery, UsageQuery, WhyQuery
-from pyswarm.cli.view.nodes import node_fields, node_platform
+from pyswarm.cli.view.cluster.nodes import node_fields, node_platform
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.objects import Node
 

@@ -11,7 +11,7 @@ from pyswarm.cli.dashboard.pages.status import Status, node_role, node_status
 from pyswarm.cli.dashboard.pages.urls import Request, node_url
 from pyswarm.cli.dashboard.pages.usage import gauge_bar, gauge_legend, latest, node_gauges, usage_failure
 from pyswarm.cli.dashboard.records import ClusterView, Query, RaftQuery, Usage, UsageQuery
-from pyswarm.cli.view.raft import HELD, RAFT_COLUMNS, quorum_text, why_no_quorum
+from pyswarm.cli.view.cluster.raft import HELD, RAFT_COLUMNS, quorum_text, why_no_quorum
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import Role

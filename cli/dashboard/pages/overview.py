@@ -26,8 +26,8 @@ from pyswarm.cli.dashboard.pages.usage import Gauge, latest, tile, usage_failure
 from pyswarm.cli.dashboard.pages.volumes import backup_status
 from pyswarm.cli.dashboard.records import BackupsQuery, ClusterView, Query, Result, RoutesQuery, Usage, UsageQuery
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.view.backup_problems import BackupOverview, backup_problems, cluster_volume_problems
-from pyswarm.cli.view.routes import RouteOverview, certificate_problems
+from pyswarm.cli.view.services.routes import RouteOverview, certificate_problems
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview, backup_problems, cluster_volume_problems
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.states import NodeState
 

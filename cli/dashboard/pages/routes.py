@@ -9,8 +9,8 @@ from pyswarm.cli.dashboard.pages.components import Column, Content
 from pyswarm.cli.dashboard.pages.status import Status, Tone
 from pyswarm.cli.dashboard.pages.urls import Request, service_url
 from pyswarm.cli.dashboard.records import ClusterView, Query, RoutesQuery
-from pyswarm.cli.view.ports import route_url
-from pyswarm.cli.view.routes import (
+from pyswarm.cli.view.services.ports import route_url
+from pyswarm.cli.view.services.routes import (
     CertificateState,
     RouteOverview,
     RouteReport,

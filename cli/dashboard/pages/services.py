@@ -17,7 +17,7 @@ from pyswarm.cli.dashboard.pages.urls import Request, service_url
 from pyswarm.cli.dashboard.pages.usage import latest, usage_cells, usage_failure
 from pyswarm.cli.dashboard.records import ClusterView, Query, Usage, UsageQuery
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.view.services import job_total, ports_of
+from pyswarm.cli.view.services.service_rows import job_total, ports_of
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import PortConfig

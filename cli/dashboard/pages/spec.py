@@ -10,7 +10,7 @@ from pyswarm.cli.dashboard.pages.components import card, empty, facts
 from pyswarm.cli.dashboard.records import ClusterView
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.pretty import Field
-from pyswarm.cli.view.service_pretty import service_fields
+from pyswarm.cli.view.services.service_pretty import service_fields
 from pyswarm.common.specs.differences import differences, hide_values
 from pyswarm.common.specs.log_settings import SECRET_OPTIONS
 from pyswarm.proto.model.objects import Service

@@ -7,8 +7,8 @@ from msgspec import Struct
 from pyswarm.cli.dashboard.pages.figures import count
 from pyswarm.cli.dashboard.records import TaskCounts
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.view.nodes import network_problems
-from pyswarm.cli.view.tasks import state_name
+from pyswarm.cli.view.cluster.nodes import network_problems
+from pyswarm.cli.view.services.tasks import state_name
 from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.task_waits import wait_reason
 from pyswarm.proto.model.objects import Node, Service, Task

@@ -9,7 +9,7 @@ from pyswarm.cli.dashboard.pages.components import Column, card, loaded, table, 
 from pyswarm.cli.dashboard.pages.figures import clock_time
 from pyswarm.cli.dashboard.pages.status import Status
 from pyswarm.cli.dashboard.records import ClusterView, WhyQuery
-from pyswarm.cli.view.why import group_nodes_text
+from pyswarm.cli.view.services.why import group_nodes_text
 from pyswarm.proto.v1 import control_pb2 as pb
 
 _ENTRIES_MAX: Final = 50

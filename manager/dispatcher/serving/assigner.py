@@ -12,8 +12,8 @@ from contextlib import contextmanager, suppress
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.assignments import NO_DIFFERENCE, Assignments, assignments_of, difference
+from pyswarm.manager.dispatcher.networks.sent_networks import SentNetworks
 from pyswarm.manager.dispatcher.resume import digests_of, stored_statuses, without_held
-from pyswarm.manager.dispatcher.sent_networks import SentNetworks
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.image_watch import ImageSession
 from pyswarm.manager.dispatcher.serving.messages import PendingMessage, assignments_messages

@@ -5,7 +5,7 @@ from typing import Final
 from msgspec.structs import fields, replace
 
 from pyswarm.manager.dispatcher.conditions import Conditions, sanitize_conditions
-from pyswarm.manager.dispatcher.data_paths import sanitize_data_path
+from pyswarm.manager.dispatcher.networks.data_paths import sanitize_data_path
 from pyswarm.manager.store.formats import SINCE
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import InvalidArgument

@@ -15,7 +15,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.identity import Caller
 from pyswarm.manager.api.batched_encoding import in_batches
 from pyswarm.manager.dispatcher.assignments import affects_assignments, changes_logins, replaces_in_place
-from pyswarm.manager.dispatcher.network_table import changes_data_path_roles
+from pyswarm.manager.dispatcher.networks.network_table import changes_data_path_roles
 from pyswarm.manager.dispatcher.placement_pressure import PlacementPressure
 from pyswarm.manager.dispatcher.reports import withdrawal_reports
 from pyswarm.manager.dispatcher.required_volumes import nodes_with_changed_requirements
@@ -27,8 +27,8 @@ from pyswarm.manager.dispatcher.serving.report_writer import ReportWriter
 from pyswarm.manager.dispatcher.serving.trust_sync import TrustSync
 from pyswarm.manager.dispatcher.serving.wake_queue import WakeQueue
 from pyswarm.manager.dispatcher.volume_jobs import nodes_with_changed_jobs
-from pyswarm.manager.orchestrator.node_departures import request_drain, tasks_left_on
-from pyswarm.manager.orchestrator.volume_moves import eviction_deadline, volumes_moving_off
+from pyswarm.manager.orchestrator.moves.node_departures import request_drain, tasks_left_on
+from pyswarm.manager.orchestrator.moves.volume_moves import eviction_deadline, volumes_moving_off
 from pyswarm.manager.scheduler.cluster_users import cluster_volumes_on
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Overrun, Store

@@ -13,7 +13,7 @@ from msgspec import Struct
 from pyswarm.common.template.placeholders import with_newer_field_checks
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.dispatcher.assignments import AssignedTask, AssignmentDiff
-from pyswarm.manager.dispatcher.sent_networks import NOTHING, PendingUpdate
+from pyswarm.manager.dispatcher.networks.sent_networks import NOTHING, PendingUpdate
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.network_views import MeshViewUpdate, NetworkViewUpdate

@@ -12,11 +12,11 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
 from pyswarm.common.retry import run_periodically
 from pyswarm.manager.api.batched_encoding import in_batches
-from pyswarm.manager.dispatcher.contribution import of_task
-from pyswarm.manager.dispatcher.network_table import NetworkTable, StoppingTask
-from pyswarm.manager.dispatcher.release import Hold, Releases
+from pyswarm.manager.dispatcher.networks.contribution import of_task
+from pyswarm.manager.dispatcher.networks.network_table import NetworkTable, StoppingTask
+from pyswarm.manager.dispatcher.networks.release import Hold, Releases
+from pyswarm.manager.dispatcher.networks.update_throttle import UpdateThrottle
 from pyswarm.manager.dispatcher.serving.wake_queue import WakeQueue
-from pyswarm.manager.dispatcher.update_throttle import UpdateThrottle
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.watch import Commit
 

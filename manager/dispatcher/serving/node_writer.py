@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.manager.dispatcher.conditions import Conditions, merge_conditions
-from pyswarm.manager.dispatcher.node_numbers import NUMBER_MAX, NodeNumbers
+from pyswarm.manager.dispatcher.networks.node_numbers import NUMBER_MAX, NodeNumbers
 from pyswarm.manager.dispatcher.serving.descriptions import description_for_format
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.formats import FORMAT, can_store

@@ -6,7 +6,7 @@ from functools import partial
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
-from pyswarm.manager.dispatcher.data_paths import knows_networks
+from pyswarm.manager.dispatcher.networks.data_paths import knows_networks
 from pyswarm.manager.dispatcher.reports import Report, fold
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.formats import can_store

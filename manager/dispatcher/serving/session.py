@@ -10,8 +10,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterable
 from typing import Any
 
 from pyswarm.common.rpc.identity import Caller, check_caller
-from pyswarm.manager.dispatcher.data_paths import sanitize_problems
 from pyswarm.manager.dispatcher.duplicates import SessionHolder
+from pyswarm.manager.dispatcher.networks.data_paths import sanitize_problems
 from pyswarm.manager.dispatcher.reports import Report
 from pyswarm.manager.dispatcher.serving.assigner import Assigner
 from pyswarm.manager.dispatcher.serving.descriptions import conditions_in

@@ -5,8 +5,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.in_place import effective_template
 from pyswarm.manager.orchestrator.slots import NewId
+from pyswarm.manager.orchestrator.updates.in_place import effective_template
 from pyswarm.manager.routes.certificates.jobs import AcmeAccount, AcmeFailed, AcmeJob, AcmeOutcome, CertificateIssued
 from pyswarm.manager.routes.certificates.pem import CertificateBundle, inspect_pem
 from pyswarm.manager.routes.certificates.schedule import after_attempt, after_issuance, without_failures

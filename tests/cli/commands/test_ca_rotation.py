@@ -12,7 +12,7 @@ from lib.user_cluster import UserCluster, user_cluster
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.root_rotation import REMEDY_AFTER_SECONDS, RotationReporter
-from pyswarm.cli.view.root_rotation import remaining_steps
+from pyswarm.cli.view.cluster.root_rotation import remaining_steps
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.agent_features import ROOT_ROTATION
 from pyswarm.manager.store.changes import Update

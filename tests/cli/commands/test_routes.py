@@ -14,7 +14,7 @@ from lib.route_samples import sample_routes
 from pyswarm.cli.commands import following
 from pyswarm.cli.commands.routes import deployed
 from pyswarm.cli.doctor.route_findings import route_findings
-from pyswarm.cli.view.routes import RouteOverview
+from pyswarm.cli.view.services.routes import RouteOverview
 from pyswarm.common.rpc import access
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, SwarmError

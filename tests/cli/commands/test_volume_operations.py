@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from pyswarm.cli.commands.volumes import operations, restore
 from pyswarm.cli.progress import volume_operation
-from pyswarm.cli.view.managed_volumes import RestorePlan, VolumeReport
-from pyswarm.cli.view.volume_operations import restore_notice, retained_copy_lines
+from pyswarm.cli.view.volumes.managed_volumes import RestorePlan, VolumeReport
+from pyswarm.cli.view.volumes.operations import restore_notice, retained_copy_lines
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, SwarmError

@@ -12,7 +12,7 @@ from pyswarm.cli.progress.bars import bars, change_lines
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, ServiceProgress, Timers, Verdict, evaluate
 from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.tasks import task_rows
+from pyswarm.cli.view.services.tasks import task_rows
 from pyswarm.common.rules.task_waits import VOLUME_WAIT
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.proto.model.objects import Hold, Service, Task, UpdateStatus

@@ -13,8 +13,8 @@ from pyswarm.cli.commands import task_waits
 from pyswarm.cli.progress import volume_moves, waiting
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.backup_problems import BackupOverview
-from pyswarm.cli.view.managed_volumes import VolumeReport
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview
+from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import Task, TaskStatus
 from pyswarm.proto.model.states import Availability, TaskState

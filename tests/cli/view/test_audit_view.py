@@ -2,7 +2,7 @@
 
 from datetime import UTC, datetime
 
-from pyswarm.cli.view.audit import HEADER, record_lines
+from pyswarm.cli.view.cluster.audit import HEADER, record_lines
 from pyswarm.common.audit_record import Operation, Record
 
 

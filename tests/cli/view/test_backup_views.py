@@ -3,8 +3,8 @@
 from lib.backup_samples import NOW, TROUBLED_BACKUPS
 
 from pyswarm.cli.doctor.backup_findings import backup_findings
-from pyswarm.cli.view.backup_problems import BackupOverview
-from pyswarm.cli.view.node_storage import with_managed_volumes
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview
+from pyswarm.cli.view.volumes.node_storage import with_managed_volumes
 from pyswarm.common.docker_api.filters import Filters
 
 

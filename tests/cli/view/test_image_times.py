@@ -4,8 +4,8 @@ from datetime import datetime
 
 import pytest
 
-from pyswarm.cli.view.history import history_rows
-from pyswarm.cli.view.images import StoredImage, image_rows
+from pyswarm.cli.view.images.history import history_rows
+from pyswarm.cli.view.images.local_images import StoredImage, image_rows
 
 
 @pytest.mark.parametrize(

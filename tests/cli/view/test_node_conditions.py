@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.doctor import facts
 from pyswarm.cli.doctor.cluster_findings import condition_findings
-from pyswarm.cli.view.nodes import NODE_COLUMNS, node_columns, node_pretty, node_row, node_warnings
+from pyswarm.cli.view.cluster.nodes import NODE_COLUMNS, node_columns, node_pretty, node_row, node_warnings
 from pyswarm.engine.docker_json.responses import node_response
 from pyswarm.proto.model.conditions import DISK_FULL, PID_PRESSURE, NodeCondition
 from pyswarm.proto.model.resources import Resources

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from pyswarm.cli.progress.convergence import ServiceProgress, Slot
 from pyswarm.cli.progress.reporter import Reporter
-from pyswarm.cli.view.images import split_reference
+from pyswarm.cli.view.images.local_images import split_reference
 from pyswarm.cli.view.table import column, natural, render_list, render_table
 from pyswarm.common.values.human import ago, length, size
 from pyswarm.proto.model.states import TaskState

@@ -5,9 +5,9 @@ from lib.backup_samples import NOW, SHOP_DATA, cluster_report
 from msgspec.structs import replace
 
 from pyswarm.cli.doctor.backup_findings import backup_findings
-from pyswarm.cli.view.backup_problems import BackupOverview
-from pyswarm.cli.view.managed_volumes import VolumeReport
-from pyswarm.cli.view.retained_copies import copy_totals, old_copy_warnings
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview
+from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
+from pyswarm.cli.view.volumes.retained_copies import copy_totals, old_copy_warnings
 from pyswarm.common.docker_api.cluster_volume_json import cluster_volume_json
 from pyswarm.proto.model.volumes import CopyState, VolumeCopy
 

@@ -4,7 +4,7 @@ from lib.builders import a_node, a_service_spec
 from lib.node_conditions import GrayWorld
 from msgspec.structs import replace
 
-from pyswarm.cli.view.nodes import node_warnings
+from pyswarm.cli.view.cluster.nodes import node_warnings
 from pyswarm.common.rules.silent_nodes import SILENT_MESSAGE, SILENT_REMEDY
 from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
 from pyswarm.manager.store.changes import Update

@@ -8,7 +8,7 @@ from pyswarm.cli.dashboard.pages.status import service_status
 from pyswarm.cli.dashboard.records import TaskCounts
 from pyswarm.cli.doctor.route_findings import port_findings
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.view.routes import RouteReport, port_warnings, route_row
+from pyswarm.cli.view.services.routes import RouteReport, port_warnings, route_row
 from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.manager.access.rights import UNRESTRICTED
 from pyswarm.manager.api.routes import _route_list

@@ -7,7 +7,7 @@ from lib.cluster_sim.invariants import InvariantBroken
 from lib.network.expected_views import expected_views, same_views
 
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
-from pyswarm.manager.dispatcher.networks import addresses_of, is_serving
+from pyswarm.manager.dispatcher.networks.views import addresses_of, is_serving
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
 from pyswarm.manager.tasks.placement import is_lost

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.server import AddServicer, serve_unix
-from pyswarm.manager.api.control import ControlServicer
+from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.needs import NeedsServicer, PathQueries
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.leader.loop import lead

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from lib.builders import a_node, a_service, a_service_spec
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.mesh import (
+from pyswarm.manager.dispatcher.networks.mesh import (
     cluster_spec,
     has_mesh,
     ingress_ports,
@@ -19,8 +19,8 @@ from pyswarm.manager.dispatcher.mesh import (
     is_published_for_ipv6,
     place_of,
 )
-from pyswarm.manager.dispatcher.networks import full_network_update, is_placed, is_serving, peer_of
-from pyswarm.manager.dispatcher.sent_networks import PendingUpdate
+from pyswarm.manager.dispatcher.networks.sent_networks import PendingUpdate
+from pyswarm.manager.dispatcher.networks.views import full_network_update, is_placed, is_serving, peer_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.network_views import MeshViewUpdate, NetworkViewUpdate, Share

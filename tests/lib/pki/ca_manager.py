@@ -10,7 +10,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK, Clock
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
 from pyswarm.common.rpc.tls import bootstrap_credentials, server_credentials
-from pyswarm.manager.api.ca import BootstrapServicer, CAServicer
+from pyswarm.manager.api.identity.ca import BootstrapServicer, CAServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store

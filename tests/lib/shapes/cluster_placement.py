@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.explain.cluster_volumes import explain_cluster_volumes, simulated_operations
 from pyswarm.manager.operations.cluster_volumes import cluster_volume_steps
-from pyswarm.manager.orchestrator.volume_moves import eviction_deadline
+from pyswarm.manager.orchestrator.moves.volume_moves import eviction_deadline
 from pyswarm.manager.scheduler.cluster_placement import place_on_cluster_volumes
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Create

@@ -28,7 +28,7 @@ from pyswarm.manager.operations.services import (
 )
 from pyswarm.manager.operations.stack_payloads import apply_payloads
 from pyswarm.manager.operations.stacks import apply_stack, remove_stack, rollback_stack
-from pyswarm.manager.orchestrator.node_departures import remove_if_dead, request_drain, tasks_left_on
+from pyswarm.manager.orchestrator.moves.node_departures import remove_if_dead, request_drain, tasks_left_on
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.volume_records import REMOVED_MAX
 from pyswarm.manager.ownership.volume_owners import record_owners

@@ -7,7 +7,7 @@ from lib.pki.rotation import an_upgraded_cluster, an_upgraded_node, having_repor
 from lib.shapes.parts import NOW, Work, shape
 from msgspec.structs import replace
 
-from pyswarm.manager.api.root_rotation import rotation_status
+from pyswarm.manager.api.identity.root_rotation import rotation_status
 from pyswarm.manager.ca import rotation
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, RootCA

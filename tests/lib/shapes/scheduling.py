@@ -9,8 +9,8 @@ from lib.shapes.parts import NOW, TASKS_OF_A_NODE, Work, nodes, nodes_for, repli
 from msgspec.structs import replace
 
 from pyswarm.manager.leader.pending_tasks import PendingTasks
-from pyswarm.manager.orchestrator.overcommit import evict_overcommitted
-from pyswarm.manager.orchestrator.rebalance import rebalance
+from pyswarm.manager.orchestrator.moves.overcommit import evict_overcommitted
+from pyswarm.manager.orchestrator.moves.rebalance import rebalance
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.manager.access.rights import UNRESTRICTED
-from pyswarm.manager.api.volumes import list_volumes
+from pyswarm.manager.api.storage.volumes import list_volumes
 from pyswarm.manager.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
 from pyswarm.manager.dispatcher.volume_jobs import encoded_jobs_on, nodes_with_changed_jobs
 from pyswarm.manager.orchestrator.volume_records import record_volume_locations

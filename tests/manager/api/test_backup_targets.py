@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from pyswarm.common.backup.backup_file import BackupReader, new_key, parse_key
 from pyswarm.common.backup.cluster_repository import ClusterRepository
 from pyswarm.common.entropy import SeededEntropy
-from pyswarm.manager.api.backup_targets import BackupTargetsServicer
+from pyswarm.manager.api.storage.backup_targets import BackupTargetsServicer
 from pyswarm.manager.member.restore import restore
 from pyswarm.manager.operations import backup_targets as decide
 from pyswarm.manager.operations.payload_removal import remove_payload

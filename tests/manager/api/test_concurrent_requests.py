@@ -7,7 +7,7 @@ import pytest
 from lib.builders import FakeClock, a_cluster, a_service_spec
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.api.control import ControlServicer
+from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store

@@ -4,7 +4,7 @@ import asyncio
 
 from lib.builders import FakeClock, a_node
 
-from pyswarm.manager.api.events import stream_events
+from pyswarm.manager.api.control.events import stream_events
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Create, Delete
 from pyswarm.manager.store.store import Store

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rules.silent_nodes import SILENT_MESSAGE
-from pyswarm.manager.api.control import ControlServicer
+from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store

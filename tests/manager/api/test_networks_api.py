@@ -13,7 +13,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.access import rule_of
 from pyswarm.common.rpc.identity import Caller, set_caller
-from pyswarm.manager.api.control import ControlServicer
+from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.explain.events import user_events
 from pyswarm.manager.leader.loop import lead

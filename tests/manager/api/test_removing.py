@@ -5,7 +5,7 @@ from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.api.control import ControlServicer
+from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store

@@ -12,12 +12,12 @@ from lib.pki.rotation import an_upgraded_cluster, an_upgraded_node, having_repor
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
-from pyswarm.cli.view.root_rotation import progress_lines
+from pyswarm.cli.view.cluster.root_rotation import progress_lines
 from pyswarm.common.clients.root_rotation import rotate_request
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.api.cluster import require_cluster
-from pyswarm.manager.api.root_rotation import WAITS_MAX, RootRotationsServicer
+from pyswarm.manager.api.control.cluster import require_cluster
+from pyswarm.manager.api.identity.root_rotation import WAITS_MAX, RootRotationsServicer
 from pyswarm.manager.ca.signer import ExternalCAUnavailable, Signer
 from pyswarm.manager.leader import root_rotation
 from pyswarm.manager.raft.fake import SingleNodeConsensus

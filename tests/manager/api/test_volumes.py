@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.access.scope import Scope
-from pyswarm.manager.api.volumes import list_volumes
+from pyswarm.manager.api.storage.volumes import list_volumes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.proto.model.users import UserRole

@@ -6,7 +6,7 @@ from typing import cast
 import pytest
 from lib.builders import a_node, a_service, a_task
 
-from pyswarm.manager.api.watch import selectors_of, watch_events
+from pyswarm.manager.api.control.watch import selectors_of, watch_events
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.store import Overrun, Selector, Store

@@ -25,7 +25,7 @@ from pyswarm.common.pki.csr import check_issued, make_csr
 from pyswarm.common.pki.identity import expiry_of, issued_at_of
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.common.rpc.tls import read_certificates
-from pyswarm.manager.api.ca import CAStatusServicer, LocalCAServicer
+from pyswarm.manager.api.identity.ca import CAStatusServicer, LocalCAServicer
 from pyswarm.manager.ca.lifetimes import ca_expiry_warnings
 from pyswarm.manager.ca.signer import Signer
 from pyswarm.manager.ca.tokens import first_tokens

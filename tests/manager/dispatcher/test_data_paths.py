@@ -5,7 +5,7 @@ from base64 import b64encode
 import pytest
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.data_paths import ROUTED_MAX, TEXT_MAX, sanitize_data_path, sanitize_problems
+from pyswarm.manager.dispatcher.networks.data_paths import ROUTED_MAX, TEXT_MAX, sanitize_data_path, sanitize_problems
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 
 SOUND = DataPath("192.168.0.2", 1500, ("10.1.0.0/16",), b64encode(bytes(32)).decode(), has_overlay=True, has_mesh=True)

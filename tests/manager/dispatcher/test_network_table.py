@@ -17,9 +17,9 @@ from lib.network.expected_views import (
 )
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher import topic, wide_services
-from pyswarm.manager.dispatcher.network_table import NetworkTable, StoppingTask
-from pyswarm.manager.dispatcher.sent_networks import PendingUpdate, SentNetworks
+from pyswarm.manager.dispatcher.networks import topic, wide_services
+from pyswarm.manager.dispatcher.networks.network_table import NetworkTable, StoppingTask
+from pyswarm.manager.dispatcher.networks.sent_networks import PendingUpdate, SentNetworks
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot

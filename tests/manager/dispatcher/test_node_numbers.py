@@ -5,8 +5,8 @@ from lib.builders import a_cluster, a_node
 from lib.network.expected_views import a_peer_node
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher import node_numbers
-from pyswarm.manager.dispatcher.node_numbers import NodeNumbers
+from pyswarm.manager.dispatcher.networks import node_numbers
+from pyswarm.manager.dispatcher.networks.node_numbers import NodeNumbers
 from pyswarm.manager.store.snapshot import Snapshot
 
 

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyswarm.manager.dispatcher.release import Releases
+from pyswarm.manager.dispatcher.networks.release import Releases
 
 NODES = ("a", "b", "c")
 TASK = ("a", "t")

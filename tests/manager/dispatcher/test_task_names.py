@@ -19,9 +19,9 @@ from lib.network.expected_views import (
 from msgspec.structs import replace
 
 from pyswarm.common.specs.replica_alias import replica_alias
-from pyswarm.manager.dispatcher.network_table import NetworkTable
-from pyswarm.manager.dispatcher.networks import full_network_update
-from pyswarm.manager.dispatcher.sent_networks import SentNetworks
+from pyswarm.manager.dispatcher.networks.network_table import NetworkTable
+from pyswarm.manager.dispatcher.networks.sent_networks import SentNetworks
+from pyswarm.manager.dispatcher.networks.views import full_network_update
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.digests import digest_of

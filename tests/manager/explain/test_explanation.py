@@ -7,8 +7,8 @@ from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_service_s
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.cli.view.why import explanation_text
-from pyswarm.manager.api.explain import explain, explanation_message
+from pyswarm.cli.view.services.why import explanation_text
+from pyswarm.manager.api.control.explain import explain, explanation_message
 from pyswarm.manager.explain.explanation import Explanation
 from pyswarm.manager.explain.verdicts import node_groups, remedies
 from pyswarm.manager.scheduler.schedule import schedule

@@ -5,7 +5,7 @@ from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.differences import differences
-from pyswarm.manager.api.explain import explain
+from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.explain.explanation import Explanation
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.networks import NetworkTrouble, Subnet

@@ -7,7 +7,7 @@ from lib.builders import a_node, a_revision, a_service, a_service_spec, a_task
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.api.explain import explain
+from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ReplicatedJob, RestartPolicy, UpdateConfig

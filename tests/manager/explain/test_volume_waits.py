@@ -3,7 +3,7 @@
 from lib.builders import a_service_spec
 from lib.world import World
 
-from pyswarm.manager.api.explain import explain
+from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.explain.explanation import Explanation
 from pyswarm.manager.operations.nodes import remove_node
 from pyswarm.proto.model.spec import ContainerSpec, Mount

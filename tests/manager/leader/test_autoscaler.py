@@ -11,7 +11,7 @@ from lib.sim.virtual_time import NothingLeftToDo, VirtualLoop
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.api.explain import explain
+from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.leader.autoscaler import Autoscaler
 from pyswarm.manager.leader.loop import lead
 from pyswarm.manager.operations.services import create_service, remove_service

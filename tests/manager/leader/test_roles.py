@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.api.control import ControlServicer
+from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.leader import roles
 from pyswarm.manager.leader.loop import lead
 from pyswarm.manager.leader.roles import change_role, check_demotion, next_role_change

@@ -5,7 +5,7 @@ from pathlib import Path
 from lib.volume_world import LOCAL, VolumeWorld, mounting
 from msgspec.structs import replace
 
-from pyswarm.cli.view.membership import stranded_volumes_text
+from pyswarm.cli.view.cluster.membership import stranded_volumes_text
 from pyswarm.manager.member.stranded_volumes import stranded_volumes
 from pyswarm.proto.model.states import VolumePolicy
 from pyswarm.proto.paths import NodePaths

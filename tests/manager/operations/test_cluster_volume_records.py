@@ -10,7 +10,7 @@ from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.access.checks import authorize
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.access.scope import Scope
-from pyswarm.manager.api.writes import spec_depends_on_others
+from pyswarm.manager.api.control.writes import spec_depends_on_others
 from pyswarm.manager.operations.stacks import apply_stack, remove_stack
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import NotUpgradedYet

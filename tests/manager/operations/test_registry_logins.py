@@ -6,8 +6,8 @@ from lib.builders import a_cluster, a_revision, a_service, a_service_spec, a_tas
 from msgspec.structs import replace
 
 from pyswarm.common.values.logins import password_login
+from pyswarm.manager.api.control.registry_logins import LOGIN_BYTES_MAX, logins_in
 from pyswarm.manager.api.public import public
-from pyswarm.manager.api.registry_logins import LOGIN_BYTES_MAX, logins_in
 from pyswarm.manager.operations.registry_logins import (
     CLUSTER_LOGINS_MAX,
     logins_for,

@@ -12,7 +12,7 @@ from pyswarm.manager.access.rights import rights_of
 from pyswarm.manager.access.view import EventFilter
 from pyswarm.manager.explain.events import user_events
 from pyswarm.manager.operations.services import create_service, service_counts
-from pyswarm.manager.orchestrator.drain import starts_first
+from pyswarm.manager.orchestrator.moves.drain import starts_first
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot

@@ -4,7 +4,7 @@ import pytest
 from lib.builders import a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.update_progress import is_overdue
+from pyswarm.manager.orchestrator.updates.progress import is_overdue
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import TaskState
 

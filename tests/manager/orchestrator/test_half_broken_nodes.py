@@ -8,8 +8,8 @@ from lib.builders import GIB, a_node, a_port, a_service_spec
 from lib.node_conditions import GrayWorld
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.overcommit import evict_overcommitted
-from pyswarm.manager.orchestrator.rebalance import rebalance
+from pyswarm.manager.orchestrator.moves.overcommit import evict_overcommitted
+from pyswarm.manager.orchestrator.moves.rebalance import rebalance
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.conditions import (
     DAEMON_DEGRADED,

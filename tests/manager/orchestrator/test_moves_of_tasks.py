@@ -11,9 +11,9 @@ from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.generic_resources import parse_inventory
-from pyswarm.manager.orchestrator.drain import MOVE_TIMEOUT_SECONDS, disruption_budget, starts_first
-from pyswarm.manager.orchestrator.overcommit import evict_overcommitted
-from pyswarm.manager.orchestrator.rebalance import SETTLED_SECONDS, rebalance
+from pyswarm.manager.orchestrator.moves.drain import MOVE_TIMEOUT_SECONDS, disruption_budget, starts_first
+from pyswarm.manager.orchestrator.moves.overcommit import evict_overcommitted
+from pyswarm.manager.orchestrator.moves.rebalance import SETTLED_SECONDS, rebalance
 from pyswarm.manager.orchestrator.reconcile import reconcile
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot

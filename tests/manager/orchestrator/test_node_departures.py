@@ -6,8 +6,8 @@ import pytest
 from lib.builders import a_cluster, a_node, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.drain import drained_by
-from pyswarm.manager.orchestrator.node_departures import (
+from pyswarm.manager.orchestrator.moves.drain import drained_by
+from pyswarm.manager.orchestrator.moves.node_departures import (
     NEVER_JOINED_SECONDS,
     remove_if_dead,
     request_drain,

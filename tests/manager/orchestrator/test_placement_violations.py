@@ -7,7 +7,7 @@ from lib.builders import a_node, a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.placement_violations import placement_violations
+from pyswarm.manager.orchestrator.moves.placement_violations import placement_violations
 
 
 def world_with(*names: str, **placement: Any) -> World:

@@ -10,8 +10,8 @@ from pyswarm.cli.progress.deadline import apply_deadline
 from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, port_problem
 from pyswarm.manager.dispatcher.assignments import assignments_of, difference
 from pyswarm.manager.explain.networks import networks_of_service
-from pyswarm.manager.orchestrator.port_waits import LOOPBACK_SECONDS
 from pyswarm.manager.orchestrator.revalidate import affects_decisions
+from pyswarm.manager.orchestrator.updates.port_waits import LOOPBACK_SECONDS
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import Listeners
 from pyswarm.proto.model.routes import Route

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from lib.builders import a_node, a_revision, a_service, a_task
 
-from pyswarm.manager.orchestrator.rebalance import rebalance
+from pyswarm.manager.orchestrator.moves.rebalance import rebalance
 from pyswarm.manager.store.snapshot import Snapshot
 
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pyswarm.manager.explain.explanation import explain_service
 from pyswarm.manager.explain.preview import forecast
 from pyswarm.manager.operations.services import create_service, update_service
-from pyswarm.manager.orchestrator.rebalance import rebalance
+from pyswarm.manager.orchestrator.moves.rebalance import rebalance
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import Scale, Task
 from pyswarm.proto.model.spec import Autoscale, ServiceSpec, UpdateConfig

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.operations import services
 from pyswarm.manager.operations.payload_removal import remove_payload
-from pyswarm.manager.orchestrator.update_progress import slots_of_step
+from pyswarm.manager.orchestrator.updates.progress import slots_of_step
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Secret

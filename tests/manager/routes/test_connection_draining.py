@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.assignments import assignments_of, difference
 from pyswarm.manager.operations.services import remove_service
-from pyswarm.manager.orchestrator.connection_draining import TASKS_PER_SLOT_MAX
 from pyswarm.manager.orchestrator.reconcile import reconcile
+from pyswarm.manager.orchestrator.updates.connection_draining import TASKS_PER_SLOT_MAX
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.model.objects import Move
 from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import ROUTES
 from pyswarm.manager.allocator.addresses import AddressTable
-from pyswarm.manager.dispatcher.network_table import NetworkTable
-from pyswarm.manager.dispatcher.networks import full_network_update
+from pyswarm.manager.dispatcher.networks.network_table import NetworkTable
+from pyswarm.manager.dispatcher.networks.views import full_network_update
 from pyswarm.manager.explain.verdicts import node_groups
 from pyswarm.manager.routes.network import (
     PROXY_NETWORK,

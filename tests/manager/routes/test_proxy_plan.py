@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.operations.network_removal import plan_cleanup
 from pyswarm.manager.operations.services import remove_service, update_service
-from pyswarm.manager.orchestrator.update import start_rollback
+from pyswarm.manager.orchestrator.updates.rolling_update import start_rollback
 from pyswarm.manager.routes.network import backend_address
 from pyswarm.manager.routes.proxy_plan import ProxyPlan, plan_proxy
 from pyswarm.manager.routes.settings import update_proxy

@@ -16,7 +16,7 @@ from pyswarm.manager.explain.explanation import Explanation
 from pyswarm.manager.operations.network_removal import plan_cleanup
 from pyswarm.manager.operations.services import remove_service, update_service
 from pyswarm.manager.operations.stacks import apply_stack
-from pyswarm.manager.orchestrator.update import start_rollback
+from pyswarm.manager.orchestrator.updates.rolling_update import start_rollback
 from pyswarm.manager.routes.loop import drive_routes
 from pyswarm.manager.routes.network import backend_address
 from pyswarm.manager.routes.ownership import PROXY_LABEL

@@ -7,7 +7,7 @@ from lib.volume_world import BIND, LOCAL, VolumeWorld, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.node_changes import stranded_service_warnings
+from pyswarm.cli.view.cluster.node_changes import stranded_service_warnings
 from pyswarm.common.rules.host_data import host_data_paths
 from pyswarm.manager.explain.explanation import explain_service
 from pyswarm.manager.store.changes import Update

@@ -11,7 +11,7 @@ from pyswarm.manager.dispatcher.assignments import service_volumes_on
 from pyswarm.manager.explain.explanation import explain_service
 from pyswarm.manager.leader.dirty import DirtySet
 from pyswarm.manager.operations.nodes import remove_node
-from pyswarm.manager.orchestrator.node_departures import remove_if_dead
+from pyswarm.manager.orchestrator.moves.node_departures import remove_if_dead
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.watch import Commit
 from pyswarm.manager.volumes import sets

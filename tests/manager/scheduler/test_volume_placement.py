@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from pyswarm.manager.operations.nodes import remove_node
 from pyswarm.manager.operations.services import remove_service
 from pyswarm.manager.orchestrator import volume_records as homes
-from pyswarm.manager.orchestrator.rebalance import check_can_be_rebalanced, rebalance
+from pyswarm.manager.orchestrator.moves.rebalance import check_can_be_rebalanced, rebalance
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -8,8 +8,8 @@ from lib.volume_world import LOCAL, mounting
 from msgspec.structs import replace
 
 from pyswarm.manager.operations.nodes import remove_node
-from pyswarm.manager.orchestrator.node_departures import remove_if_dead, request_drain
-from pyswarm.manager.orchestrator.rebalance import rebalance
+from pyswarm.manager.orchestrator.moves.node_departures import remove_if_dead, request_drain
+from pyswarm.manager.orchestrator.moves.rebalance import rebalance
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.volumes.records import record_for
 from pyswarm.manager.volumes.sets import refusal_of_destination, relocated

@@ -8,8 +8,8 @@ from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.common.rules.task_waits import lost_volume_reason
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.access.rights import UNRESTRICTED
-from pyswarm.manager.api.node_storage import visible_volumes
-from pyswarm.manager.api.volumes import list_volumes
+from pyswarm.manager.api.storage.node_storage import visible_volumes
+from pyswarm.manager.api.storage.volumes import list_volumes
 from pyswarm.manager.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
 from pyswarm.manager.explain.explanation import explain_service
 from pyswarm.manager.operations.services import remove_service

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.explain.preview import forecast
 from pyswarm.manager.operations.services import create_service, update_service
-from pyswarm.manager.orchestrator.update import revision_for, start_rollback
+from pyswarm.manager.orchestrator.updates.rolling_update import revision_for, start_rollback
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.volumes import cluster_nodes
 from pyswarm.manager.volumes.schedule import plan_schedule

@@ -14,7 +14,7 @@ from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.manager.api.needs import NeedsServicer, PathQueries
-from pyswarm.manager.api.volumes import VolumesServicer
+from pyswarm.manager.api.storage.volumes import VolumesServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Plan
 from pyswarm.manager.store.formats import FORMAT

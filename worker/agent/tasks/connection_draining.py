@@ -1,6 +1,6 @@
 """Keep a replaced task running until the proxy's connections to it, or a proxy's own, have closed.
 
-The managers decide which tasks may do so (`manager/orchestrator/connection_draining.py`).
+The managers decide which tasks may do so (`manager/orchestrator/updates/connection_draining.py`).
 """
 
 import asyncio

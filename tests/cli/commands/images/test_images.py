@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from lib.fakes.control import serving
 
-from pyswarm.cli.view.images import StoredImage, image_rows
+from pyswarm.cli.view.images.local_images import StoredImage, image_rows
 from pyswarm.common.clock import SystemClock
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied
 from pyswarm.proto.v1 import runtime_pb2 as pb

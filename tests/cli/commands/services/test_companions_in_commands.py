@@ -15,7 +15,7 @@ from pyswarm.cli.dashboard.pages.spec import _without_secret_values
 from pyswarm.cli.flags.service_spec import changed_spec
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.logs import LogStyle, origin_of
-from pyswarm.cli.view.service_pretty import service_pretty
+from pyswarm.cli.view.services.service_pretty import service_pretty
 from pyswarm.common.rpc.log_order import in_timestamp_order
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.spec import SecretReference, images_of

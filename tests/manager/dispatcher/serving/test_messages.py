@@ -5,10 +5,10 @@ from lib.builders import a_revision, a_service, a_task
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.dispatcher.assignments import NO_DIFFERENCE, AssignedTask, AssignmentDiff, Dependency
-from pyswarm.manager.dispatcher.sent_networks import PendingUpdate
+from pyswarm.manager.dispatcher.networks.sent_networks import PendingUpdate
+from pyswarm.manager.dispatcher.networks.topic import Chunk
 from pyswarm.manager.dispatcher.serving import messages
 from pyswarm.manager.dispatcher.serving.messages import ENCODERS, EncodedSpecs, PendingMessage, assignments_messages
-from pyswarm.manager.dispatcher.topic import Chunk
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.network_views import Endpoint, NetworkViewUpdate
 from pyswarm.proto.model.objects import Config, Secret

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
 from pyswarm.common.rpc.identity import set_caller
-from pyswarm.manager.dispatcher import update_throttle
+from pyswarm.manager.dispatcher.networks import update_throttle
 from pyswarm.manager.dispatcher.serving import assigner, hub, messages, network_watch
 from pyswarm.manager.dispatcher.serving.descriptions import description_in
 from pyswarm.manager.dispatcher.serving.node_watch import SessionOver

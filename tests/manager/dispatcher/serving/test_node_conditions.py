@@ -8,7 +8,7 @@ from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.conditions import REPORTED_MAX
-from pyswarm.manager.dispatcher.data_paths import TEXT_MAX
+from pyswarm.manager.dispatcher.networks.data_paths import TEXT_MAX
 from pyswarm.manager.dispatcher.serving.descriptions import description_in
 from pyswarm.proto.model.conditions import CLOCK_SKEW, DISK_FULL, MEMORY_PRESSURE, NodeCondition
 from pyswarm.proto.model.confinement import Allowance

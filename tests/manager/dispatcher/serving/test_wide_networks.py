@@ -11,7 +11,7 @@ from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
-from pyswarm.manager.dispatcher import update_throttle, wide_services
+from pyswarm.manager.dispatcher.networks import update_throttle, wide_services
 from pyswarm.manager.dispatcher.serving import network_watch
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.model.objects import Attachment, Object, Service, Task

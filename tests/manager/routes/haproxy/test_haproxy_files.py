@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.validation.secrets_configs import CONFIG_BYTES_MAX
 from pyswarm.common.validation.specs import validate_service_spec
-from pyswarm.manager.orchestrator.in_place import with_files_of
+from pyswarm.manager.orchestrator.updates.in_place import with_files_of
 from pyswarm.manager.routes.certificates.pem import inspect_pem
 from pyswarm.manager.routes.haproxy.config import ROUTE_BYTES_MAX, Backend, render, route_bytes
 from pyswarm.manager.routes.haproxy.container import container_spec

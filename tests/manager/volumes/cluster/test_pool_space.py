@@ -6,7 +6,7 @@ from lib.pool_world import PoolWorld, database
 
 from pyswarm.manager.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.access.scope import Scope
-from pyswarm.manager.api.volumes import list_volumes
+from pyswarm.manager.api.storage.volumes import list_volumes
 from pyswarm.manager.volumes.cluster.requests import update
 from pyswarm.manager.volumes.cluster.space import check_new_limit, limit_warnings
 from pyswarm.proto.errors import FailedPrecondition

@@ -1,0 +1,1 @@
+"""Output about the cluster: its nodes, consensus, certificates and users (pure)."""

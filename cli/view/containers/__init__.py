@@ -1,0 +1,1 @@
+"""Output about a node's containers (pure)."""

@@ -1,0 +1,1 @@
+"""Output about images, the build cache and registry logins (pure)."""

@@ -1,0 +1,44 @@
+"""Rows for `image ls --cluster`: the images stored in the cluster, and the nodes that hold them."""
+
+from collections.abc import Sequence
+
+from pyswarm.cli.view.images.local_images import split_reference
+from pyswarm.cli.view.pretty import rfc3339
+from pyswarm.cli.view.table import Row, column
+from pyswarm.common.values.human import ago, size
+from pyswarm.proto.v1 import layers_pb2 as pb
+
+COLUMNS = (
+    column("REPOSITORY", "Repository"),
+    column("TAG", "Tag"),
+    column("DIGEST", "Digest"),
+    column("PUSHED", "PushedSince"),
+    column("SIZE", "Size"),
+    column("KEEPERS", "Keepers"),
+)
+
+
+def cluster_image_rows(images: Sequence[pb.ClusterImageStatus], *, now: float, full_digest: bool) -> list[Row]:
+    """Return a row for each image, the latest first. Its id is what `image rm --cluster` takes."""
+    return [
+        _row(image, now, full_digest) for image in sorted(images, key=lambda each: (-each.pushed_at, each.reference))
+    ]
+
+
+def _row(image: pb.ClusterImageStatus, now: float, full_digest: bool) -> Row:
+    repository, tag = split_reference(image.reference)
+    digest = image.reference.partition("@")[2]
+    return {
+        "ID": image.reference,
+        "Repository": repository,
+        "Tag": f"{tag} (former)" if image.is_former else tag,
+        "Digest": digest if full_digest else digest.removeprefix("sha256:")[:12],
+        "PushedAt": rfc3339(image.pushed_at),
+        "PushedSince": ago(image.pushed_at, now),
+        "Size": size(image.size_bytes),
+        "Keepers": ", ".join(map(_holder, image.keepers)),
+    }
+
+
+def _holder(holder: pb.ImageHolder) -> str:
+    return holder.name + (" (down)" if holder.is_down else "" if holder.has_it else " (fetching)")

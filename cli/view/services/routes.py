@@ -1,0 +1,184 @@
+"""Routes, their certificates and the proxy, as commands, `doctor` and the dashboard show them (pure)."""
+
+from collections.abc import Iterable
+from typing import Any, Final, Literal, get_args
+
+from msgspec import Struct
+
+from pyswarm.cli.view.pretty import render_fields, rfc3339
+from pyswarm.cli.view.services.ports import route_url
+from pyswarm.cli.view.table import Column, Row, column
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.printable import escape_line
+from pyswarm.common.values.human import length
+from pyswarm.common.values.routes import ANY_HOST
+from pyswarm.proto.model.routes import CertificateStatus, ProxySpec, Route, is_lets_encrypt
+
+CertificateState = Literal["none", "pending", "valid", "expiring", "failed", "expired"]
+CERTIFICATE_STATES: Final[tuple[str, ...]] = get_args(CertificateState)
+PROBLEM_STATES: Final = ("expiring", "failed", "expired")
+
+EXPIRING_DAYS: Final = 14
+"""When to warn of a certificate from a secret, which the managers cannot renew."""
+
+ROUTE_COLUMNS: Final = (
+    Column("HOST", lambda row: row["Host"] + row["Path"] + (" (exact)" if row["ExactPath"] else ""), "Host"),
+    Column("SERVICE", lambda row: f"{row['Service']}:{row['TargetPort']}", "Service"),
+    column("CERTIFICATE", "Certificate"),
+)
+
+
+class RouteReport(Struct, frozen=True):
+    """A plain HTTP route has no certificate. `port_problem` has its remedy on a second line."""
+
+    route: Route
+    service_id: str
+    service_name: str
+    certificate: CertificateStatus | None = None
+    port_problem: str = ""
+
+
+class RouteOverview(Struct, frozen=True):
+    """The routes that the caller may see, by host and path. `proxy_problem` says why no proxy serves them."""
+
+    routes: tuple[RouteReport, ...] = ()
+    proxy_problem: str = ""
+
+
+def certificate_state(certificate: CertificateStatus | None, now: float) -> CertificateState:
+    if certificate is None:
+        return "none"
+    if 0 < certificate.expires_at <= now:
+        return "expired"
+    if certificate.error:
+        return "failed"
+    if not certificate.expires_at:
+        return "pending"
+    is_expiring = certificate.source == "secret" and certificate.expires_at - now < EXPIRING_DAYS * 86400
+    return "expiring" if is_expiring else "valid"
+
+
+def certificate_summary(report: RouteReport, now: float) -> str:
+    """Return the CERTIFICATE column of `route ls`."""
+    if (certificate := report.certificate) is None:
+        return "none (plain HTTP)"
+    failure, is_own = certificate_failure(certificate, now), certificate.source == "secret"
+    if failure and is_own:
+        return failure
+    if not certificate.expires_at:
+        return f"waiting: {failure}" if failure else "being issued"
+    summary = f"{'valid until' if certificate.expires_at > now else 'expired on'} {expiry_date(certificate)}"
+    if certificate.source != "acme":
+        summary += f" ({certificate_source(report)})"
+    return f"{summary}; renewal failed: {failure}" if failure else summary
+
+
+def certificate_source(report: RouteReport) -> str:
+    source = report.certificate.source if report.certificate else ""
+    return {"acme": "ACME", "local": "local CA", "secret": f"secret {report.route.certificate}"}.get(source, source)
+
+
+def expiry_date(certificate: CertificateStatus) -> str:
+    return rfc3339(certificate.expires_at).partition("T")[0] if certificate.expires_at else ""
+
+
+def certificate_failure(certificate: CertificateStatus, now: float) -> str:
+    failure = certificate.error.removesuffix(".")
+    if failure and certificate.next_attempt_at > now:
+        return f"{failure}; next attempt in {length(certificate.next_attempt_at - now).lower()}"
+    return failure
+
+
+def certificate_remedy(report: RouteReport, now: float) -> str:
+    if certificate_state(report.certificate, now) == "expiring":
+        return f"Replace the certificate before it expires: `pyswarm secret rotate {report.route.certificate} FILE`."
+    return report.certificate.remedy if report.certificate else ""
+
+
+def certificate_problems(reports: Iterable[RouteReport], now: float) -> list[RouteReport]:
+    """Return one route for each host whose certificate needs attention."""
+    problems = (report for report in reports if certificate_state(report.certificate, now) in PROBLEM_STATES)
+    return list({report.route.host: report for report in problems}.values())
+
+
+def remedy_lines(reports: Iterable[RouteReport], now: float) -> list[str]:
+    remedies = ((report.route.host, certificate_remedy(report, now)) for report in certificate_problems(reports, now))
+    return [escape_line(f"{host}: {remedy}") for host, remedy in remedies if remedy]
+
+
+def port_warnings(reports: Iterable[RouteReport]) -> list[str]:
+    """Return one warning for each service and target port that is not served."""
+    return list(
+        dict.fromkeys(f"service {each.service_name}: {each.port_problem}" for each in reports if each.port_problem)
+    )
+
+
+def filter_routes(reports: Iterable[RouteReport], filters: Filters, now: float) -> list[RouteReport]:
+    return [
+        report
+        for report in reports
+        if filters.part("host", report.route.host or ANY_HOST)
+        and filters.begins("service", report.service_name)
+        and filters.exact("protocol", report.route.protocol)
+        and filters.exact("certificate", certificate_state(report.certificate, now))
+    ]
+
+
+def route_row(report: RouteReport, now: float) -> Row:
+    route, certificate = report.route, report.certificate or CertificateStatus(source="")
+    return {
+        "URL": route_url(route),
+        "Host": route.host or ANY_HOST,
+        "Path": route.path,
+        "ExactPath": route.is_exact_path,
+        "Protocol": route.protocol,
+        "Service": report.service_name,
+        "ServiceID": report.service_id,
+        "TargetPort": route.target_port,
+        "Certificate": certificate_summary(report, now),
+        "CertificateState": certificate_state(report.certificate, now),
+        "CertificateSource": certificate.source,
+        "ExpiresAt": rfc3339(certificate.expires_at) if certificate.expires_at else "",
+        "NextAttemptAt": rfc3339(certificate.next_attempt_at) if certificate.next_attempt_at else "",
+        "Error": certificate.error,
+        "Remedy": certificate_remedy(report, now),
+        "PortProblem": report.port_problem.partition("\n")[0],
+    }
+
+
+def deployed_route_line(report: RouteReport, now: float) -> str:
+    line = f"{route_url(report.route)} -> {report.service_name}:{report.route.target_port}"
+    return escape_line(f"{line}, certificate: {certificate_summary(report, now)}" if report.certificate else line)
+
+
+def proxy_json(spec: ProxySpec) -> dict[str, Any]:
+    return {
+        "Replicas": spec.replicas,
+        "Constraints": list(spec.constraints),
+        "Image": spec.image,
+        "Encrypted": spec.is_encrypted,
+        "ACME": {"Directory": spec.acme_directory, "Email": spec.acme_email, "CACert": spec.acme_ca_pem},
+    }
+
+
+def acme_email_warnings(effective: ProxySpec) -> list[str]:
+    if not (effective.acme_email and is_lets_encrypt(effective.acme_directory)):
+        return []
+    return [
+        "--acme-email has no effect with Let's Encrypt, which keeps no contact address and sends no expiry mail\n"
+        "`pyswarm route ls`, `pyswarm doctor`, the dashboard and the Prometheus alert rules report failed renewals."
+    ]
+
+
+def proxy_pretty(spec: ProxySpec) -> str:
+    email = spec.acme_email + (" (not used by Let's Encrypt)" if acme_email_warnings(spec) else "")
+    acme = {"Directory": spec.acme_directory, "Email": email, "CA": "custom" if spec.acme_ca_pem else ""}
+    return render_fields(
+        [
+            ("Replicas", str(spec.replicas)),
+            ("Constraints", spec.constraints),
+            ("Image", spec.image),
+            ("Encrypted", "yes" if spec.is_encrypted else "no"),
+            ("ACME", acme),
+        ]
+    )

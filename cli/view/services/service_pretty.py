@@ -1,0 +1,272 @@
+"""A service as `service inspect --pretty` shows it (pure)."""
+
+from msgspec.structs import asdict
+
+from pyswarm.cli.view.pretty import Field, render_fields, rfc3339
+from pyswarm.cli.view.services.ports import route_url
+from pyswarm.cli.view.services.service_rows import job_total, mode_name, ports_of
+from pyswarm.common.docker_api.cluster.service_json import move_order
+from pyswarm.common.rules.windows import is_drive_path
+from pyswarm.common.specs.autoscale import format_autoscale
+from pyswarm.common.specs.cluster_volumes import is_cluster_mount
+from pyswarm.common.specs.device_text import device_text, request_text
+from pyswarm.common.specs.generic_resources import as_text
+from pyswarm.common.specs.security_options import security_texts
+from pyswarm.common.values.cron import next_run_time
+from pyswarm.common.values.human import ago
+from pyswarm.common.values.units import format_bytes, format_duration, format_nano_cpus
+from pyswarm.proto.model.confinement import CDI, Confinement, Tuning
+from pyswarm.proto.model.networks import NetworkReference
+from pyswarm.proto.model.objects import JobStatus, Service
+from pyswarm.proto.model.resources import PIDS_MAX, ResourceRequirements, Resources
+from pyswarm.proto.model.routes import Route
+from pyswarm.proto.model.spec import Companion, ContainerSpec, Mount, UpdateConfig, container_names
+from pyswarm.proto.model.states import CompanionKind, MountType, PlacementStrategy, UpdateState, VolumePolicy
+
+
+def service_pretty(service: Service, *, now: float, replicas: int | None = None) -> str:
+    """Render one service as human-readable text."""
+    return render_fields(service_fields(service, now=now, replicas=replicas))
+
+
+def service_fields(service: Service, *, now: float, replicas: int | None = None) -> list[Field]:
+    """`replicas` is the current count, which differs from the spec's if the service is autoscaled."""
+    spec, template = service.spec, service.spec.task_template
+    container, placement = template.container_spec, template.placement
+    addresses = {each.network_id: each.address for each in service.virtual_addresses}
+    if replicas is None and spec.mode.replicated is not None:
+        replicas = spec.mode.replicated.replicas
+    return [
+        ("ID", service.id),
+        ("Name", spec.name),
+        ("Labels", dict(sorted(spec.labels.items()))),
+        ("Service Mode", mode_name(spec).title()),
+        ("Replicas", str(replicas) if spec.mode.replicated is not None else ""),
+        ("Autoscale", format_autoscale(spec.autoscale) if spec.autoscale is not None else ""),
+        ("Max Concurrent", str(spec.mode.replicated_job.max_concurrent) if spec.mode.replicated_job else ""),
+        ("Total Completions", str(job_total(spec) or "")),
+        ("JobStatus", _job_status(service, now)),
+        ("Schedule", _schedule(service, now)),
+        ("Earlier Runs", [_run(run, now) for run in service.runs]),
+        ("UpdateStatus", _update_status(service, now)),
+        (
+            "Placement",
+            {
+                "Constraints": ", ".join(placement.constraints),
+                "Preferences": ", ".join(f"spread={p}" for p in placement.preferences),
+                "Max Replicas Per Node": str(placement.max_replicas or ""),
+                "Affinities": ", ".join(placement.affinities),
+                "Strategy": "binpack" if placement.strategy is PlacementStrategy.BINPACK else "",
+                "Priority": str(placement.priority or ""),
+            },
+        ),
+        ("UpdateConfig", {} if spec.mode.is_job else _update_config(spec.update_config)),
+        ("RollbackConfig", {} if spec.mode.is_job else _update_config(spec.rollback_config)),
+        (
+            "MoveConfig",
+            {
+                "Parallelism": str(spec.move_config.parallelism or ""),
+                "Order": move_order(spec.move_config),
+                "Rebalance": "auto" if spec.move_config.rebalances else "",
+            },
+        ),
+        ("Volume Policy", "" if spec.volume_policy is VolumePolicy.UNSET else spec.volume_policy.name.lower()),
+        ("Depends On", [f"{each.service} ({each.condition.name.lower()})" for each in spec.depends_on]),
+        ("Stable Slots", spec.stable_slots.name.lower() if spec.stable_slots else ""),
+        ("FS Group", template.fs_group),
+        ("Main Container", container_names(template)[0] if template.companions else ""),
+        ("ContainerSpec", _container_fields(container)),
+        *_container_lists(container).items(),
+        ("Resources", _resource_fields(template.resources)),
+        *map(_companion, template.companions),
+        (
+            "Log Driver",
+            {
+                "Name": template.log_driver.name,
+                "LogOpts": " ".join(f"{key}={value}" for key, value in sorted(template.log_driver.options.items())),
+            },
+        ),
+        ("Networks", [_network(use, addresses.get(use.network_id, "")) for use in template.networks]),
+        ("Endpoint Mode", spec.endpoint_spec.mode),
+        (
+            "Ports",
+            [
+                f"{p.published_port or '(any)'}:{p.target_port}/{p.protocol} {p.publish_mode.name.lower()}"
+                for p in ports_of(service)
+            ],
+        ),
+        ("Routes", [_route_line(route) for route in spec.endpoint_spec.routes]),
+    ]
+
+
+def _route_line(route: Route) -> str:
+    exact = "  exact path" if route.is_exact_path else ""
+    certificate = f"  certificate {route.certificate}" if route.certificate else ""
+    return f"{route_url(route)} -> {route.target_port}{exact}{certificate}"
+
+
+def _companion(companion: Companion) -> Field:
+    container = companion.container_spec
+    lists = {name: ", ".join(items) for name, items in _container_lists(container).items()}
+    kind = "Sidecar" if companion.kind is CompanionKind.SIDECAR else "Init Container"
+    return f"{kind} {companion.name}", {
+        **_container_fields(container),
+        **lists,
+        **_resource_fields(companion.resources),
+        "Blocks Start": "true" if companion.blocks_start else "",
+    }
+
+
+def _container_fields(container: ContainerSpec) -> dict[str, str]:
+    return {
+        "Image": container.image,
+        "Entrypoint": " ".join(container.command),
+        "Args": " ".join(container.args),
+        "Env": " ".join(container.env),
+        "Expand Variables": "true" if container.expand_variables else "",
+        "Dir": container.dir,
+        "User": container.user,
+        "Run As Non-Root": "true" if container.run_as_non_root else "",
+        "Isolation": container.isolation,
+        "Credential Spec": container.credential_spec,
+        "Hostname": container.hostname,
+        "Read Only": "true" if container.read_only else "",
+        "Init": "true" if container.init else "",
+        "Capabilities": " ".join(
+            [f"+{c}" for c in container.capability_add] + [f"-{c}" for c in container.capability_drop]
+        ),
+        "New Privileges": "allowed" if container.new_privileges else "",
+        "Health Headers": ", ".join(container.healthcheck.headers),
+        "Ready Headers": ", ".join(container.readiness.headers),
+        **_privilege_fields(container),
+    }
+
+
+def _container_lists(container: ContainerSpec) -> dict[str, list[str]]:
+    return {
+        "Secrets": [f"{f'${s.variable}' if s.variable else s.path}  {s.secret_name}" for s in container.secrets],
+        "Configs": [
+            f"{c.file.name if is_drive_path(c.file.name) else c.path}  {c.config_name}" for c in container.configs
+        ],
+        "Mounts": [_mount(mount) for mount in container.mounts],
+    }
+
+
+def _resource_fields(resources: ResourceRequirements) -> dict[str, str]:
+    return {"Reservations": _resources(resources.reservations), "Limits": _resources(resources.limits)}
+
+
+def _privilege_fields(container: ContainerSpec) -> dict[str, str]:
+    """Return the values by heading; unset ones are empty."""
+    wanted, tuning = container.confinement or Confinement(), container.tuning or Tuning()
+    requests = [(request.driver == CDI, request_text(request)) for request in wanted.device_requests]
+    modes = asdict(wanted).items()
+    settings = [(name, value) for name, value in asdict(tuning).items() if name != "device_limits"]
+    settings += [
+        (f"{each.path}:{n}", v) for each in tuning.device_limits for n, v in asdict(each).items() if n != "path"
+    ]
+    return {
+        "Domainname": container.domainname,
+        "Privileged": "true" if wanted.privileged else "",
+        "Devices": " ".join((*map(device_text, wanted.devices), *(text for is_cdi, text in requests if is_cdi))),
+        "Device Rules": ", ".join(wanted.device_rules),
+        "GPUs": " ".join(text for is_cdi, text in requests if not is_cdi),
+        "Shm Size": format_bytes(wanted.shm_size_bytes) if wanted.shm_size_bytes else "",
+        "Namespaces": " ".join(f"{n.partition('_')[0]}={v}" for n, v in modes if n.endswith("_namespace") and v),
+        "Security": " ".join("seccomp=(a profile)" if "{" in text else text for text in security_texts(wanted)),
+        "Tuning": " ".join(
+            f"{name.replace('_', '-')}={str(value).lower() if value is True else value}"
+            for name, value in settings
+            if value
+        ),
+    }
+
+
+def _network(use: NetworkReference, address: str) -> str:
+    lists = {
+        "also as": use.aliases,
+        "ready tasks as": use.ready_aliases,
+        "each task as": use.task_aliases,
+        "maps": tuple(map(str, use.port_map)),
+    }
+    details = (f"{label} {', '.join(values)}" for label, values in lists.items() if values)
+    return "  ".join(filter(None, (use.network_name, address, *details)))
+
+
+def _job_status(service: Service, now: float) -> dict[str, str]:
+    status = service.job_status
+    if not service.spec.mode.is_job:
+        return {}
+    return {
+        "Run": str(status.iteration),
+        "State": status.state.name.lower(),
+        "Started": ago(status.started_at, now) if status.started_at else "",
+        "Ended": ago(status.ended_at, now) if status.ended_at else "",
+        "Message": status.message,
+    }
+
+
+def _schedule(service: Service, now: float) -> dict[str, str]:
+    schedule, status = service.spec.schedule, service.cron
+    if schedule is None:
+        return {}
+    return {
+        "Cron": schedule.expression,
+        "Time Zone": schedule.time_zone,
+        "Concurrency": schedule.concurrency.name.lower(),
+        "Missed Run Window": format_duration(schedule.missed_run_window_seconds),
+        "Suspended": "yes" if schedule.suspended else "",
+        "Next Run": "" if schedule.suspended else rfc3339(next_run_time(schedule, now)),
+        "Last Moment": f"{rfc3339(status.last_at)} {status.message}".rstrip() if status.last_at else "",
+    }
+
+
+def _run(run: JobStatus, now: float) -> str:
+    ended = f", ended {ago(run.ended_at, now)}" if run.ended_at else ""
+    return f"{run.iteration}  {run.state.name.lower()}{ended}{': ' + run.message if run.message else ''}"
+
+
+def _update_status(service: Service, now: float) -> dict[str, str]:
+    status = service.update_status
+    if status.state is UpdateState.UNSET:
+        return {}
+    return {
+        "State": status.state.name.lower(),
+        "Started": ago(status.started_at, now) if status.started_at else "",
+        "Completed": ago(status.completed_at, now) if status.completed_at else "",
+        "Message": status.message,
+    }
+
+
+def _update_config(config: UpdateConfig) -> dict[str, str]:
+    return {
+        "Parallelism": str(config.parallelism),
+        "Delay": format_duration(config.delay_seconds) if config.delay_seconds else "",
+        "On failure": config.failure_action.name.lower(),
+        "Monitoring Period": format_duration(config.monitor_seconds),
+        "Max failure ratio": f"{config.max_failure_ratio:g}",
+        "Update order": config.order.name.lower().replace("_", "-"),
+    }
+
+
+def _resources(resources: Resources) -> str:
+    parts = [
+        f"{format_nano_cpus(resources.nano_cpus)} CPUs" if resources.nano_cpus else "",
+        f"{format_bytes(resources.memory_bytes)} memory" if resources.memory_bytes else "",
+        _processes(resources.pids) if resources.pids else "",
+        *map(as_text, resources.generic),
+    ]
+    return ", ".join(part for part in parts if part)
+
+
+def _processes(count: int) -> str:
+    return f"{count} processes" if count < PIDS_MAX else "any number of processes"
+
+
+def _mount(mount: Mount) -> str:
+    source = f" {mount.source}" if mount.source else ""
+    access = " (read-only)" if mount.read_only else " (exclusive)" if mount.exclusive else ""
+    kind = "task volume" if mount.type is MountType.TASK else mount.type.name.lower()
+    kind = "cluster volume" if is_cluster_mount(mount) else kind
+    notes = " (in memory)" * mount.in_memory + f" (creates subpath {mount.subpath})" * mount.create_subpath
+    return f"{mount.target} from {kind}{source}{access}{notes}"

@@ -1,0 +1,64 @@
+"""The rows of `service ls`, `stack services` and `stack ls`."""
+
+from collections import Counter
+from collections.abc import Sequence
+
+from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.view.services.ports import ports_text, routes_text
+from pyswarm.cli.view.table import SHORT_ID, Row, column
+from pyswarm.common.values.image_reference import without_digest
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.spec import PortConfig, ServiceSpec
+
+SERVICE_COLUMNS = (
+    column("ID", "ID"),
+    column("NAME", "Name"),
+    column("MODE", "Mode"),
+    column("REPLICAS", "Replicas"),
+    column("IMAGE", "Image"),
+    column("PORTS", "Ports"),
+)
+STACK_COLUMNS = (column("NAME", "Name"), column("SERVICES", "Services"))
+
+
+def service_row(row: ServiceRow, *, no_trunc: bool = False) -> Row:
+    service = row.service
+    limit = service.spec.task_template.placement.max_replicas
+    replicas = f"{row.running}/{row.desired}"
+    if (autoscale := service.spec.autoscale) is not None:
+        replicas += f" (auto {autoscale.min_replicas}-{autoscale.max_replicas})"
+    if limit:
+        replicas += f" (max {limit} per node)"
+    if service.spec.mode.is_job:
+        total = row.completed + row.desired if job_total(service.spec) is None else job_total(service.spec)
+        replicas += f" ({row.completed}/{total} completed)"
+    return {
+        "ID": service.id if no_trunc else service.id[:SHORT_ID],
+        "Name": service.spec.name,
+        "Mode": mode_name(service.spec).replace("-", " "),
+        "Replicas": replicas,
+        "Image": without_digest(service.spec.task_template.container_spec.image),
+        "Ports": ", ".join(
+            filter(None, (ports_text(ports_of(service)), routes_text(service.spec.endpoint_spec.routes)))
+        ),
+    }
+
+
+def stack_rows(services: Sequence[ServiceRow]) -> list[Row]:
+    """Return one row for each stack that any service belongs to."""
+    counts = Counter(row.service.stack for row in services if row.service.stack)
+    return [{"Name": name, "Services": str(counts[name]), "Orchestrator": "Swarm"} for name in sorted(counts)]
+
+
+def mode_name(spec: ServiceSpec) -> str:
+    return spec.mode.name
+
+
+def job_total(spec: ServiceSpec) -> int | None:
+    """Return how many tasks of a replicated job must complete; None for anything else."""
+    return None if spec.mode.replicated_job is None else spec.mode.replicated_job.total_completions
+
+
+def ports_of(service: Service) -> Sequence[PortConfig]:
+    """Return the ports as allocated, or as asked for while none is."""
+    return service.ports or service.spec.endpoint_spec.ports

@@ -1,0 +1,99 @@
+"""`service ps`, `node ps`, `stack ps`: tasks under their slot, the newest first, its history below it."""
+
+from pyswarm.cli.records import TaskList
+from pyswarm.cli.view.services.ports import ports_text
+from pyswarm.cli.view.table import SHORT_ID, Row, column, natural
+from pyswarm.common.docker_api.cluster.task_json import task_error
+from pyswarm.common.rules.task_waits import RETRY_WAIT, update_wait_reason, wait_reason
+from pyswarm.common.values.human import ago
+from pyswarm.common.values.image_reference import without_digest
+from pyswarm.common.values.ports import with_host_ports
+from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.states import PublishMode, TaskState
+
+TASK_COLUMNS = (
+    column("ID", "ID"),
+    column("NAME", "Name"),
+    column("IMAGE", "Image"),
+    column("NODE", "Node"),
+    column("DESIRED STATE", "DesiredState"),
+    column("CURRENT STATE", "CurrentState"),
+    column("ERROR", "Error"),
+    column("PORTS", "Ports"),
+)
+_ERROR_LENGTH = 30
+_REASON_LENGTH = 80
+_HISTORY = " \\_ "
+
+
+def task_rows(listed: TaskList, *, now: float, no_trunc: bool = False, no_resolve: bool = False) -> list[Row]:
+    """Return the tasks as rows, in the order of their names; a slot's older tasks follow its newest."""
+    rows: list[Row] = []
+    previous = ""
+    update_waits = _update_waits(listed)
+    for task in sorted(listed.tasks, key=lambda t: (natural(task_name(t, listed)), -t.created_at, t.id)):
+        name = task_name(task, listed, no_resolve=no_resolve)
+        row = _row(task, _HISTORY + name if name == previous else name, listed, now, no_trunc, no_resolve)
+        reason, update_wait = wait_reason(task, with_detail=no_trunc), update_waits.get(task.id, "")
+        if reason and update_wait.startswith(RETRY_WAIT):
+            reason = f"{reason}; the update is {update_wait}"
+        if reason := reason or update_wait:
+            row = {**row, "CurrentState": f"{row['CurrentState']} ({reason if no_trunc else _shortened(reason)})"}
+        rows.append(row)
+        previous = name
+    return rows
+
+
+def task_name(task: Task, listed: TaskList, *, no_resolve: bool = False) -> str:
+    """Return `<service>.<slot>`, or `<service>.<node id>` for a task of a global service."""
+    service = listed.services.get(task.service_id)
+    revision = listed.revisions.get(task.revision_id)
+    known = service.spec.name if service else revision.service_name if revision else ""
+    return f"{task.service_id if no_resolve else known or task.service_id}.{task.slot or task.node_id}"
+
+
+def state_name(state: TaskState) -> str:
+    return state.name.title()
+
+
+def _update_waits(listed: TaskList) -> dict[str, str]:
+    """Return what each rolling update is waiting for, by the id of the task that it has started last."""
+    live: dict[str, list[Task]] = {}
+    for task in listed.tasks:
+        if task.is_live and task.service_id in listed.services:
+            live.setdefault(task.service_id, []).append(task)
+    return {
+        max(tasks, key=lambda task: (task.spec_version, task.status.timestamp)).id: reason
+        for service_id, tasks in live.items()
+        if (reason := update_wait_reason(listed.services[service_id], tasks))
+    }
+
+
+def _shortened(reason: str) -> str:
+    """Cut the middle out of a long reason: that of a pull ends with its bytes."""
+    half = _REASON_LENGTH // 2
+    return reason if len(reason) <= _REASON_LENGTH else f"{reason[: half - 1]}…{reason[-half:]}"
+
+
+def _row(task: Task, name: str, listed: TaskList, now: float, no_trunc: bool, no_resolve: bool) -> Row:
+    error = task_error(task)
+    if len(error) > _ERROR_LENGTH and not no_trunc:
+        error = error[: _ERROR_LENGTH - 1] + "…"
+    return {
+        "ID": task.id if no_trunc else task.id[:SHORT_ID],
+        "Name": name,
+        "Image": listed.image(task) if no_trunc else without_digest(listed.image(task)),
+        "Node": task.node_id if no_resolve else listed.hostname(task.node_id),
+        "DesiredState": state_name(task.desired_state),
+        "CurrentState": f"{state_name(task.state)} {ago(task.status.timestamp or task.created_at, now)}",
+        "Error": f'"{error}"' if error else "",
+        "Ports": _host_ports(task, listed),
+    }
+
+
+def _host_ports(task: Task, listed: TaskList) -> str:
+    revision = listed.revisions.get(task.revision_id)
+    if revision is None or task.state is not TaskState.RUNNING:
+        return ""
+    ports = with_host_ports(revision.ports, task.status.host_ports)
+    return ports_text([port for port in ports if port.publish_mode is PublishMode.HOST])

@@ -1,0 +1,1 @@
+"""Output about volumes, their backups and their operations (pure)."""

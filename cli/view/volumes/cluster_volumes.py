@@ -1,0 +1,171 @@
+"""Rows for the lists of cluster volumes and pools, and what `volume failover` says before it asks (pure)."""
+
+import math
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from pyswarm.cli.view.table import Column, Row, column, natural
+from pyswarm.cli.view.volumes.local_volumes import StoredVolume, volume_row
+from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, activity, backup_summary
+from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.pool_space import PoolUsage
+from pyswarm.common.specs.cluster_volumes import CLUSTER
+from pyswarm.common.values.human import binary_size, size
+from pyswarm.common.values.units import format_duration
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.v1.volumes_pb2 import PoolStatus
+
+CLUSTER_VOLUME_COLUMNS: Final = (
+    column("VOLUME NAME", "Name"),
+    column("STATUS", "Status"),
+    Column("NODE", lambda row: str(row["Node"] or "-"), "Node"),
+    column("USED", "Used"),
+    Column("STANDBY", lambda row: str(row["Standby"] or "-"), "Standby"),
+    Column("BACKUP", lambda row: str(row["Backup"] or "-"), "Backup"),
+)
+POOL_COLUMNS: Final = (
+    column("NODE", "Node"),
+    column("STATUS", "Status"),
+    column("USED", "Used"),
+    column("CAPACITY", "Capacity"),
+    column("AVAILABLE", "Available"),
+    column("VOLUMES", "Volumes"),
+    column("STANDBYS", "Standbys"),
+    column("COPIES", "Copies"),
+)
+UNUSABLE_STATES: Final = ("unavailable", "lost", "conflict")
+
+
+def short_row(info: ClusterVolumeInfo) -> Row:
+    """Return the fields that `volume ls` has for all drivers."""
+    stored = StoredVolume(info.volume.name, info.volume.created_at, info.cluster.labels, "", (), driver=CLUSTER)
+    return {**volume_row(stored), "Scope": "global"}
+
+
+def cluster_volume_rows(
+    reports: Sequence[VolumeReport], node_names: Mapping[str, str], filters: Filters, *, now: float
+) -> list[Row]:
+    """Return rows for `volume ls --cluster` and `volume ls --nodes`."""
+    return [
+        {
+            **short_row(info),
+            "ID": info.volume.id,
+            "Status": activity(report.operation, node_names) if report.operation else state_summary(info),
+            "Availability": info.availability,
+            "Node": node_names.get(info.volume.node_id, report.node),
+            "NodeID": info.volume.node_id,
+            "Used": usage_summary(info),
+            "Size": "N/A" if info.used_bytes is None else size(info.used_bytes, 4),
+            "SizeBytes": info.used_bytes,
+            "Links": "N/A",
+            "Standby": standby_summary(info),
+            "Backup": backup_summary(report, now),
+            "Services": ",".join(info.status.services),
+        }
+        for report in sorted(reports, key=lambda report: natural(report.volume.name))
+        if (info := report.cluster_info) and info.matches(filters)
+    ]
+
+
+def pool_rows(pools: Sequence[PoolStatus], reports: Sequence[VolumeReport]) -> list[Row]:
+    """Return rows for `volume ls --pools`."""
+    infos = [info for report in reports if (info := report.cluster_info)]
+    volumes = Counter(info.volume.node_id for info in infos)
+    standbys = Counter(info.cluster.standby_node_id for info in infos)
+    copies = Counter(copy.node_id for info in infos for copy in info.volume.copies)
+    return [
+        {
+            "Node": pool.node_name,
+            "NodeID": pool.node_id,
+            **_pool_figures(pool),
+            "Volumes": volumes[pool.node_id],
+            "Standbys": standbys[pool.node_id],
+            "Copies": copies[pool.node_id],
+        }
+        for pool in sorted(pools, key=lambda pool: natural(pool.node_name))
+    ]
+
+
+def _pool_figures(pool: PoolStatus) -> Row:
+    usage = PoolUsage(pool.capacity_bytes, pool.used_bytes, pool.available_bytes)
+    status = "node down" if pool.is_node_lost else "failed" if pool.is_failed else "low" if pool.is_low else "ok"
+    texts = {
+        "Used": f"{binary_size(usage.used_bytes)} ({usage.percent}%)",
+        "Capacity": binary_size(usage.capacity_bytes),
+        "Available": binary_size(usage.available_bytes),
+    }
+    return {
+        "Status": status,
+        **(dict.fromkeys(texts, "N/A") if pool.is_failed else texts),
+        "UsedBytes": usage.used_bytes,
+        "CapacityBytes": usage.capacity_bytes,
+        "AvailableBytes": usage.available_bytes,
+    }
+
+
+def pool_warnings(pools: Sequence[PoolStatus], reports: Sequence[VolumeReport]) -> list[str]:
+    """Name the nodes whose pools are missing from the list, although they have volumes."""
+    listed_ids = {pool.node_id for pool in pools}
+    infos = (info for report in reports if (info := report.cluster_info) and info.cluster.epoch)
+    missing = sorted({info.volume.node_name for info in infos if info.volume.node_id not in listed_ids}, key=natural)
+    if not missing:
+        return []
+    return [
+        f"the list lacks the pools of nodes {', '.join(missing)}: the leader has no report from them, or is too old "
+        "to list pools. `pyswarm node ls` shows their status and version."
+    ]
+
+
+def state_summary(info: ClusterVolumeInfo) -> str:
+    return info.status.state + ("" if info.availability == "active" else f" ({info.availability})")
+
+
+def usage_summary(info: ClusterVolumeInfo) -> str:
+    """Return `12GiB / 50GiB`. The units are binary, as they are in `limit-bytes`."""
+    used = "N/A" if info.used_bytes is None else binary_size(info.used_bytes)
+    return f"{used} / {binary_size(info.limit_bytes)}" if info.limit_bytes else used
+
+
+def standby_summary(info: ClusterVolumeInfo) -> str:
+    """Return `w2, 41s old`, `OVERDUE, w2, 12m old`, and so on; "" if the volume is to have no standby."""
+    node, age = info.status.standby_node_name, info.standby_age_seconds
+    is_overdue = any(problem.kind == "standby" for problem in info.status.problems)
+    if not node:
+        return "MISSING" if is_overdue else "pending" if info.wants_standby else ""
+    return f"{'OVERDUE, ' * is_overdue}{node}, {'age unknown' if age is None else f'{_duration(age)} old'}"
+
+
+def failover_notice(info: ClusterVolumeInfo, *, is_node_lost: bool = True) -> str:
+    """State what a failover loses. Raises FailedPrecondition if it is clear that the managers would refuse it."""
+    name, status = info.volume.name, info.status
+    node, standby = info.volume.node_name or info.volume.node_id, status.standby_node_name
+    if status.state in ("ready", "in use"):
+        raise FailedPrecondition(
+            f"volume {name} is available on {node}, so it needs no failover",
+            remedy=f"`pyswarm volume move {name}` takes it to another node without losing a write.",
+        )
+    if not standby:
+        remedies = (each.remedy for each in status.problems if each.kind in (*UNUSABLE_STATES, "pool"))
+        history = f"`pyswarm volume history {name}` lists its backups and retained copies."
+        raise FailedPrecondition(f"volume {name} has no standby", remedy=next(remedies, history))
+    if status.HasField("standby_loss_seconds"):
+        loss = f"Writes from up to {_duration(status.standby_loss_seconds)} before {node} failed will be lost."
+    else:
+        loss = "All writes since the standby's last snapshot will be lost. The age of that snapshot is unknown."
+    lines = [f"This continues {', '.join(status.set or [name])} from the standby on {standby}.", loss]
+    if status.newer_than_standby:
+        lines.insert(0, f"There is newer data than the standby's: {status.newer_than_standby}.")
+    if is_node_lost:  # otherwise only its pool has failed, and the managers stop the task
+        lines += (
+            f"Make sure that {node} is off: if it is only unreachable, its task may still accept writes.",
+            f"If {node} returns with its data, that is kept as a diverged copy.",
+        )
+    return "\n".join(map(escape_line, lines))
+
+
+def _duration(seconds: float) -> str:
+    """Round up, so that a loss is never understated."""
+    return format_duration(math.ceil(seconds))

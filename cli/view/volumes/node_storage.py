@@ -1,0 +1,125 @@
+"""Rows for `volume ls --nodes` and `system df --nodes` (pure)."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+from pyswarm.cli.view.disk_usage import KIND_COLUMNS, totals_row
+from pyswarm.cli.view.table import Column, Row, column, natural
+from pyswarm.cli.view.volumes.cluster_volumes import cluster_volume_rows
+from pyswarm.cli.view.volumes.local_volumes import stored_volume, volume_row
+from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, activity, backup_summary
+from pyswarm.cli.view.volumes.retained_copies import RETAINED_COPIES
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.volume_json import filter_volumes
+from pyswarm.common.rules.disk_totals import Totals
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.values.human import size
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.v1 import node_storage_pb2 as pb
+from pyswarm.proto.v1 import runtime_pb2
+
+NODE_VOLUME_COLUMNS: Final = (
+    column("VOLUME NAME", "Name"),
+    column("DRIVER", "Driver"),
+    column("STATUS", "Status"),
+    column("NODE", "Node"),
+    column("USED", "Size"),
+    Column("BACKUP", lambda row: str(row["Backup"] or "-"), "Backup"),
+    Column("SERVICES", lambda row: str(row["Services"] or "-"), "Services"),
+)
+NODE_TOTALS_COLUMNS: Final = (column("NODE", "Node"), *KIND_COLUMNS)
+TYPES: Final = ("images", "containers", "volumes", "build-cache", "copies")
+"""The values of the filter `type`."""
+
+_TYPE_OF: Final = dict(
+    zip(("Images", "Containers", "Local Volumes", "Build Cache", RETAINED_COPIES), TYPES, strict=True)
+)
+
+
+def node_volume_rows(reports: Iterable[tuple[Node, pb.NodeStorageReport]], filters: Filters) -> list[Row]:
+    """Return the matching volumes, sorted by name, so that the copies on several nodes are adjacent."""
+    rows = []
+    for node, report in reports:
+        matching = {volume.name for volume in filter_volumes((entry.volume for entry in report.volumes), filters)}
+        rows += [
+            _volume_row(node, entry)
+            for entry in report.volumes
+            if entry.volume.name in matching and filters.exact("service", *entry.services)
+        ]
+    return sorted(rows, key=_row_order)
+
+
+def _volume_row(node: Node, entry: pb.NodeVolume) -> Row:
+    size_bytes = entry.size_bytes if entry.HasField("size_bytes") else None
+    status = "in use" if entry.volume.containers else "kept" if entry.services else "unused"
+    return {
+        **volume_row(stored_volume(entry.volume)),
+        "Status": "lost" if entry.is_lost else status,
+        "Node": node_name(node),
+        "NodeID": node.id,
+        "Size": "N/A" if size_bytes is None else size(size_bytes, 4),
+        "SizeBytes": size_bytes,
+        "Links": str(len(entry.volume.containers)),
+        "Backup": "",
+        "Services": ",".join(entry.services),
+    }
+
+
+def with_managed_volumes(
+    rows: Sequence[Row], reports: Sequence[VolumeReport], node_names: Mapping[str, str], filters: Filters, *, now: float
+) -> list[Row]:
+    """Add what the managers know to the nodes' rows, and add rows for cluster volumes and those of lost nodes.
+
+    `node_names` has all nodes of the cluster, by id.
+    """
+    merged = {(row["Name"], row["NodeID"]): row for row in rows}
+    for report in (each for each in reports if each.volume.cluster is None):
+        key = report.volume.name, report.volume.node_id
+        row = merged.get(key) or (_lost_volume_row(report, node_names, filters) if report.is_data_lost else None)
+        if row is not None:
+            status = activity(report.operation, node_names) if report.operation else row["Status"]
+            merged[key] = {**row, "Status": status, "Backup": backup_summary(report, now)}
+    return sorted([*merged.values(), *cluster_volume_rows(reports, node_names, filters, now=now)], key=_row_order)
+
+
+def _lost_volume_row(report: VolumeReport, node_names: Mapping[str, str], filters: Filters) -> Row | None:
+    """Only its node knows a volume's labels and users, so it matches no filter on those."""
+    volume, node_id = runtime_pb2.Volume(name=report.volume.name), report.volume.node_id
+    if filters.values("service") or filters.values("dangling") or not list(filter_volumes([volume], filters)):
+        return None
+    return {
+        **volume_row(stored_volume(volume)),
+        "Status": "lost" if not report.is_node_lost else "node down" if node_id in node_names else "node removed",
+        "Node": node_names.get(node_id, report.node),
+        "NodeID": node_id,
+        "Size": "N/A",
+        "SizeBytes": None,
+        "Links": "N/A",
+        "Backup": "",
+        "Services": "",
+    }
+
+
+def _row_order(row: Row) -> tuple[object, ...]:
+    return natural(row["Name"]), natural(row["Node"])
+
+
+def node_totals_rows(
+    reports: Iterable[tuple[Node, pb.NodeStorageReport]], filters: Filters, copies: Mapping[str, Totals]
+) -> list[Row]:
+    """`copies` has the totals of retained copies by node id. They are the managers' figures, not the node's."""
+    rows: list[Row] = []
+    for node, report in reports:
+        totals = [Totals(t.kind, t.objects, t.active, t.size_bytes, t.reclaimable_bytes) for t in report.totals]
+        rows += [
+            {
+                "Node": node_name(node),
+                "NodeID": node.id,
+                **totals_row(each),
+                "SizeBytes": each.size_bytes,
+                "ReclaimableBytes": each.reclaimable_bytes,
+            }
+            for each in filter(None, (*totals, copies.get(node.id)))
+            if filters.exact("type", _TYPE_OF.get(each.kind, ""))
+        ]
+    return rows

@@ -1,0 +1,197 @@
+"""What commands say about an operation on volumes: before it starts, in each phase, and when it has ended (pure)."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from pyswarm.cli.view.table import SHORT_ID
+from pyswarm.cli.view.volumes.managed_volumes import HistoryEntry, RestorePlan, VolumeReport, select_history_entry
+from pyswarm.common.values.human import ago, length, size
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.model.volumes import (
+    CopyState,
+    ManagedVolume,
+    OperationKind,
+    OperationPhase,
+    OperationVolume,
+    VolumeCopy,
+    VolumeOperation,
+    VolumeSnapshot,
+)
+
+LIVE_WARNING: Final = (
+    "a live backup reads the files while tasks write them, so it may mix old and new data. "
+    "A database restored from it may be corrupt."
+)
+
+_NOUNS: Final = {OperationKind.VERIFY: "verification", OperationKind.CREATE: "creation"}
+_PHASES: Final = {
+    OperationPhase.FETCHING: "fetching the data into a new copy on {destination}",
+    OperationPhase.STOPPING: "stopping the tasks",
+    OperationPhase.SEALING: "sealing the data on {source}",
+    OperationPhase.COPYING: "copying from {source} to {destination}",
+    OperationPhase.ACTIVATING: "activating the new copy on {destination}",
+    OperationPhase.REVERTING: "reverting; the data stays where it was",
+}
+_PHASES_BY_KIND: Final = {
+    (OperationKind.BACKUP, OperationPhase.RUNNING): "backing up from {source} to {target}",
+    (OperationKind.VERIFY, OperationPhase.FETCHING): "comparing the standby on {destination} with {source}",
+    (OperationKind.VERIFY, OperationPhase.RUNNING): "checking the repository in {target}",
+    (OperationKind.MOVE, OperationPhase.FETCHING): "copying from {source} to {destination} while the tasks run",
+    (OperationKind.CREATE, OperationPhase.COPYING): "creating it on {destination}",
+    (OperationKind.SNAPSHOT, OperationPhase.RUNNING): "taking a snapshot on {source}",
+    (OperationKind.FAILOVER, OperationPhase.FETCHING): "making a writable copy of the standby on {destination}",
+}
+
+
+def describe_operation(operation: VolumeOperation) -> str:
+    """Return `the move of shop_data, shop_log`."""
+    return f"the {_NOUNS.get(operation.kind, operation.kind.name.lower())} of {_volume_names(operation)}"
+
+
+def phase_line(operation: VolumeOperation, node_names: Mapping[str, str]) -> str:
+    """Describe the phase of an unfinished operation."""
+    template = _PHASES_BY_KIND.get((operation.kind, operation.phase)) or _PHASES.get(operation.phase, "working")
+    text = template.format(
+        source=node_names.get(operation.source_node_id, operation.source_node_id),
+        destination=node_names.get(operation.destination_node_id, operation.destination_node_id),
+        target=operation.target,
+    )
+    return f"{_volume_names(operation)}: {text}"
+
+
+def result_lines(operation: VolumeOperation, node_names: Mapping[str, str]) -> list[str]:
+    """Return a line for each volume of an operation that has succeeded."""
+    destination = node_names.get(operation.destination_node_id, operation.destination_node_id)
+    return [_result_line(operation, volume, destination) for volume in operation.volumes]
+
+
+def _result_line(operation: VolumeOperation, volume: OperationVolume, destination: str) -> str:
+    backup_id = volume.backup_id[:SHORT_ID]
+    amount = f" ({size(volume.size_bytes)})" if volume.size_bytes else ""
+    match operation.kind:
+        case OperationKind.BACKUP:
+            pause = "live, no pause" if operation.is_live else f"tasks paused for {operation.pause_seconds:.2f}s"
+            return f"Backed up {volume.name} to {operation.target} as {backup_id}: {size(volume.size_bytes)}, {pause}."
+        case OperationKind.MOVE:
+            return f"Moved {volume.name}{amount} to {destination}."
+        case OperationKind.RESTORE:
+            return f"Restored {volume.name}{amount} on {destination}{f' from {backup_id}' if backup_id else ''}."
+        case OperationKind.SNAPSHOT:
+            label = f" ({operation.label})" if operation.label else ""
+            return (
+                f"Took snapshot {backup_id}{label} of {volume.name}: tasks paused for {operation.pause_seconds:.2f}s."
+            )
+        case OperationKind.FAILOVER:
+            return f"Failed over {volume.name} to {destination}."
+        case _:
+            checked = [f"the standby of {volume.name} on {destination}"] if destination else []
+            checked += [f"the backups of {volume.name} in {operation.target}"] if operation.target else []
+            return f"Verified {' and '.join(checked)}: no errors."
+
+
+def retained_copy_lines(operation: VolumeOperation, report: VolumeReport, nodes: Mapping[str, Node]) -> Iterator[str]:
+    """Name the copies that the operation has left of the volume's previous data. `nodes` has all nodes, by id."""
+    ids = {id for volume in operation.volumes for id in (volume.old_copy_id, volume.displaced_copy_id)}
+    name = report.volume.name
+    for copy in (each for each in report.retained_copies if each.id in ids):
+        node, hostname = nodes.get(copy.node_id), copy.node_name or copy.node_id
+        was_missing = copy.is_diverged and copy.node_id == report.volume.node_id and not copy.size_bytes
+        if node is None:
+            yield f"The previous data of {name} was on {hostname}, which is no longer part of the cluster."
+        elif node.status.state is NodeState.DOWN:
+            yield f"If {hostname} returns with the previous data of {name}, that is kept as copy {copy.id[:SHORT_ID]}."
+        elif not was_missing:
+            yield (
+                f"The previous data of {name} on {hostname} is kept{_lifetime(copy)}. "
+                f"To delete it: pyswarm volume discard {name} {copy.id[:SHORT_ID]}"
+            )
+
+
+def _lifetime(copy: VolumeCopy) -> str:
+    return f" for {length(copy.expires_at - copy.created_at)}" if copy.expires_at else ""
+
+
+def operation_error(operation: VolumeOperation) -> FailedPrecondition:
+    return FailedPrecondition(f"{describe_operation(operation)} failed: {operation.error}", remedy=operation.remedy)
+
+
+def describe_entry(entry: HistoryEntry, now: float) -> str:
+    created = ago(entry.created_at, now).lower()
+    if isinstance(entry, VolumeSnapshot):
+        return f"snapshot {entry.label or entry.id[:SHORT_ID]} (taken {created})"
+    if isinstance(entry, VolumeCopy):
+        kind = "diverged copy" if entry.is_diverged else "copy"
+        return f"{kind} {entry.id[:SHORT_ID]} (retained {created} on {entry.node_name or entry.node_id})"
+    return f"{'live ' if entry.is_live else ''}backup {entry.id[:SHORT_ID]} (made {created})"
+
+
+def restore_notice(plan: RestorePlan, *, to_node: str, now: float) -> Iterator[str]:
+    """Yield the lines that state what a restore replaces."""
+    (report, id), *others = plan.sources
+    name, node, source = report.volume.name, report.node, _describe_source(report, id, now)
+    entry = select_history_entry(report.volume, id) if id else None
+    if isinstance(entry, VolumeCopy) and entry.node_id != report.volume.node_id:
+        to_node = to_node or entry.node_name  # a copy is restored on the node that has it
+    if _is_data_missing(report):
+        yield f"This restores volume {name} on {to_node or node} from {source}. {node} no longer has its data."
+    elif report.is_node_lost:
+        yield f"This restores volume {name} on {to_node or 'another node'} from {source}."
+        yield f"Its node {node} is down or removed. The data there is not deleted, but services will no longer use it."
+    else:
+        destination = f" The restored volume will be on {to_node}." if to_node else ""
+        yield f"This replaces the data of volume {name} on {node} with {source}.{destination}"
+        yield "Its tasks are stopped for the switch. The current data is kept as a retained copy."
+        if not id and (copy := _copy_newer_than_backups(report.volume)):
+            yield (
+                f"Warning: {describe_entry(copy, now)} is newer than that backup. If the volume has lost its data, "
+                f"restore the copy instead: `pyswarm volume restore {name} {copy.id[:SHORT_ID]}`."
+            )
+    if others:
+        yield "The volumes that are mounted with it are restored too (--only leaves them as they are):"
+        yield from (f"  {other.volume.name}, from {_describe_source(other, id, now)}" for other, id in others)
+    if plan.unchanged:
+        yield f"Not restored: {', '.join(plan.unchanged)}. The tasks will have data from different moments."
+
+
+def lost_volumes_notice(plans: Sequence[RestorePlan], *, to_node: str, now: float) -> Iterator[str]:
+    yield f"This restores the following volumes on {to_node or 'other nodes'}:"
+    for plan in plans:
+        for index, (report, id) in enumerate(plan.sources):
+            prefix = "    together with " if index else "  "
+            yield f"{prefix}{report.volume.name} of {report.node}, from {_describe_source(report, id, now)}"
+    yield "The data on the lost nodes is not deleted, but services will no longer use it."
+
+
+def not_restored_warning(report: VolumeReport) -> str:
+    problems = report.cluster_status.problems if report.cluster_status else filter(None, [report.data_problem])
+    remedy = next((f". {each.remedy}" for each in problems if each.kind in ("unavailable", "lost", "pool")), "")
+    return f"volume {report.volume.name} of {report.node} has no backup target, and is not restored{remedy}"
+
+
+def _copy_newer_than_backups(volume: ManagedVolume) -> VolumeCopy | None:
+    """The managers refuse to pass over such a copy only once they know that the data is gone, which a task reports."""
+    backed_up_at = max((backup.created_at for backup in volume.backups), default=0.0)
+    copies = (each for each in volume.copies if each.state is CopyState.RETAINED and each.node_id != volume.node_id)
+    newest = max(copies, key=lambda copy: copy.created_at, default=None)
+    return newest if newest is not None and newest.created_at > backed_up_at else None
+
+
+def _is_data_missing(report: VolumeReport) -> bool:
+    if report.volume.cluster is not None:
+        return report.volume.cluster.is_missing
+    return report.data_problem is not None and not report.is_node_lost
+
+
+def _describe_source(report: VolumeReport, id: str, now: float) -> str:
+    """The repository decides which is the latest: it may have newer backups than a restored cluster knows of."""
+    if id:
+        entry = select_history_entry(report.volume, id)
+        return f"backup {id}" if entry is None else describe_entry(entry, now)
+    backups = report.volume.backups
+    return "its latest backup" + (f", last known to be {describe_entry(backups[-1], now)}" if backups else "")
+
+
+def _volume_names(operation: VolumeOperation) -> str:
+    return ", ".join(volume.name for volume in operation.volumes)

@@ -1,0 +1,68 @@
+"""Report the copies that moves and restores have kept, for `doctor`, `volume ls` and `system df --nodes` (pure).
+
+Only the copy of a cluster volume's move expires. Any other may have the last of some writes, so its user decides.
+"""
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
+from pyswarm.common.rules.disk_totals import Totals
+from pyswarm.common.values.human import ago, size
+
+OLD_SECONDS: Final = 7 * 86_400
+RETAINED_COPIES: Final = "Retained Copies"
+"""The type in `system df --nodes`."""
+
+KEEP_REMEDY: Final = "The volume's own data is not usable now, so a copy may be the newest that is left."
+
+
+class CopiesNotice(NamedTuple):
+    """`is_old`: a copy has probably been forgotten, and the volume works without it."""
+
+    message: str
+    remedy: str
+    is_old: bool
+
+
+def copies_notice(report: VolumeReport, *, now: float) -> CopiesNotice | None:
+    """Leave out the copies that are about to expire, and diverged ones, which the managers report as a problem."""
+    copies = [copy for copy in report.retained_copies if copy.expires_at < now and not copy.is_diverged]
+    if not copies:
+        return None
+    name, total_bytes = report.volume.name, sum(copy.size_bytes for copy in copies)
+    nodes = ", ".join(sorted({copy.node_name or copy.node_id for copy in copies}))
+    count = "a retained copy" if len(copies) == 1 else f"{len(copies)} retained copies"
+    message = f"volume {name} has {count} on {nodes}" + (f" ({size(total_bytes)})" if total_bytes else "")
+    history = f"`pyswarm volume history {name}` lists the copies."
+    if may_need_copies(report):
+        return CopiesNotice(message, f"Delete none. {KEEP_REMEDY} {history}", False)
+    created_at = min(copy.created_at for copy in copies)
+    if is_old := now - created_at >= OLD_SECONDS:
+        message += f", {'the oldest ' * (len(copies) > 1)}from {ago(created_at, now)}"
+    remedy = f"{history} Once you have checked the volume's data, `pyswarm volume discard {name} ID` deletes one."
+    return CopiesNotice(message, remedy, is_old)
+
+
+def old_copy_warnings(reports: Iterable[VolumeReport], *, now: float) -> list[str]:
+    notices = filter(None, (copies_notice(report, now=now) for report in reports))
+    return [f"{notice.message}. {notice.remedy}" for notice in notices if notice.is_old]
+
+
+def may_need_copies(report: VolumeReport) -> bool:
+    return report.is_data_lost or (report.cluster_status is not None and report.cluster_status.state == "conflict")
+
+
+def copy_totals(reports: Iterable[VolumeReport]) -> dict[str, Totals]:
+    """By node id. Only a copy that expires is known to have no writes that its volume lacks, and so is reclaimable."""
+    totals: dict[str, Totals] = {}
+    for report in reports:
+        for copy in report.retained_copies:
+            before = totals.get(copy.node_id, Totals(RETAINED_COPIES, 0, 0, 0, 0))
+            is_reclaimable = copy.expires_at and not may_need_copies(report)
+            totals[copy.node_id] = before._replace(
+                objects=before.objects + 1,
+                size_bytes=before.size_bytes + copy.size_bytes,
+                reclaimable_bytes=before.reclaimable_bytes + (copy.size_bytes if is_reclaimable else 0),
+            )
+    return totals

@@ -1,0 +1,1 @@
+"""The Control service. `servicer` combines the methods of the other modules."""

@@ -1,0 +1,181 @@
+"""Stack methods of the Control service: apply, plan (dry run), roll back and remove."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.specs.content_policy import ContentPolicy
+from pyswarm.common.specs.differences import differences
+from pyswarm.common.validation.network import validate_network
+from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.manager.access.checks import authorize, check_request, check_stack_request
+from pyswarm.manager.access.rights import Rights
+from pyswarm.manager.access.scope import check_new_stack
+from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.control.registry_logins import logins_in
+from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
+from pyswarm.manager.explain.preview import ServicePreview, changed_specs, forecast
+from pyswarm.manager.operations.registry_logins import with_service_logins
+from pyswarm.manager.operations.stacks import StackChange, StackDecision, apply_stack, remove_stack, rollback_stack
+from pyswarm.manager.orchestrator.start_order import describe_dependencies
+from pyswarm.manager.raft.port import Consensus
+from pyswarm.manager.routes.ownership import check_callers_changes
+from pyswarm.manager.routes.writes import as_requested
+from pyswarm.manager.store.changes import Plan
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
+from pyswarm.proto.v1 import control_pb2 as pb
+
+
+class StackMethods:
+    """Mixed into the Control servicer."""
+
+    _store: Store
+    _writer: Writer
+    _consensus: Consensus
+    _entropy: Entropy
+    _clock: Clock
+
+    async def ApplyStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.ApplyStackResponse:
+        return await self._write(await self._validated(request))
+
+    async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.ApplyStackResponse:
+        return await self._write(
+            lambda snapshot: rollback_stack(
+                _if_visible(snapshot, request.name), request.name, new_id=self._entropy.new_id
+            )
+        )
+
+    async def RemoveStack(self, request: pb.RemoveStackRequest, context: Any) -> pb.RemoveStackResponse:
+        removed = await self._write(lambda snapshot: remove_stack(_if_visible(snapshot, request.name), request.name))
+        return pb.RemoveStackResponse(changes=removed.changes)
+
+    async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
+        decide = await self._validated(request)
+        await self._consensus.read_barrier()
+        snapshot, rights = self._store.view, caller_rights()
+        with rights.masking_errors():
+            plan, outcome = decide(snapshot)
+            authorize(rights, snapshot, plan.changes)
+            check_callers_changes(snapshot, plan.changes)
+        # This computes a whole deploy, which is too slow for the event loop.
+        return await asyncio.to_thread(_plan_message, snapshot, plan, outcome, self._clock.now(), rights)
+
+    async def _validated(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
+        drivers = [secret.spec.template_driver for secret in request.secrets]
+        drivers += [config.template_driver for config in request.configs]
+        return await off_loop_for_templates(drivers, lambda: self._apply_decision(request))
+
+    def _apply_decision(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
+        """Return the decision function. Raises InvalidArgument for a request that is invalid in any cluster state."""
+        specs = [from_message(message, ServiceSpec) for message in request.services]
+        for spec in specs:
+            validate_service_spec(spec)
+        payloads: list[SecretSpec | ConfigSpec] = [secret_spec(s.spec, s.data) for s in request.secrets]
+        payloads += [config_spec(message) for message in request.configs]
+        networks = [from_message(message, NetworkSpec) for message in request.networks]
+        for network in networks:
+            validate_network(network)
+        names, logins = [spec.name for spec in specs], logins_in(request.logins)
+        policy = ContentPolicy(
+            frozenset(request.kept_secrets), frozenset(request.rotated_secrets), request.rotates_configs
+        )
+        rights = caller_rights()
+        labelled = [replace(spec, labels={**spec.labels, STACK_LABEL: request.name}) for spec in networks]
+
+        def decide(snapshot: Snapshot) -> StackDecision:
+            check_stack_request(rights, request.name)
+            check_request(rights, snapshot, (*specs, *payloads, *labelled))
+            check_new_stack(snapshot, request.name)
+            plan, outcome = apply_stack(
+                snapshot,
+                request.name,
+                specs,
+                payloads=payloads,
+                policy=policy,
+                networks=networks,
+                leaves_networks=request.leaves_networks,
+                prune=request.prune,
+                new_id=self._entropy.new_id,
+            )
+            if any(spec.endpoint_spec.routes for spec in specs):
+                from pyswarm.manager.routes.settings import certificate_notices  # most stacks have no route
+
+                first, *rest = outcome
+                notices = certificate_notices(snapshot, plan, request.name)
+                outcome = (replace(first, warnings=(*first.warnings, *notices)), *rest)
+            return with_service_logins(snapshot, plan, names, logins, now=self._clock.now()), outcome
+
+        return decide
+
+    async def _write(self, decide: Callable[[Snapshot], StackDecision]) -> pb.ApplyStackResponse:
+        outcome: Sequence[StackChange] = ()
+
+        def decided(snapshot: Snapshot) -> Plan:
+            nonlocal outcome
+            plan, outcome = decide(snapshot)
+            return plan
+
+        rights = caller_rights()
+        async with self._writer.serialized():
+            with rights.masking_errors():
+                version, _ = await self._writer.update(decided)
+        return pb.ApplyStackResponse(
+            changes=map(_change_message, outcome), version=version, warnings=_warnings(outcome, rights)
+        )
+
+
+def _if_visible(snapshot: Snapshot, stack: str) -> Snapshot:
+    """Return an empty snapshot for a stack outside the caller's scope, which is then not found like any other."""
+    return snapshot if caller_rights().has_stack(stack) else Snapshot()
+
+
+def _plan_message(
+    snapshot: Snapshot, plan: Plan, outcome: Sequence[StackChange], now: float, rights: Rights
+) -> pb.StackPlan:
+    after = snapshot.with_changes(plan.changes, version=snapshot.version + 1)
+    affected = {c.id: c for c in outcome if c.kind == "service" and c.action != "unchanged"}
+    forecasts = {f.service_id: f for f in forecast(snapshot, plan.changes, affected, now=now)}
+    return pb.StackPlan(
+        services=[_planned(snapshot, after, affected[id], forecasts[id], rights) for id in affected],
+        others=[_change_message(c) for c in outcome if c.id not in affected],
+        version=snapshot.version,
+        warnings=_warnings(outcome, rights),
+    )
+
+
+def _planned(
+    snapshot: Snapshot, after: Snapshot, change: StackChange, prediction: ServicePreview, rights: Rights
+) -> pb.PlannedService:
+    specs = changed_specs(snapshot, after, change.id)
+    service = after.service(change.id)
+    return pb.PlannedService(
+        change=_change_message(change),
+        differences=() if specs is None else differences(*map(as_requested, specs)),
+        kept=prediction.kept,
+        stopped=prediction.stopped,
+        tasks=[
+            pb.PlannedTask(slot=t.slot, node=t.node, instead_of=t.instead_of, why_not=rights.mask(t.why_not))
+            for t in prediction.starts
+        ],
+        starts_after=describe_dependencies(service.spec.depends_on)
+        if service is not None and service.hold is not None
+        else "",
+    )
+
+
+def _change_message(change: StackChange) -> pb.StackChange:
+    return pb.StackChange(id=change.id, name=change.name, action=change.action, kind=change.kind)
+
+
+def _warnings(outcome: Sequence[StackChange], rights: Rights) -> list[str]:
+    return [rights.mask(warning) for change in outcome for warning in change.warnings]

@@ -1,0 +1,237 @@
+"""Control.Write: many writes on one stream, committed in batches.
+
+A request's writes are decided in order (store/gather.py) and committed in as few Raft entries as possible, which makes
+a streamed write much cheaper than a call. A write that is rejected or conflicts is decided again alone, exactly as its
+unary method would.
+"""
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
+from functools import partial
+from typing import Any, cast
+
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.rpc.identity import check_caller
+from pyswarm.common.specs.newer_fields import check_keeps_newer_fields, has_stripped_task_volume
+from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.manager.access.checks import check_request
+from pyswarm.manager.access.rights import Rights, storable_as_sent
+from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.control import secrets_and_configs as payloads
+from pyswarm.manager.api.control.registry_logins import logins_in
+from pyswarm.manager.api.selection import one_service
+from pyswarm.manager.audit.auditor import note_request
+from pyswarm.manager.operations import services
+from pyswarm.manager.operations.registry_logins import with_service_logins
+from pyswarm.manager.routes.writes import as_requested
+from pyswarm.manager.store.batch import EntryTooLarge
+from pyswarm.manager.store.changes import Create, Expect, Plan, Update
+from pyswarm.manager.store.conflict import Conflict
+from pyswarm.manager.store.formats import NotUpgradedYet
+from pyswarm.manager.store.gather import Decide, gather
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.codec.messages import check_understood, from_message
+from pyswarm.proto.errors import InvalidArgument, NotLeader, PermissionDenied, SwarmError, Unavailable
+from pyswarm.proto.model.objects import AsSent
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.v1 import control_pb2 as pb
+from pyswarm.proto.v1 import types_pb2
+
+NewId = Callable[[], str]
+
+
+class WriteMethods:
+    """Mixed into the Control servicer."""
+
+    _store: Store
+    _writer: Writer
+    _clock: Clock
+    _entropy: Entropy
+
+    async def Write(self, requests: AsyncIterator[pb.WriteRequest], context: Any) -> AsyncIterator[pb.WriteResponse]:
+        """Respond to each request in order. If this manager cannot commit one, the stream ends with the error."""
+        async for request in requests:
+            check_caller()
+            yield pb.WriteResponse(results=await self._write_each(list(request.writes)))
+
+    async def _write_each(self, writes: Sequence[pb.ClusterWrite]) -> list[pb.WriteResult]:
+        async with self._serialized_if(any(map(_depends_on_others, writes))):
+            drivers = (w.create_secret.spec.template_driver or w.create_config.spec.template_driver for w in writes)
+            rights = caller_rights()
+            decisions = await payloads.off_loop_for_templates(
+                drivers, lambda: [_decision(write, self._entropy.new_id, self._clock, rights) for write in writes]
+            )
+            results: list[pb.WriteResult] = []
+            while len(results) < len(decisions):
+                rest = slice(len(results), None)
+                written = await self._write_batched(writes[rest], decisions[rest])
+                results += written or [await self._write_alone(writes[rest.start], decisions[rest.start])]
+            return results
+
+    def _serialized_if(self, depends_on_others: bool) -> AbstractAsyncContextManager[None]:
+        return self._writer.serialized() if depends_on_others else nullcontext()
+
+    async def _write_batched(
+        self, writes: Sequence[pb.ClusterWrite], decisions: Sequence[Decide]
+    ) -> list[pb.WriteResult]:
+        """Commit a prefix of `decisions` as one entry and return its results; empty if the first must be
+        written alone.
+        """
+        gathered = gather(self._store.view, decisions)
+        if len(gathered.plans) < 2:
+            return []
+        try:
+            version = await self._writer.write_plans(gathered.plans)
+        except (Conflict, EntryTooLarge, NotUpgradedYet):
+            return []
+        except PermissionDenied:
+            # Each gets its own answer. Gathering the rest again after each one would take quadratic time.
+            return [await self._write_alone(writes[at], decisions[at]) for at in range(len(gathered.plans))]
+        return [pb.WriteResult(id=_written_id(plan), version=version) for plan in gathered.plans]
+
+    async def _write_alone(self, write: pb.ClusterWrite, decide: Decide) -> pb.WriteResult:
+        note_request(write)
+        try:
+            with caller_rights().masking_errors():
+                version, plan = await self._writer.update(decide)
+        except (NotLeader, Unavailable):
+            # All following writes would fail in the same way.
+            raise
+        except SwarmError as error:
+            return pb.WriteResult(error=pb.WriteError(code=error.code, message=error.message, remedy=error.remedy))
+        return pb.WriteResult(id=_written_id(plan), version=version)
+
+
+def _depends_on_others(write: pb.ClusterWrite) -> bool:
+    """Whether a write depends on other objects and must be serialized (`Writer.serialized`)."""
+    what = write.WhichOneof("what")
+    if what == "update_service":
+        return update_depends_on_others(write.update_service)
+    if what == "create_service":
+        return spec_depends_on_others(write.create_service.spec)
+    return what in ("remove_secret", "remove_config")
+
+
+def update_depends_on_others(request: pb.UpdateServiceRequest) -> bool:
+    return request.rollback or spec_depends_on_others(request.spec)
+
+
+def spec_depends_on_others(spec: types_pb2.ServiceSpec) -> bool:
+    # The message has the same fields as the model type, so it need not be decoded twice.
+    return services.depends_on_others(cast("ServiceSpec", spec))
+
+
+def _decision(write: pb.ClusterWrite, new_id: NewId, clock: Clock, rights: Rights) -> Decide:
+    """Return the write's decision function. For an invalid write, that function raises the validation error."""
+    try:
+        check_understood(write)
+        if write.HasField("create_service"):
+            return service_create_decision(write.create_service, new_id, clock, rights)
+        if write.HasField("update_service"):
+            return service_update_decision(write.update_service, clock, rights)
+        return _DECISIONS[write.WhichOneof("what") or ""](write, new_id, rights)
+    except SwarmError as error:
+        return _failing_decision(error)
+
+
+def _failing_decision(error: SwarmError) -> Decide:
+    def refuse(_: object) -> Plan:
+        raise error
+
+    return refuse
+
+
+def service_create_decision(request: pb.CreateServiceRequest, new_id: NewId, clock: Clock, rights: Rights) -> Decide:
+    """Return the decision function for a unary or streamed service creation. Raises InvalidArgument."""
+    spec = as_requested(from_message(request.spec, ServiceSpec))
+    validate_service_spec(spec)
+    as_sent, logins = _as_sent_in(request, rights), logins_in(request.logins)
+
+    def decide(snapshot: Snapshot) -> Plan:
+        check_request(rights, snapshot, (spec,))
+        plan = services.create_service(snapshot, spec, new_id=new_id, as_sent=as_sent)
+        return with_service_logins(snapshot, plan, (), logins, now=clock.now()) if logins else plan
+
+    return decide
+
+
+def service_update_decision(request: pb.UpdateServiceRequest, clock: Clock, rights: Rights) -> Decide:
+    """Return the decision function for a unary or streamed service update. Raises InvalidArgument."""
+    spec = as_requested(from_message(request.spec, ServiceSpec))
+    if not (request.rollback or request.hold):
+        try:
+            validate_service_spec(spec)
+        except InvalidArgument as error:
+            if request.removes_newer_fields or not has_stripped_task_volume(spec):
+                raise
+            return partial(_refuse_stripped_spec, request.id, spec, rights, error)
+    as_sent, logins = _as_sent_in(request, rights), logins_in(request.logins)
+
+    def decide(snapshot: Snapshot) -> Plan:
+        service = one_service(snapshot, request.id, rights.shows)
+        if request.hold:
+            resume = request.hold == pb.UPDATE_RESUME
+            plan = services.hold_update(snapshot, service.id, request.version, resume=resume, now=clock.now())
+        else:
+            check_request(rights, snapshot, () if request.rollback else (spec,))
+            if not (request.rollback or request.removes_newer_fields):
+                check_keeps_newer_fields(service.spec, spec)
+            plan = services.update_service(
+                snapshot,
+                service.id,
+                request.version,
+                spec,
+                rollback=request.rollback,
+                as_sent=as_sent,
+                has_login=bool(logins),
+            )
+        return with_service_logins(snapshot, plan, (service.spec.name,), logins, now=clock.now())
+
+    return decide
+
+
+def _refuse_stripped_spec(id: str, spec: ServiceSpec, rights: Rights, error: InvalidArgument, view: Snapshot) -> Plan:
+    """If the spec is invalid because an older client dropped fields, tell the user to upgrade that client."""
+    check_keeps_newer_fields(one_service(view, id, rights.shows).spec, spec)
+    raise error
+
+
+def _as_sent_in(request: pb.CreateServiceRequest | pb.UpdateServiceRequest, rights: Rights) -> AsSent | None:
+    return storable_as_sent(rights, from_message(request.as_sent, AsSent)) if request.HasField("as_sent") else None
+
+
+def service_remove_decision(request: pb.RemoveServiceRequest, rights: Rights) -> Decide:
+    return lambda snapshot: services.remove_service(snapshot, one_service(snapshot, request.id, rights.shows).id)
+
+
+def _unknown_write(_write: pb.ClusterWrite, _new_id: NewId, _rights: Rights) -> Decide:
+    raise InvalidArgument(
+        "a write has no operation that this manager supports", remedy="Use a client of the same version."
+    )
+
+
+_DECISIONS: dict[str, Callable[[pb.ClusterWrite, NewId, Rights], Decide]] = {
+    "remove_service": lambda write, _, rights: service_remove_decision(write.remove_service, rights),
+    "create_secret": lambda write, new_id, rights: payloads.create_decision(
+        payloads.secret_spec(write.create_secret.spec, write.create_secret.data), new_id, rights
+    ),
+    "update_secret": lambda write, _, rights: payloads.secret_update_decision(write.update_secret, rights),
+    "remove_secret": lambda write, _, rights: payloads.secret_remove_decision(write.remove_secret, rights),
+    "create_config": lambda write, new_id, rights: payloads.create_decision(
+        payloads.config_spec(write.create_config.spec), new_id, rights
+    ),
+    "update_config": lambda write, _, rights: payloads.config_update_decision(write.update_config, rights),
+    "remove_config": lambda write, _, rights: payloads.config_remove_decision(write.remove_config, rights),
+    "": _unknown_write,
+}
+
+
+def _written_id(plan: Plan) -> str:
+    """Return the id of the plan's subject: by convention, its first change that is not an `Expect`."""
+    for change in plan.changes:
+        if not isinstance(change, Expect):
+            return change.object.id if isinstance(change, Create | Update) else change.id
+    return ""

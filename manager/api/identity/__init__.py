@@ -1,0 +1,1 @@
+"""The servicers for certificates, root rotation, users and the audit log."""

@@ -1,0 +1,1 @@
+"""The servicers for volumes, backup targets and nodes' disk usage."""

@@ -1,0 +1,1 @@
+"""Decisions that take tasks off their nodes: drains, rebalancing, evictions and departing nodes (pure)."""

@@ -1,0 +1,1 @@
+"""Decisions of rolling updates and rollbacks (pure)."""

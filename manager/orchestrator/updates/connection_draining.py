@@ -1,0 +1,65 @@
+"""Decide which replaced tasks behind the proxy keep running for their open connections, and until when (pure).
+
+Such a task has left load balancing and its slot. Its agent stops it when the last WebSocket or request has ended, or
+when the managers reset `drain_connections_until`.
+"""
+
+import math
+from collections.abc import Collection
+
+from pyswarm.common.rules.mount_claims import has_writable_mount
+from pyswarm.manager.orchestrator.slots import Slot
+from pyswarm.manager.orchestrator.timestamps import past_timestamp
+from pyswarm.manager.orchestrator.updates.rolling_update import updates_start_first
+from pyswarm.manager.routes.network import PROXY_NETWORK
+from pyswarm.manager.scheduler.volume_holds import stopping_hold
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.placement import is_eligible, is_stopping
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.states import TaskState
+
+TASKS_PER_SLOT_MAX = 3
+"""Bounds the memory that frequent updates can take."""
+
+_RESCHEDULE_SECONDS = 2.0
+
+
+def may_drain_connections(snapshot: Snapshot, service: Service, slot: Slot, task: Task) -> bool:
+    """Whether a task may run beside its replacement. A drain delay is the user's own limit, and applies instead."""
+    revision = snapshot.revision_of(task)
+    if revision is None or PROXY_NETWORK not in revision.task_template.networks or task.state is not TaskState.RUNNING:
+        return False
+    node, templates = snapshot.node(task.node_id), (revision.task_template, service.spec.task_template)
+    return (
+        node is not None
+        and is_eligible(node, revision.task_template.placement.constraints)
+        and updates_start_first(snapshot, service, slot)
+        and not any(has_writable_mount(each) or each.container_spec.drain_delay_seconds for each in templates)
+        and stopping_hold(snapshot, task) is None
+    )
+
+
+def tasks_that_keep_draining(snapshot: Snapshot, service: Service, slots: Collection[Slot], *, now: float) -> set[str]:
+    """Return their ids: none while a task of the service fits nowhere, because they may hold what it needs."""
+    if any(task.state is TaskState.PENDING and task.status.err for slot in slots for task in slot.live):
+        return set()
+    return {
+        task.id
+        for slot in slots
+        for task in [each for each in slot.tasks if each.is_draining_connections][-TASKS_PER_SLOT_MAX:]
+        if now < task.drain_connections_until and may_drain_connections(snapshot, service, slot, task)
+    }
+
+
+def stop_first_fallback_at(snapshot: Snapshot, service: Service, *, now: float) -> float:
+    """Return when a serving task may be stopped for a new one that fits nowhere (start_first_capacity.py).
+
+    Behind the proxy, the replaced tasks go first, and the scheduler gets time to use what they held.
+    """
+    if PROXY_NETWORK not in service.spec.task_template.networks:
+        return now
+    tasks = snapshot.tasks_of_service(service.id)
+    if any(is_stopping(snapshot, task) for task in tasks):
+        return math.inf
+    ends = (past_timestamp(task.status.timestamp, now=now) for task in tasks if task.state is TaskState.SHUTDOWN)
+    return max((ended_at + _RESCHEDULE_SECONDS for ended_at in ends), default=now)

@@ -1,0 +1,39 @@
+"""Move a task that still waits for a node to its service's current spec version (pure).
+
+Placement is not part of what a task runs: a running task stays where it is when placement changes, and no update is
+needed. But a pending task would keep waiting for a constraint, affinity or per-node limit that has already been
+corrected. Since it was never sent to a node, it adopts the current version in place, however that version came about
+and even if the service's update is held up. Changes that also affect the container are handled by update.py.
+"""
+
+from msgspec.structs import replace
+
+from pyswarm.common.specs.cluster_volumes import without_cluster_options
+from pyswarm.manager.orchestrator.updates.in_place import with_files_of
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Revision, Service, Task
+from pyswarm.proto.model.spec import Placement
+from pyswarm.proto.model.states import TaskState
+
+
+def with_current_version(snapshot: Snapshot, service: Service, task: Task) -> Task:
+    """Return a task at the service's present version, if it waits and runs the same container there."""
+    if task.spec_version == service.spec_version or task.state >= TaskState.ASSIGNED or not task.is_live:
+        return task
+    revision = snapshot.revision_of(task)
+    # A task that is held back (start_order.py) always adopts the current version: no update waits for it to run.
+    if task.state is not TaskState.NEW and (revision is None or not differs_only_in_placement(revision, service)):
+        return task
+    return replace(task, spec_version=service.spec_version)
+
+
+def differs_only_in_placement(revision: Revision, service: Service) -> bool:
+    """Whether a revision's tasks differ from those of the present one in nothing but where they may run.
+
+    Files that are replaced in place, and the options of cluster volumes, are no difference either.
+    """
+    if revision.ports != service.ports:
+        return False
+    template = without_cluster_options(service.spec.task_template)
+    held = with_files_of(without_cluster_options(revision.task_template), template)
+    return replace(held, placement=Placement()) == replace(template, placement=Placement())
