@@ -1,4 +1,4 @@
-"""Shared code that is not protocol: file formats, validation, PKI, a node's files, and small utilities.
+"""Shared code that is not protocol: the gRPC transport, file formats, validation, PKI, a node's files and utilities.
 
 Any package may import it; it imports only `proto`. Code that a single package needs does not belong here.
 """

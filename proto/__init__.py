@@ -1,7 +1,7 @@
-"""The protocol between daemons and clients: wire messages (`v1`), the frozen object model (`model`), their
-translation (`codec`), and the gRPC layer (`rpc`).
+"""The protocol between daemons and clients: wire messages (`v1`), the frozen object model (`model`), and their
+translation (`codec`).
 
-Shared code that is not protocol is in `common`. Importing this package configures gRPC.
+It imports no other package of ours. The gRPC transport is in `common.rpc`. Importing this package configures gRPC.
 """
 
 import os
@@ -19,10 +19,10 @@ _UNUSABLE_TLS_1_2_SUITE: Final = "AES128-GCM-SHA256"
 IS_TLS_1_3_ONLY: Final = (
     "grpc" not in sys.modules or os.environ.get("GRPC_SSL_CIPHER_SUITES") == _UNUSABLE_TLS_1_2_SUITE
 )
-"""False when gRPC was imported before this package: `rpc/tls.py` makes no credentials then."""
+"""False when gRPC was imported before this package: `common/rpc/tls.py` makes no credentials then."""
 
 os.environ["GRPC_SSL_CIPHER_SUITES"] = _UNUSABLE_TLS_1_2_SUITE
 
 # Keep gRPC core's log off the terminal: a failed call reports its cause as an error. Daemons that serve TLS capture
-# that log instead (rpc/core_log.py).
+# that log instead (common/rpc/core_log.py).
 os.environ.setdefault("GRPC_VERBOSITY", "ERROR")

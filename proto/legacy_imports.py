@@ -10,6 +10,12 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import CodeType, ModuleType
 
+_RPC_MODULES = """
+    access calls certificate_callers client core_calls core_lines core_log event_loop expired fast_loop forward
+    handlers identity limits log_following log_order reconnect relay root_download server tls tls_reasons
+    user_access user_gate
+""".split()  # noqa: SIM905
+
 MOVED_MODULES = {
     "pyswarm.cli.client.abroad": "pyswarm.cli.client.admin_certificate",
     "pyswarm.cli.client.draining": "pyswarm.cli.client.drain",
@@ -18,7 +24,10 @@ MOVED_MODULES = {
     "pyswarm.cli.client.needs": "pyswarm.cli.client.requirements",
     "pyswarm.cli.client.own": "pyswarm.cli.client.standalone",
     "pyswarm.proto.codec.stack_file": "pyswarm.cli.compose",
-    "pyswarm.common.rpc.patience": "pyswarm.common.rpc.reconnect",
+    "pyswarm.common.compose": "pyswarm.cli.compose",
+    "pyswarm.proto.rpc": "pyswarm.common.rpc",
+    **{f"pyswarm.proto.rpc.{name}": f"pyswarm.common.rpc.{name}" for name in _RPC_MODULES},
+    "pyswarm.proto.rpc.patience": "pyswarm.common.rpc.reconnect",
     "pyswarm.proto.model.own_containers": "pyswarm.proto.model.standalone",
     "pyswarm.worker.names": "pyswarm.worker.dns",
     # Started by name.

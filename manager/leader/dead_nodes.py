@@ -1,4 +1,4 @@
-"""Remove nodes that stay down, while this manager leads. Which ones is decided in orchestrator/moves/node_departures.py."""
+"""Remove nodes that stay down, while this manager leads. orchestrator/moves/node_departures.py decides which."""
 
 import asyncio
 from functools import partial
