@@ -12,7 +12,7 @@ from typing import TypeVar
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure, raise_together
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import KnownKeys
-from pyswarm.cli.compose.shell_words import split_words
+from pyswarm.cli.flags.shell_words import split_words
 from pyswarm.common.values.units import parse_bytes, parse_duration, parse_nano_cpus
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 

@@ -8,7 +8,6 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from pyswarm.cli.compose.update_order import default_update_order, with_default_order
 from pyswarm.cli.flags.health import with_health
 from pyswarm.cli.flags.host_config import with_host_config
 from pyswarm.cli.flags.merge import merged, merged_versions
@@ -16,6 +15,7 @@ from pyswarm.cli.flags.networks import with_networks
 from pyswarm.cli.flags.privileges import with_privileges
 from pyswarm.cli.flags.publish import with_published
 from pyswarm.cli.flags.removal import resolve_removals
+from pyswarm.cli.flags.update_order import default_update_order, with_default_order
 from pyswarm.cli.flags.values import (
     parse_config,
     parse_env,

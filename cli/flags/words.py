@@ -1,6 +1,6 @@
 """Split a flag's value into words, as a shell would (pure)."""
 
-from pyswarm.cli.compose.shell_words import split_words
+from pyswarm.cli.flags.shell_words import split_words
 from pyswarm.proto.errors import InvalidArgument
 
 

@@ -70,7 +70,7 @@ def own(modules: set[str]) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    ("line", "expected", "modules_max"), [("service ls", "web", 88), ("node ls", "n1", 95), ("ps -a", "shop:1", 82)]
+    ("line", "expected", "modules_max"), [("service ls", "web", 89), ("node ls", "n1", 96), ("ps -a", "shop:1", 82)]
 )
 def test_an_everyday_command_imports_little(root: Path, line: str, expected: str, modules_max: int) -> None:
     modules = imports_of("--root", str(root), *line.split(), expected=expected)

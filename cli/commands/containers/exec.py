@@ -16,7 +16,7 @@ from pyswarm.cli.commands.containers.pending import find_when_started
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
 from pyswarm.cli.commands.shared import all_of, read_text
-from pyswarm.cli.compose.env_file import parse_env_file
+from pyswarm.cli.flags.env_file import parse_env_file
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.values.detach_keys import DEFAULT_KEYS, DetachKeys, parse_keys
 from pyswarm.proto.errors import InvalidArgument

@@ -12,7 +12,7 @@ from pyswarm.cli.commands.following import follow_unless_detached, run_and_follo
 from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.services.registry_auth import logins_to_send
 from pyswarm.cli.commands.shared import echo_warnings, read_text
-from pyswarm.cli.compose.env_file import parse_env_file
+from pyswarm.cli.flags.env_file import parse_env_file
 from pyswarm.cli.flags.privileges import with_profiles_read
 from pyswarm.cli.flags.service_spec import new_spec
 from pyswarm.cli.flags.values import parse_preference

@@ -8,12 +8,12 @@ from typing import NamedTuple
 
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.dot_env import parse_dot_env
-from pyswarm.cli.compose.env_file import parse_env_file
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.interpolation import UnreadVariables
 from pyswarm.cli.compose.known_keys import ENV_FILE, SECRET_VARIABLE
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import DeclaredPayloads, declared_name
+from pyswarm.cli.flags.env_file import parse_env_file
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.spec import SecretReference
 

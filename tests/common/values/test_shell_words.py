@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyswarm.cli.compose.shell_words import split_words
+from pyswarm.cli.flags.shell_words import split_words
 
 
 @given(st.text(alphabet="ab é\t\r\n\\'\"#$", max_size=12))

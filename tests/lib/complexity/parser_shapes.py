@@ -17,10 +17,9 @@ from lib.source import product_files, tree_of
 
 from pyswarm.cli import compose
 from pyswarm.cli.commands.shared import parse_filters
-from pyswarm.cli.compose import env_file, shell_words
 from pyswarm.cli.compose.loader import comments, documents
 from pyswarm.cli.dashboard.pages.urls import parse_url
-from pyswarm.cli.flags import networks, publish, since, users, values, words
+from pyswarm.cli.flags import env_file, networks, publish, shell_words, since, users, values, words
 from pyswarm.cli.flags.cluster_volumes import parse_cluster_options
 from pyswarm.common import audit_record, printable, procfs
 from pyswarm.common.backup import backup_file
@@ -261,7 +260,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/specs/autoscale.py:with_setting": lambda text: autoscale.with_setting(Autoscale(), "cpu", f"{text}%"),
     "common/specs/canary.py:parse_canary": lambda text: [*canary.canary_problems("update", canary.parse_canary(text))],
     "common/values/resolv_conf.py:parse_nameservers": parse_nameservers,
-    "cli/compose/shell_words.py:split_words": _words,
+    "cli/flags/shell_words.py:split_words": _words,
     "common/specs/constraint.py:parse_constraint": constraint.parse_constraint.__wrapped__,
     "common/specs/constraint.py:parse_preference": constraint.parse_preference,
     "common/values/cron.py:check_schedule": lambda text: cron.check_schedule(_schedule(text)),
@@ -281,7 +280,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
         text.split("\n")
     ),
     "common/validation/confinement.py:numbers_in": confinement.numbers_in,
-    "cli/compose/env_file.py:parse_env_file": lambda text: env_file.parse_env_file("web.env", text),
+    "cli/flags/env_file.py:parse_env_file": lambda text: env_file.parse_env_file("web.env", text),
     "common/specs/generic_resources.py:parse_reservation": generic_resources.parse_reservation,
     "common/specs/generic_resources.py:parse_inventory": lambda t: generic_resources.parse_inventory(t.split("\n")),
     "common/values/image_reference.py:parse_reference": image_reference.parse_reference,
