@@ -4,8 +4,8 @@ A million tasks of a realistic shape (running, with a container, spread over 1,0
 by entries of 500 changes, then updated as agents would, written out and restored in a fresh process; 5,000 watchers
 follow one node each while every commit touches a few of them.
 
-    python tests/bench/store_scale.py                   # the table, and one line of JSON at the end
-    python tests/bench/store_scale.py --tasks 100000    # a smaller store
+    python tests/bench/store.py                   # the table, and one line of JSON at the end
+    python tests/bench/store.py --tasks 100000    # a smaller store
 
 Every part runs in a process of its own. `rss_mib` is what the filled process holds after creating and updating, with
 nothing but the store in it; `restore_rss_mib` the same after a restore.

@@ -1,0 +1,26 @@
+"""`make help` lists the targets, and every target that the docs name exists."""
+
+import re
+import subprocess
+
+from lib.source import ROOT
+
+
+def make(*arguments: str) -> str:
+    return subprocess.run(["make", *arguments], cwd=ROOT, capture_output=True, text=True, check=True).stdout
+
+
+def test_help_describes_about_twenty_targets():
+    described = re.findall(r"^(\S+) {2,}\S", make("--no-print-directory", "help"), re.MULTILINE)
+    assert {"lab", "test", "lint", "bench-NAME"} <= set(described)
+    assert len(described) <= 22
+
+
+def test_every_target_that_the_docs_name_exists():
+    pages = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *(ROOT / "docs").rglob("*.md")]
+    named = {target for page in pages for target in re.findall(r"`make ([a-z0-9-]+)[ `]", page.read_text())}
+    benchmarks = {target for target in named if target.startswith("bench-")}
+    assert benchmarks
+    scripts = {"bench-" + script.stem.replace("_", "-") for script in (ROOT / "tests/bench").glob("*.py")}
+    assert benchmarks - scripts == set()
+    make("--dry-run", *(named - benchmarks))

@@ -1,0 +1,123 @@
+# The suites for one subject each. The Makefile includes this file, and docs/testing.md describes them.
+
+# The procedures of docs/guides/operating-managers.md after 120 days, on new disks and full ones; needs the git history.
+.PHONY: walks
+walks: test-prerequisites
+	@$(PYTEST) -q tests/e2e/walks.py $(OPTIONS)
+
+# A lab of the last release, built from the repository's history, is upgraded node by node under load.
+.PHONY: test-upgrade
+test-upgrade: test-prerequisites
+	@$(PYTEST) -q tests/e2e/upgrade.py $(OPTIONS)
+
+# The suites that are a directory of tests/e2e. All but the first two need micromamba.
+DIRECTORY_SUITES = test-identity test-operations test-kubernetes test-volumes test-routes test-windows
+PREPARE_kubernetes = $(PY) tests/lib/manifest_tools.py
+PREPARE_routes = $(PY) tests/lib/manifest_tools.py
+PREPARE_volumes = $(PY) tests/lib/backup_stores.py
+PREPARE_windows = deploy/install-prerequisites.sh binutils wine wine64
+.PHONY: $(DIRECTORY_SUITES)
+test-operations test-kubernetes: long-prerequisites
+$(DIRECTORY_SUITES): test-%: test-prerequisites
+	@$(PREPARE_$*)
+	@$(PYTEST) -q tests/e2e/$*/*.py $(OPTIONS)
+
+# The README's picture of the dashboard, from a lab: about two minutes, most of it waiting for usage history.
+.PHONY: screenshot
+screenshot: long-prerequisites
+	@deploy/install-prerequisites.sh fonts-inter
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/screenshot.py
+
+# Inject faults into real managers and check their clients' histories. `make test-long` includes a short run.
+ROUNDS ?= 1000
+JOBS ?= 4
+.PHONY: nemesis
+nemesis: test-prerequisites
+	@$(PY) tests/e2e/nemesis.py --rounds $(ROUNDS) --managers $(MANAGERS) --jobs $(JOBS) $(OPTIONS)
+
+# Half-broken nodes on a lab: each must be repaired or reported within 30 s. The short form has one fault of each kind
+# but clocks, which tests/e2e/test_clones_and_clocks.py covers.
+.PHONY: nemesis-gray nemesis-gray-short
+nemesis-gray: test-prerequisites
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/e2e/nemesis.py --gray --rounds 17 $(OPTIONS)
+
+nemesis-gray-short:
+	@$(MAKE) nemesis-gray OPTIONS='--rounds 6 --kinds stop-runtime,disk-full,sysctl-forwarding,link-bridge,route-overlay,clone'
+
+# The consensus code on a virtual clock, network and disk: SEEDS runs, starting at SEED.
+SEEDS ?= 2000
+SEED ?= 0
+.PHONY: sim
+sim: dev
+	@$(PY) tests/sim/run.py --seeds $(SEEDS) --first $(SEED) $(OPTIONS)
+
+# Whole clusters on a virtual clock: deaths, blips, leader changes, updates.
+.PHONY: sim-cluster
+sim-cluster: dev
+	@$(PY) tests/sim/run_cluster.py --seeds $(SEEDS) --first $(SEED) $(OPTIONS)
+
+# Kill the runtime daemon at each step of a container's lifecycle, and its spawner at random. CI runs a few rounds.
+.PHONY: kills
+kills: test-prerequisites
+	@KILL_ROUNDS=$(ROUNDS) $(PYTEST) -q -s --timeout 0 tests/agent_runtime/container/test_killed_anywhere.py
+
+# The same at each step of a build, a commit and a prune of the build cache.
+.PHONY: kills-build
+kills-build: test-prerequisites
+	@KILL_PLACES=0 $(PYTEST) -q -s -m long --timeout 0 tests/agent_runtime/builder/test_killed_builds.py
+
+# Damaged layer archives and any config.json, many more than `make test` tries.
+EXAMPLES ?= 20000
+.PHONY: fuzz
+fuzz: test-prerequisites
+	@FUZZ_EXAMPLES=$(EXAMPLES) $(PYTEST) -q --timeout 0 tests/agent_runtime/image/layers/test_extract_fuzz.py \
+	  tests/agent_runtime/bundle/test_config_validation.py
+
+# `pyswarm deploy` on mocks of AWS and Azure, whose machines are virtual ones here: docs/guides/cloud-machines.md.
+.PHONY: cloud-test
+cloud-test: long-prerequisites
+	@deploy/install-prerequisites.sh binutils mmdebstrap qemu-system-x86 openssh-client
+	@$(PYTEST) -q -s tests/cloud $(OPTIONS)
+
+# What `make package` builds, installed in throw-away Debians, by pip, and under systemd in a virtual machine. Debian 13
+# needs a Python 3.13 among PYTHONS. The short form, for CI: the .deb on a copy of this machine in memory.
+.PHONY: test-package test-package-short
+test-package: test-prerequisites package
+	@deploy/install-prerequisites.sh mmdebstrap slirp4netns
+	@PYSWARM_PACKAGES=$(CURDIR)/dist PYTHONS="$(PYTHONS)" $(PYTEST) -q tests/package tests/vm/test_package.py $(OPTIONS)
+
+test-package-short: test-prerequisites xterm
+	@$(PYTEST) -q tests/package -k "checksums or copy-deb or data_files"
+
+# HEAD on newly installed Debian 12, 13 and testing, then under QEMU with AppArmor and on arm64. The short form, for CI:
+# `make lab` and some of the tests on Debian 13.
+.PHONY: test-platforms test-platforms-short
+PLATFORM_PACKAGES ?= $(CURDIR)/build/platforms/$(shell git rev-parse --short HEAD)
+test-platforms: test-prerequisites xterm
+	@deploy/install-prerequisites.sh slirp4netns $(VM_PACKAGES)
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/platforms/build_packages.py $(PLATFORM_PACKAGES)
+	@PYSWARM_PACKAGES=$(PLATFORM_PACKAGES) $(PYTEST) -v tests/platforms tests/package/test_distribution_upgrade.py \
+	  tests/vm/test_debian_13.py tests/vm/test_arm_worker.py -k "not short_run" $(OPTIONS)
+
+test-platforms-short: test-prerequisites
+	@deploy/install-prerequisites.sh mmdebstrap slirp4netns
+	@$(PYTEST) -q tests/platforms -k short_run
+
+# The test suites of crun, runc and podman, run on our runtime, and Docker commands compared with runc.
+SUITES ?= crun runc podman docker
+.PHONY: test-peers
+test-peers: test-prerequisites
+	@set -e; for suite in $(SUITES); do $(PY) tests/peers/$${suite}_suite.py $(OPTIONS); done
+
+# Builds compared with dockerd's, images to and from docker, podman and skopeo, SIGKILL at each step. `make test-long`
+# runs a sample. DOCKERFILES=FOLDER also compares our parser with BuildKit's on those files.
+.PHONY: test-images
+test-images: test-prerequisites
+	@ALL_IMAGES=1 $(PYTEST) -q tests/peers/images tests/agent_runtime/image/test_killed_image_store.py \
+	  tests/agent_runtime/builder/test_killed_builds.py $(OPTIONS)
+	@$(if $(DOCKERFILES),$(PY) tests/peers/images/dockerfiles.py $(DOCKERFILES))
+
+# Docker's real clients against our engine, compared with dockerd's recorded answers. OPTIONS=--short is CI's part.
+.PHONY: test-clients
+test-clients: test-prerequisites
+	@$(PY) tests/peers/docker_api/run.py $(OPTIONS)
