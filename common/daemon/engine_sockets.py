@@ -1,8 +1,8 @@
 """Socket handover between pyswarmd and `pyswarm-engine`, and the engine's part of `config.toml`.
 
 Both processes hold the listening sockets, so either can be killed: clients wait in the backlog for the next engine, and
-the next pyswarmd fetches the sockets over the `HANDOVER` socket (docs/reference/seams.md). Standard library only, to
-keep pyswarmd small.
+the next pyswarmd fetches the sockets over the `HANDOVER` socket (docs/reference/internal-interfaces.md).
+Standard library only, to keep pyswarmd small.
 """
 
 import json

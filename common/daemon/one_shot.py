@@ -2,8 +2,8 @@
 
     {"ok": true, …}    or    {"ok": false, "code": "…", "message": "…", "remedy": "…"} and exit status 1
 
-The response always has this form (docs/reference/seams.md). An internal error also prints its traceback to standard
-error.
+The response always has this form (docs/reference/internal-interfaces.md). An internal error also prints its
+traceback to standard error.
 """
 
 import argparse

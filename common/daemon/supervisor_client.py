@@ -1,4 +1,4 @@
-"""Client for this node's pyswarmd socket: newline-delimited JSON in both directions (docs/reference/seams.md).
+"""Client for this node's pyswarmd socket: newline-delimited JSON (docs/reference/internal-interfaces.md).
 
 The CLI and the engine use `call_supervisor`, which raises errors for the user. Daemons use the others, and carry on
 while pyswarmd is down.

@@ -1,4 +1,4 @@
-"""What users may read and write, by their role and scope (pure). docs/reference/roles.md describes the rules.
+"""What users may read and write, by their role and scope (pure). docs/reference/access.md describes the rules.
 
 The gRPC gate (common/rpc) has already checked the lowest role of each method. manager/api calls this package.
 

@@ -1,7 +1,7 @@
 """The writes that move a volume operation from one phase to the next (pure).
 
 Each function returns one atomic plan for the operation and its volumes. transitions.py and results.py decide when.
-docs/reference/volume-operations.md draws the phases.
+docs/reference/volumes.md draws the phases.
 """
 
 from collections.abc import Iterable, Iterator

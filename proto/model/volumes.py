@@ -1,6 +1,6 @@
 """Backups, moves and cluster volumes: targets, the managers' record of a volume, and operations on volumes.
 
-Times are seconds since the epoch. docs/reference/volume-operations.md describes the phases of an operation.
+Times are seconds since the epoch. docs/reference/volumes.md describes the phases of an operation.
 """
 
 from collections.abc import Mapping

@@ -6,7 +6,7 @@ import re
 import pytest
 from lib.source import ROOT, tree_of
 
-COUNTS = {"swarm-mistakes.md": 59, "networking.md": 42}
+COUNTS = {"swarm-pitfalls.md": 59, "networking.md": 42}
 ROWS = {
     (page, int(number)): tests
     for page in COUNTS

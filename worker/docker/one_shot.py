@@ -1,8 +1,9 @@
-"""The one-shot that pyswarmd runs when a node that uses Docker Engine joins or leaves (docs/reference/seams.md).
+"""The one-shot that pyswarmd runs when a node that uses Docker Engine joins or leaves.
 
     echo '{"op": "leave", "has_agent_left": true}' | python -m pyswarm.worker.docker.one_shot --root ROOT
 
 Any other `op` enrols the node, with the options and the result of `agent/enroll.py`.
+See docs/reference/internal-interfaces.md.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""pyswarmd's unix socket server: one JSON object per line in each direction (docs/reference/seams.md)."""
+"""pyswarmd's unix socket server: one JSON object per line in each direction (docs/reference/internal-interfaces.md)."""
 
 import asyncio
 import json

@@ -2,7 +2,7 @@
 
 Faults: reboots; partitions, also one-way ones, during which nodes keep working; late, lost and repeated messages and
 jobs; full disks; elections; clocks that drift by 10%; and restored managers.
-The invariants are those of docs/reference/volume-operations.md.
+The invariants are those of docs/reference/volumes.md.
 """
 
 from contextlib import suppress
