@@ -42,7 +42,7 @@ CLOCK_REMEDY: Final = (
 )
 
 DISK_FULL_REMEDY: Final = (
-    "Free disk space on that node: `pyswarm system df` there shows what pyswarm takes up, and `pyswarm "
+    "Free disk space on that node: `pyswarm system df` there shows what pyswarm uses, and `pyswarm "
     "system prune` removes what nothing uses."
 )
 
@@ -178,7 +178,9 @@ class Unavailable(SwarmError):
 
 class NoLeader(Unavailable):
     code = "no-leader"
-    remedy = "A majority of the managers must run and reach each other: `pyswarm raft status` shows who is missing."
+    remedy = (
+        "A majority of the managers must run and reach each other: `pyswarm raft status` shows which are unreachable."
+    )
 
 
 class Unreachable(Unavailable):
@@ -201,7 +203,7 @@ class PermissionDenied(SwarmError):
 
 class JoinTokenInvalid(PermissionDenied):
     code = "join-token-invalid"
-    remedy = "Run `pyswarm join-token worker` (or `manager`) on a manager and join with what it prints."
+    remedy = "Run `pyswarm join-token worker` (or `manager`) on a manager and run the command that it prints."
 
 
 class ResourceExhausted(SwarmError):

@@ -92,7 +92,7 @@ class StandaloneClient:
         async def until_it_holds() -> int:
             async for end in ends:
                 return end.exit_code
-            raise Unavailable("the worker ended the call without an answer", remedy="Try again.")
+            raise Unavailable("the worker closed the call without a response", remedy="Try again.")
 
         return until_it_holds
 

@@ -29,7 +29,7 @@ _TIME_HELP = "a timestamp (2026-01-02T13:23:37Z) or relative time (42m)"
 @click.option("--since", default="", metavar="TIME", help=f"Show records since {_TIME_HELP}")
 @click.option("--until", default="", metavar="TIME", help=f"Show records until {_TIME_HELP}")
 @click.option("--user", default="", metavar="NAME", help="Show only the records of this user, or of root")
-@click.option("-f", "--follow", is_flag=True, help="Go on with new records")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new records")
 @click.option(
     "--format", "format_", type=click.Choice(["table", "json"]), default="table", help="Print a table, or JSON lines"
 )

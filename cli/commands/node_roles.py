@@ -69,5 +69,5 @@ async def _obstacle(client: ControlClient, node: Node) -> SwarmError | None:
         return None
     causes = "; ".join(f"the external CA {status.url} {status.problem}" for status in statuses)
     return FailedPrecondition(
-        f"{subject}: {causes}", remedy=f"Repair the CA, or name another with `pyswarm update --external-ca`; {outcome}"
+        f"{subject}: {causes}", remedy=f"Repair the CA, or set another with `pyswarm update --external-ca`; {outcome}"
     )

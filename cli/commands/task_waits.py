@@ -178,7 +178,7 @@ async def _not_placed(client: ControlClient, node_id: str, report: Report) -> Re
     volumes = [volume for task in stranded for volume in _local_volumes(task, listed)[:1]]
     if volumes:
         commands = ", ".join(f"`pyswarm volume move {volume} --to NODE`" for volume in dict.fromkeys(volumes))
-        remedy = f"Move the volumes, and their tasks follow: {commands}. The node stays drained."
+        remedy = f"Move the volumes, and their tasks will follow: {commands}. The node stays drained."
     else:
         remedy = f"Run `pyswarm why {stranded[0].id[:12]}` for details. The node stays drained."
     others = f" (and {len(stranded) - 1} more)" if stranded[1:] else ""
@@ -195,7 +195,8 @@ def _volumes_left(moves: VolumeMoves, node_id: str) -> RemainingWork | None:
         return None
     error = FailedPrecondition(
         f"cluster volumes are still on node {left[0].node}: {', '.join(report.volume.name for report in left)}",
-        remedy=f"`pyswarm volume move {left[0].volume.name}` moves one, or says why it cannot. The node stays drained.",
+        remedy=f"`pyswarm volume move {left[0].volume.name}` moves one, or explains why it cannot. The node stays "
+        f"drained.",
     )
     return RemainingWork(len(left), PLACEMENT_SECONDS, error)
 

@@ -47,7 +47,7 @@ def _scope_options(command: Command) -> Command:
     for flag, name, metavar, text in (
         ("--domain", "domains", "DOMAIN", "With --stack: a domain, or `*.DOMAIN`, that the user may route"),
         ("--ports", "ports", "PORT[-PORT]", "With --stack: ports that the user may publish (default 30000-32767)"),
-        ("--network", "networks", "NETWORK", "With --stack: a network of others that the user may attach to"),
+        ("--network", "networks", "NETWORK", "With --stack: a network outside the user's stacks that they may use"),
         ("--stack", "stacks", "STACK|PREFIX*", "Limit the user to these stacks"),
     ):
         command = click.option(flag, name, multiple=True, metavar=metavar, help=text)(command)

@@ -186,7 +186,7 @@ ALERTS: Final = (
         "critical",
         "pyswarm_volume_available == 0",
         "2m",
-        f"Cluster volume {_VOLUME} on {_NODE} cannot be used. It does not fail over by itself.",
+        f"Cluster volume {_VOLUME} on {_NODE} cannot be used. It does not fail over automatically.",
         _CLUSTER_VOLUMES,
     ),
     Alert(

@@ -57,7 +57,7 @@ async def serve(scraper: Scraper, address: ListenAddress, *, report: Callable[[s
             bound = await _listen(runner, address)
             report(f"Serving metrics on http://{bound}{PATH}")
             if not unmapped_address(str(address.host)).is_loopback:
-                report("Warning: there is no authentication. Whoever reaches this port can read the metrics.")
+                report("Warning: there is no authentication. Anyone who can reach this port can read the metrics.")
             if failure is not None:
                 report(f"Warning: failed to read the metrics: {failure}")
             await asyncio.Event().wait()

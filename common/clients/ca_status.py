@@ -29,6 +29,6 @@ def warnings_of(statuses: Sequence[pb.ExternalCAStatus]) -> list[str]:
     if warnings and len(warnings) == len(statuses):
         warnings.append(
             "no certificate can be issued: nodes cannot join, be promoted or renew, and services keep running. "
-            "Repair the CA, or name another server with `pyswarm update --external-ca`."
+            "Repair the CA, or set another server with `pyswarm update --external-ca`."
         )
     return warnings

@@ -35,7 +35,7 @@ class NodeSettings:
             checks.texts,
             [],
             'a list of HOST, HOST:PORT or CIDR, such as ["registry.lab:5000", "10.0.0.0/24"]',
-            "registries that may use plain HTTP, or TLS with any certificate; those on the machine itself always may",
+            "registries that may use plain HTTP, or TLS with any certificate; registries on this machine always may",
         ),
     ]
     registry_mirrors: Annotated[
@@ -80,7 +80,7 @@ class NodeSettings:
             docker_checks.log_driver,
             "json-file",
             "one of json-file, local, syslog, journald, gelf, fluentd, splunk, none",
-            "the log driver of containers and tasks that name none",
+            "the log driver of containers and tasks that do not set one",
         ),
     ]
     log_opts: Annotated[
@@ -107,7 +107,7 @@ class NodeSettings:
             docker_checks.dns_servers,
             [],
             'a list of IP addresses, such as ["10.0.0.2"]',
-            "the DNS servers of containers that name none; by default the machine's",
+            "the DNS servers of containers that do not set any; by default the machine's",
         ),
     ]
     dns_search: Annotated[
@@ -116,7 +116,7 @@ class NodeSettings:
             docker_checks.dns_search,
             [],
             'a list of domains, such as ["corp.example"]; ["."] for none',
-            "the DNS search domains of containers that name none; by default the machine's",
+            "the DNS search domains of containers that do not set any; by default the machine's",
         ),
     ]
     dns_opts: Annotated[
@@ -125,7 +125,7 @@ class NodeSettings:
             docker_checks.dns_options,
             [],
             'a list of resolv.conf options, such as ["ndots:2"]',
-            "the resolver options of containers that name none; by default the machine's",
+            "the resolver options of containers that do not set any; by default the machine's",
         ),
     ]
     default_address_pools: Annotated[
@@ -134,7 +134,7 @@ class NodeSettings:
             docker_checks.address_pools,
             [],
             'a list of ranges with a prefix length, such as [{base = "10.210.0.0/16", size = 24}]',
-            "the ranges from which this node's own networks get a subnet if they name none",
+            "the ranges from which this node's own networks get a subnet if they do not set one",
         ),
     ]
     default_ulimits: Annotated[

@@ -228,7 +228,9 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
     def _impersonated_user(self, metadata: Mapping[str, Any]) -> tuple[Caller, bytes]:
         """Return the user as whom root calls (`user_metadata`). Anything amiss is refused, and never runs as root."""
         if self._users is None:
-            raise PermissionDenied("this daemon serves no users", remedy="Connect to a manager.")
+            raise PermissionDenied(
+                "this daemon is not a manager, so it cannot act for a user", remedy="Connect to a manager."
+            )
         from pyswarm.common.rpc.certificate_callers import user_caller_of
 
         return user_caller_of(metadata.get(USER_CERTIFICATE_KEY, b""), metadata.get(USER_PEER_KEY, ""))

@@ -20,7 +20,7 @@ class Reason(Struct, frozen=True):
     remedy: str = ""
 
 
-HUNG_UP: Final = Reason("it hung up during the TLS handshake")
+HUNG_UP: Final = Reason("it closed the connection during the TLS handshake")
 """Nothing was refused: the other side ended the connection. Probes of load balancers and port scans look so."""
 
 _REASONS: Final[tuple[tuple[str, Reason], ...]] = (

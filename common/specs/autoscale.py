@@ -173,7 +173,7 @@ def _bound_problems(autoscale: Autoscale, replicas_max: int) -> Iterator[Problem
     if least < 1:
         yield Problem(f"autoscale min is {least}", "Give at least 1: a service without tasks has no usage to scale by.")
     if not most:
-        yield Problem("autoscale has no max", f"Give the most replicas that it may run, as in {_EXAMPLE}.")
+        yield Problem("autoscale has no max", f"Give the maximum number of replicas, as in {_EXAMPLE}.")
     elif most < least:
         yield Problem(f"autoscale max {most} is less than min {least}", "Raise max, or lower min.")
     elif most > replicas_max:

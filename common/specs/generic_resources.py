@@ -45,7 +45,7 @@ def parse_inventory(texts: Iterable[str]) -> tuple[GenericResource, ...]:
         if len({bool(name) for other, name in resources if other == kind}) > 1:
             raise InvalidArgument(
                 f"generic resource {kind} is both named and counted",
-                remedy="Name every unit of a kind, or count them.",
+                remedy="For each kind, either name every unit or give a count.",
             )
     return tuple(resources[key] for key in sorted(resources))
 

@@ -108,7 +108,7 @@ def _pool_problems(texts: tuple[str, ...], size: int) -> Iterator[Problem]:
                 f"Give a larger pool, or --default-addr-pool-mask-length {pool.prefixlen} or more.",
             )
         if (other := next((each for each in pools if pool.overlaps(each)), None)) is not None:
-            yield Problem(f"address pools {other} and {text} overlap", "Leave the smaller one out.")
+            yield Problem(f"address pools {other} and {text} overlap", "Remove the smaller one.")
         pools.append(pool)
 
 
@@ -195,7 +195,9 @@ def _check_parts(named: Subnet, subnet: AnySubnet, *, derives_ipv6: bool) -> Non
     if named.ip_range:
         within = parse_subnet(named.ip_range)
         if within.network_address not in subnet or within.prefixlen < subnet.prefixlen:
-            raise InvalidArgument(f"the range {within} is not within {subnet}", remedy="Give a part of the subnet.")
+            raise InvalidArgument(
+                f"the range {within} is not within {subnet}", remedy="Give a range inside the subnet."
+            )
     used: dict[int, str] = {}
     addresses = [("the gateway", named.gateway or str(subnet[1]))]
     for what, text in addresses + [(f"the auxiliary address {name}", at) for name, at in named.aux_addresses.items()]:

@@ -119,7 +119,8 @@ def _is_alias(alias: str) -> bool:
 def _invalid_alias(alias: str) -> Problem:
     return Problem(
         f"the alias {alias!r} is not a valid DNS name",
-        f"Use up to {ALIAS_CHARACTERS_MAX} letters, digits, dashes and underscores, with single dots between.",
+        f"Use up to {ALIAS_CHARACTERS_MAX} letters, digits, dashes and underscores, with single dots between the "
+        f"parts.",
     )
 
 
@@ -146,7 +147,9 @@ def _name_of(reference: NetworkReference) -> str:
 def _built_in_problems(spec: ServiceSpec, reference: NetworkReference) -> Iterator[Problem]:
     name = _name_of(reference)
     if len(spec.task_template.networks) > 1:
-        yield Problem(f"network {name} cannot be combined with other networks", f"Leave out {name}, or all the others.")
+        yield Problem(
+            f"network {name} cannot be combined with other networks", f"Remove either {name} or all other networks."
+        )
     if reference.aliases or reference.ready_aliases or reference.task_aliases:
         yield Problem(
             f"network {name} has no DNS, so it does not support aliases",

@@ -105,7 +105,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from _update_problems("rollback", spec.rollback_config)
     yield from negative("move parallelism", spec.move_config.parallelism)
     if spec.move_config != MoveConfig() and spec.mode.replicated is None:
-        yield Problem("only replicated services are moved and rebalanced", "Leave the move configuration out.")
+        yield Problem("only replicated services are moved and rebalanced", "Remove the move configuration.")
     yield from _schedule_problems(spec)
     if any(not each.service for each in spec.depends_on):
         yield Problem("a dependency has no service name", "Name the service that must start first.")
@@ -170,7 +170,8 @@ def _placement_problems(placement: Placement) -> Iterator[Problem]:
     yield from _unset("placement strategy", placement.strategy)
     if placement.strategy is PlacementStrategy.BINPACK and placement.preferences:
         yield Problem(
-            "placement preferences cannot be combined with bin packing", "Leave the preferences out, or the strategy."
+            "placement preferences cannot be combined with bin packing",
+            "Remove either the preferences or the strategy.",
         )
     if abs(placement.priority) > PRIORITY_MAX:
         yield Problem(f"invalid priority {placement.priority}", f"Give one from -{PRIORITY_MAX} to {PRIORITY_MAX}.")

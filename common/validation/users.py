@@ -65,7 +65,7 @@ def _problems(spec: UserSpec) -> Iterator[Problem]:
 def _grant_problems(spec: UserSpec) -> Iterator[Problem]:
     for stack in spec.stacks:
         if stack == "*":
-            yield Problem("the stack pattern '*' has no prefix", "Give no --stack to allow the whole cluster.")
+            yield Problem("the stack pattern '*' has no prefix", "To allow the whole cluster, omit --stack.")
         elif not is_object_name(stack.removesuffix("*") + "x" * stack.endswith("*")):
             yield Problem(f"invalid stack {stack!r}", f"{NAME_REMEDY} A pattern is a prefix followed by one `*`.")
     for network in spec.networks:

@@ -14,7 +14,9 @@ _REPEATS_MAX: Final = 3
 _CHOICES_MAX: Final = 8
 _GROUP_REPEATED: Final = re.compile(r"\)\s*[*+{#]")
 
-SLOW_PATTERN_REMEDY: Final = f"Repeat no group, and use at most {_REPEATS_MAX} of * + {{ and {_CHOICES_MAX} of ? (."
+SLOW_PATTERN_REMEDY: Final = (
+    f"Do not repeat a group, and use at most {_REPEATS_MAX} of * + {{ and {_CHOICES_MAX} of ? (."
+)
 
 
 def checked_pattern(pattern: str) -> str:

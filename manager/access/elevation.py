@@ -166,7 +166,9 @@ def _log_driver(_: object, name: str) -> Iterator[str]:
 
 
 def _log_options(_: object, names: Iterable[str]) -> Iterator[str]:
-    return (f"the log option {name} directs a connection of the node" for name in names if name not in _LOG_OPTIONS)
+    return (
+        f"the log option {name} controls a connection that the node makes" for name in names if name not in _LOG_OPTIONS
+    )
 
 
 def _network(_: object, name: str) -> Iterator[str]:
@@ -175,7 +177,7 @@ def _network(_: object, name: str) -> Iterator[str]:
 
 
 def node_port_clause(port: spec.PortConfig) -> str:
-    return f"port {port.published_port}/{port.protocol} would take the node's own connections"
+    return f"port {port.published_port}/{port.protocol} would intercept connections to the node itself"
 
 
 def _published_port(port: spec.PortConfig, number: int) -> Iterator[str]:
@@ -249,7 +251,9 @@ FIELDS: Final[Mapping[type, Mapping[str, Rule | None]]] = {
     ),
     confinement.Device: _fields("target permissions", source=Rule(_device)),
     confinement.DeviceRequest: _fields(
-        "driver count capabilities", ids=Rule(_device_ids), options=_if_set("a device option instructs its driver")
+        "driver count capabilities",
+        ids=Rule(_device_ids),
+        options=_if_set("a device option is passed to a driver on the node"),
     ),
     confinement.Tuning: _fields(
         "cpu_shares cpu_quota_us cpu_period_us cpuset_cpus cpuset_mems memory_reservation_bytes swappiness "

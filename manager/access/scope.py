@@ -99,7 +99,10 @@ def check_scope(snapshot: Snapshot, spec: UserSpec) -> None:
     """Raise FailedPrecondition if a user's scope would collide with a stack, or with another user's scope."""
     if not spec.is_scoped:
         return
-    scope, remedy = Scope.of(spec), "Add that stack to the scope, or use stack names that do not extend each other."
+    scope, remedy = (
+        Scope.of(spec),
+        "Add that stack to the scope, or use stack names of which none is a prefix of another.",
+    )
     for stack in sorted(existing_stacks(snapshot)):
         if scope.collides_with(stack):
             raise FailedPrecondition(
@@ -111,7 +114,7 @@ def check_scope(snapshot: Snapshot, spec: UserSpec) -> None:
             raise FailedPrecondition(
                 f"the scope {', '.join(spec.stacks)} and the scope {', '.join(theirs.stacks)} of user "
                 f"{other.spec.name} would cover each other's names and volumes",
-                remedy="Give both users both stacks, or use stack names that do not extend each other.",
+                remedy="Give both users both stacks, or use stack names of which none is a prefix of another.",
             )
 
 

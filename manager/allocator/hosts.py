@@ -18,7 +18,7 @@ UPPER_TRIES: Final = 8
 
 NO_ADDRESS: Final = "no address is left on network"
 NETWORK_FULL_REMEDY: Final = (
-    "Scale a service on it down, or move services to a larger one: `pyswarm network create --subnet …`."
+    "Scale down a service on this network, or move services to a larger network: `pyswarm network create --subnet …`."
 )
 
 

@@ -55,7 +55,7 @@ def allocate_ports(snapshot: Snapshot, spec: ServiceSpec, service: Service | Non
     if any(map(is_chosen_by_node, spec.endpoint_spec.ports)) and not can_store(snapshot, "TaskStatus.host_ports"):
         raise NotUpgradedYet(
             f"service {spec.name}: a host-mode port needs a published port until all managers are upgraded",
-            remedy="Set the published port, use ingress mode, or upgrade the managers that are left.",
+            remedy="Set the published port, use ingress mode, or upgrade the remaining managers.",
         )
     before = service.ports if service is not None else ()
     previous = {(p.target_port, p.protocol): p.published_port for p in before}
@@ -74,7 +74,7 @@ def allocate_ports(snapshot: Snapshot, spec: ServiceSpec, service: Service | Non
             if not number:
                 raise ResourceExhausted(
                     f"all ports from {DYNAMIC_PORTS.start} to {DYNAMIC_PORTS.stop - 1} are published",
-                    remedy="Name the published port, outside that range.",
+                    remedy="Specify a published port outside that range.",
                 )
             used.add((number, protocol))
             port = replace(port, published_port=number)

@@ -223,5 +223,5 @@ def _refuse_built_in(name: str, done: str) -> None:
     if name in RESERVED_NAMES:
         raise FailedPrecondition(
             f"{name} is a pre-defined network and cannot be {done}",
-            remedy="Name one that was made with `pyswarm network create`.",
+            remedy="Specify a network that was created with `pyswarm network create`.",
         )

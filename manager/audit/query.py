@@ -106,7 +106,7 @@ class AuditQuery:
         except SwarmError as error:
             why = "it runs an older version" if error.reason == Reason.UNKNOWN_METHOD else error.message
         self.warn(
-            f"cannot read the audit log of manager {source.name}, so its refusals are missing: {why}",
+            f"cannot read the audit log of manager {source.name}, so the requests that it refused are missing: {why}",
             subject=source.raft_id,
         )
 

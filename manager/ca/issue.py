@@ -76,7 +76,7 @@ def _check_between(begin: float, client_time: float, end: float, *, now: float) 
                 f"the joining machine's clock reads {_format_time(client_time)}, the cluster's "
                 f"{_format_time(now)}: its certificate would not be valid there"
             ),
-            remedy="Set the clock right (for example with chrony or systemd-timesyncd) and join again.",
+            remedy="Correct the clock (for example with chrony or systemd-timesyncd) and join again.",
         )
 
 

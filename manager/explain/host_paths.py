@@ -99,7 +99,7 @@ def warnings_of(check: PathCheck, answers: Answers) -> list[str]:
     if nowhere:
         return [f"{begin}: {need.paths[0]}, {need.purpose}, is missing on {where}. {need.remedy}" for need in nowhere]
     apart = [need.paths[0] for need in check.needs if any(need.is_lacking(missing) for missing in answered)]
-    return [f"{begin}: one of {', '.join(apart)} is missing on {where}. Have them all on one node."]
+    return [f"{begin}: one of {', '.join(apart)} is missing on {where}. Make sure that one node has all of them."]
 
 
 def required_paths(spec: ServiceSpec) -> tuple[RequiredPath, ...]:

@@ -194,7 +194,7 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
         elif len(node_ids) > 1:
             yield (
                 f"{service}: volume {volume} has different data on nodes {name_list(names.values())}, and a task sees "
-                "that of one node only. Choose it with a constraint: node.hostname==NODE."
+                f"only one node's data. Choose the node with a constraint: node.hostname==NODE."
             )
     obstacles = [_obstacle(snapshot, spec, volume_node) for volume_node in destination.volume_nodes]
     if destination.is_required and obstacles and all(obstacles):
@@ -223,7 +223,7 @@ def _replica_warnings(snapshot: Snapshot, spec: ServiceSpec, known: dict[str, di
         if any(node.id not in names and satisfies(node, constraints) for node in snapshot.nodes()):
             yield (
                 f"service {spec.name}: the data of volume {volume} is on node {name_list(names.values())}; tasks on "
-                "other nodes get an empty volume. Keep them with the data by a constraint: node.hostname==NODE."
+                "other nodes get an empty volume. Pin them to that node with a constraint: node.hostname==NODE."
             )
 
 

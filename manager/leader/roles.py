@@ -45,7 +45,8 @@ def check_demotion(snapshot: Snapshot, node_id: str, reachable: Collection[str])
     alive = sum(1 for n in rest if n.manager_status is not None and n.manager_status.raft_id in reachable)
     if alive < len(rest) // 2 + 1:
         raise FailedPrecondition(
-            f"can't demote this manager: only {alive} of the {len(rest)} that stay are reachable, which is no quorum",
+            f"can't demote this manager: only {alive} of the {len(rest)} remaining managers are reachable, which is "
+            f"not a quorum",
             remedy="Bring the unreachable managers back, or demote those first.",
         )
 

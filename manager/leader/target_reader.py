@@ -80,7 +80,7 @@ class TargetReader:
         raise InvalidArgument(
             f"backup target {self.target.id} has {len(volumes)} volumes {self._reference}: "
             + ", ".join(map(self._label, volumes[:_NAMED_MAX])),
-            remedy=f"Name one of those, or give an ID from `pyswarm volume target browse {self.target.id} "
+            remedy=f"Specify one of those, or give an ID from `pyswarm volume target browse {self.target.id} "
             f"{self._reference}`.",
         )
 
@@ -131,7 +131,7 @@ class TargetReader:
         if size_bytes != file.size and not backup.snapshot.is_live:
             raise RepositoryDamaged(
                 f"restic returned {size_bytes} bytes of a file that has {file.size}",
-                remedy=f"Take it from another backup, and run `pyswarm volume verify {backup.volume.name}`.",
+                remedy=f"Restore it from another backup, and run `pyswarm volume verify {backup.volume.name}`.",
             )
 
     async def is_of_cluster_volume(self, backup: StoredBackup) -> bool:

@@ -122,7 +122,7 @@ def _this_manager(paths: NodePaths) -> NodeRecord:
     if node is None or not node.is_manager:
         raise FailedPrecondition(
             "this node is not a manager",
-            remedy="Run it on a manager that is left. Without one, restore a backup: `pyswarm restore FILE`.",
+            remedy="Run it on a remaining manager. If there is none, restore a backup: `pyswarm restore FILE`.",
         )
     return node
 

@@ -55,7 +55,7 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
     """
     if path_exists(paths.node_file):
         raise FailedPrecondition(
-            "this machine is already part of a cluster", remedy="Leave its cluster first: `pyswarm leave`."
+            "this machine is already part of a cluster", remedy="Leave the cluster first: `pyswarm leave`."
         )
     store, version = _read(Path(options["file"]), parse_key(str(options["key"])))
     index = version + REVISION_BUMP

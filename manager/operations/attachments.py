@@ -74,7 +74,7 @@ def disconnect_standalone(snapshot: Snapshot, network: Network, container_id: st
     if attachment is None or node_id not in (None, attachment.node_id):
         raise FailedPrecondition(
             f"container {container_id} is not connected to network {network_name}",
-            remedy=f"`pyswarm network inspect {network_name}` lists those that are.",
+            remedy=f"`pyswarm network inspect {network_name}` lists the connected containers.",
         )
     delete = Delete("attachment", attachment.id, attachment.version)
     return Plan((delete,), why=f"{attachment.name} was disconnected from network {network_name}")
@@ -103,15 +103,14 @@ def disconnect(snapshot: Snapshot, network: Network, task: Task) -> Plan:
         return Plan((delete,), why=f"{name} was disconnected from network {network_name}")
     if network.id in _service_networks(snapshot, task):
         raise FailedPrecondition(
-            f"container {name} is on network {network_name} because its service is",
+            f"container {name} is on network {network_name} because its service is attached to it",
             remedy=(
-                f"Take the service off it: `pyswarm service update --network-rm {network_name} "
-                f"{name.partition('.')[0]}`."
+                f"Detach the service: `pyswarm service update --network-rm {network_name} {name.partition('.')[0]}`."
             ),
         )
     raise FailedPrecondition(
         f"container {name} is not connected to network {network_name}",
-        remedy=f"`pyswarm network inspect {network_name}` lists those that are.",
+        remedy=f"`pyswarm network inspect {network_name}` lists the connected containers.",
     )
 
 
@@ -134,7 +133,7 @@ def _check_connectable(snapshot: Snapshot, network: Network, task: Task, name: s
         )
     if node is None or not task.is_wanted or not TaskState.STARTING <= task.state <= TaskState.RUNNING:
         raise FailedPrecondition(
-            f"container {name} does not run, or is about to stop", remedy="Connect its replacement instead."
+            f"container {name} is not running, or is about to stop", remedy="Connect its replacement instead."
         )
     if network.id in service_networks or snapshot.find(Attachment, attachment_id(task.id, network.id)) is not None:
         raise AlreadyExists(
@@ -156,7 +155,7 @@ def _check_node_support(node: Node, network: Network) -> None:
         host = node.description.hostname or node.id
         raise FailedPrecondition(
             f"node {host} cannot carry network {network.spec.name}: {why_not}",
-            remedy="Give the node what it lacks, or connect a container of another node.",
+            remedy="Install what the node lacks, or connect a container on another node.",
         )
 
 
@@ -171,6 +170,6 @@ def _requested_address(snapshot: Snapshot, network: Network, text: str) -> str:
     if int(address) in hosts_of(network).reserved or snapshot.holder_of(str(address)):
         raise AlreadyExists(
             f"address {address} is already in use on network {network_name}",
-            remedy="Give another, or none to get a free one.",
+            remedy="Give another address, or omit it to get a free one.",
         )
     return str(address)

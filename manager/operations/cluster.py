@@ -41,7 +41,7 @@ def updated_cluster(
     if rotate_unlock_key and not (spec.autolock and cluster.unlock_key):
         raise FailedPrecondition(
             "cannot rotate the unlock key because autolock is not turned on",
-            remedy="Turn it on with `pyswarm update --autolock`, which makes a key.",
+            remedy="Turn it on with `pyswarm update --autolock`, which generates a key.",
         )
     key = cluster.unlock_key
     if not spec.autolock:
@@ -66,7 +66,7 @@ def _with_immutable_fields(stored: ClusterSpec, spec: ClusterSpec) -> ClusterSpe
         if requested and requested != present:
             raise InvalidArgument(
                 f"the {what} cannot change after `pyswarm init`",
-                remedy="Leave that out. A network can have any subnet: `pyswarm network create --subnet …`.",
+                remedy="Remove that setting. A network can have any subnet: `pyswarm network create --subnet …`.",
             )
     return replace(
         spec,

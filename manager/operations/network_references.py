@@ -98,7 +98,7 @@ def _resolved(snapshot: Snapshot, service: str, requested: NetworkReference, *, 
         )
     if network.spec.config_only:
         raise InvalidArgument(
-            f"service {service}: network {name} only holds a configuration, and takes no containers",
+            f"service {service}: network {name} is config-only, so containers cannot attach to it",
             remedy=f"Create a network from it: `pyswarm network create --config-from {name} NAME`.",
         )
     return replace(requested, network_id=network.id, network_name=network.spec.name)

@@ -56,10 +56,10 @@ def current_use(snapshot: Snapshot, network: Network) -> NetworkUse | None:
     name, staying = network.spec.name, list(_staying(snapshot, network, Need.NOW))
     holders = [dependent.holder for dependent, _ in staying]
     if derived := [each.spec.name for each in holders if isinstance(each, Network)]:
-        return NetworkUse(listed("network", derived), f"Remove that first: `pyswarm network rm {derived[0]}`.")
+        return NetworkUse(listed("network", derived), f"Remove that network first: `pyswarm network rm {derived[0]}`.")
     if services := sorted({each.spec.name for each in holders if isinstance(each, Service)}):
         flag = "--force" if network.id == PROXY_NETWORK_ID else f"--network-rm {name}"
-        remedy = f"Take it out first: `pyswarm service update {flag} {services[0]}`."
+        remedy = f"Remove it from the service first: `pyswarm service update {flag} {services[0]}`."
         return NetworkUse(listed("service", services), remedy)
     if connected := [container_name(snapshot, task) for _, tasks in staying for task in tasks]:
         remedy = f"Disconnect it first: `pyswarm network disconnect {name} {connected[0]}`."

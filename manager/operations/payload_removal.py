@@ -37,10 +37,10 @@ def _in_use(payload: Payload, holders: Sequence[Object]) -> FailedPrecondition:
     kind, name = kind_of_payload(payload.spec), payload.spec.name
     services = {each.spec.name: each.spec.task_template for each in holders if isinstance(each, Service)}
     if users := sorted(user for user, template in services.items() if payload.id in payload_ids_of(template)):
-        remedy = f"Take it out first: `pyswarm service update --{kind}-rm {name} {users[0]}`."
+        remedy = f"Remove it from the service first: `pyswarm service update --{kind}-rm {name} {users[0]}`."
         if payload.id in payload_ids_of(TaskSpec(companions=services[users[0]].companions)):
             remedy = (
-                f"A sidecar or init container of {users[0]} uses it: take it out of the stack file, and deploy again."
+                f"A sidecar or init container of {users[0]} uses it: remove it from the stack file, and deploy again."
             )
         return FailedPrecondition(
             f"{kind} {name} is in use by the following services: {', '.join(users)}",
@@ -50,7 +50,7 @@ def _in_use(payload: Payload, holders: Sequence[Object]) -> FailedPrecondition:
     if services:
         return FailedPrecondition(
             f"secret {name} is in use by service {min(services)} as the certificate of a route",
-            remedy=f"Replace it with `pyswarm secret rotate`, or take it out of the routes of {min(services)}.",
+            remedy=f"Replace it with `pyswarm secret rotate`, or remove it from the routes of {min(services)}.",
             reason=Reason.IN_USE_BY_SERVICES,
         )
     if isinstance(holder := holders[0], BackupTarget):

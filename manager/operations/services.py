@@ -109,7 +109,7 @@ def update_service(
     if rollback:
         if service.previous_spec is None:
             raise FailedPrecondition(
-                f"service {service.spec.name} has no previous spec to go back to",
+                f"service {service.spec.name} has no previous spec to roll back to",
                 remedy="Only the last update of a service can be rolled back, once.",
             )
         spec = with_count_kept(snapshot, service, service.previous_spec)
@@ -149,7 +149,7 @@ def _check_format(snapshot: Snapshot, spec: ServiceSpec) -> None:
     if features == (SPEC_TEMPLATES,):
         raise NotUpgradedYet(
             f"service {spec.name}: Go templates are not available until all managers are upgraded",
-            remedy="Use plain placeholders such as {{.Task.Slot}}, or upgrade the managers that are left.",
+            remedy="Use plain placeholders such as {{.Task.Slot}}, or upgrade the remaining managers.",
         )
     if features:
         raise NotUpgradedYet(
@@ -217,7 +217,7 @@ RESUMES = {paused: under_way for under_way, paused in PAUSES.items()}
 def check_immutable_fields(service: Service, spec: ServiceSpec) -> None:
     """Raise InvalidArgument if `spec` changes the service's name or mode."""
     if spec.name != service.spec.name:
-        raise InvalidArgument("a service cannot be renamed", remedy="Create a new one and remove the old.")
+        raise InvalidArgument("a service cannot be renamed", remedy="Create a new service and remove the old one.")
     if spec.mode.name != service.spec.mode.name:
         raise InvalidArgument(
             f"service {spec.name} is {service.spec.mode.name} and cannot become {spec.mode.name}",

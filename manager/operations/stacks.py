@@ -125,7 +125,7 @@ def rollback_stack(snapshot: Snapshot, name: str, *, new_id: NewId) -> StackDeci
         raise NotFound(f"no such stack: {name}", remedy="`pyswarm stack ls` lists them.")
     if stack.deploys < 2:
         raise FailedPrecondition(
-            f"stack {name} was deployed once: there is nothing to go back to",
+            f"stack {name} was deployed only once: there is no earlier version to roll back to",
             remedy="To change the stack, correct its file and deploy it again.",
         )
     kept = {spec.name.casefold() for spec in stack.previous}

@@ -88,7 +88,7 @@ def invite_user(snapshot: Snapshot, user: User, grant: Grant, *, now: float) -> 
     if user.spec.has_expired(now):
         raise FailedPrecondition(
             f"user {user.spec.name} has expired",
-            remedy=f"Extend it first: `pyswarm user update {user.spec.name} --expires 90d`.",
+            remedy=f"Extend the user's expiry first: `pyswarm user update {user.spec.name} --expires 90d`.",
         )
     return Plan((Update(_granted(snapshot, user, grant)),), why="a user may have another key")
 
@@ -153,5 +153,5 @@ def _check_expiry_is_ahead(spec: UserSpec, now: float) -> None:
     if spec.has_expired(now):
         raise InvalidArgument(
             f"user {spec.name}: the expiry is in the past",
-            remedy=f"Give a later one. To lock the user out now, run `pyswarm user revoke {spec.name}`.",
+            remedy=f"Give a later expiry. To lock the user out now, run `pyswarm user revoke {spec.name}`.",
         )

@@ -105,7 +105,7 @@ def memory_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, m
     if replicas <= load.replicas:
         return Need(replicas, arithmetic)
     if not may_step:
-        return Need(load.replicas, f"{arithmetic}, waiting for the effect of the last step")
+        return Need(load.replicas, f"{arithmetic}, waiting to see whether the last scaling lowers it")
     each, before = total // len(load.tasks), history.memory_bytes_per_replica
     futile = history.futile_memory_steps + 1 if before and each > before * (1 - _MEMORY_DROP_MIN) else 0
     if futile >= FUTILE_MEMORY_STEPS_MAX:

@@ -163,7 +163,7 @@ class ConfChanger:
         except TimeoutError as error:
             raise FailedPrecondition(
                 f"the leader cannot reach node {member.node_id} at {member.raft_addr}",
-                remedy="Start the manager there first, and let the other managers reach its raft port.",
+                remedy="Start the manager there first, and make sure that the other managers can reach its raft port.",
             ) from error
 
     async def _wait_for_catch_up(self, member: Member) -> None:
@@ -186,9 +186,9 @@ class ConfChanger:
                     await self._wait_for_contact(member)
             except TimeoutError as error:
                 raise FailedPrecondition(
-                    f"node {member.node_id} holds the managers' state up to entry {match} of {goal} after "
-                    f"{loop.time() - began:.0f} s, and is not added",
-                    remedy="See the log of the manager there; it is tried again as long as that one runs.",
+                    f"node {member.node_id} was not added as a manager: after {loop.time() - began:.0f} s it has "
+                    f"replicated only {match} of {goal} log entries",
+                    remedy="See the manager's log on that node. It keeps retrying while it runs.",
                 ) from error
 
     async def _wait_for_contact(self, member: Member) -> None:
@@ -247,7 +247,7 @@ class ConfChanger:
         except TimeoutError as error:
             if is_submitted:
                 raise OutcomeUnknown(f"the membership change was not committed within {CHANGE_SECONDS:g} s") from error
-            raise Unavailable("this manager leads but is not ready yet") from error
+            raise Unavailable("this manager is the leader but is not ready yet") from error
         finally:
             # The core may still call back after the caller has stopped waiting.
             outcome.cancel()

@@ -289,7 +289,7 @@ class RaftEngine:
         if self._participation.fault is not None:
             return
         self._participation.fail(error)
-        log.error("consensus has failed on this manager; it stops", reason=str(error))
+        log.error("consensus has failed on this manager; shutting down", reason=str(error))
         self._transport.close()
         self._fail_pending(OutcomeUnknown(f"consensus has failed on this manager: {error}"))
         if self._stopped is not None and not self._stopped.done():
@@ -369,7 +369,7 @@ class RaftEngine:
         if self._participation.is_down:
             return
         self._participation.remove(by.node_id)
-        log.error("this manager takes no part in consensus any more", reason=str(self._participation.removal))
+        log.error("this manager no longer takes part in Raft consensus", reason=str(self._participation.removal))
         self._transport.close()
         self._step.end()
         self._fail_pending(self._participation.down_error())

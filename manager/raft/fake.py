@@ -85,7 +85,8 @@ class SingleNodeConsensus:
         others = [m for m in self.members() if m != self._self]
         if not others:
             raise FailedPrecondition(
-                "there is no other manager to lead", remedy="Add a manager first: `pyswarm node promote NODE`."
+                "there is no other manager to hand leadership to",
+                remedy="Add a manager first: `pyswarm node promote NODE`.",
             )
         self.lose_leadership(others[0])
 

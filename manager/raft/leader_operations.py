@@ -86,7 +86,9 @@ class LeaderOperations:
                 self.wake()
                 return await read.outcome
         except TimeoutError as error:
-            raise Unavailable(f"no majority confirmed within {timeout_seconds:g} s that this manager leads") from error
+            raise Unavailable(
+                f"no majority confirmed within {timeout_seconds:g} s that this manager is still the leader"
+            ) from error
         finally:
             reads.drop(read)
 
@@ -115,7 +117,8 @@ class LeaderOperations:
         self.require_leader()
         if len(self._group_view.members()) < 2:
             raise FailedPrecondition(
-                "there is no other manager to lead", remedy="Add a manager first: `pyswarm node promote NODE`."
+                "there is no other manager to hand leadership to",
+                remedy="Add a manager first: `pyswarm node promote NODE`.",
             )
         _, high = self._settings.election_seconds
         self._step.is_transferring_leadership = True

@@ -115,7 +115,12 @@ class Proposals:
         if any(proposal.deadline <= now for proposal in self.waiting):
             for proposal in self.waiting:
                 if proposal.deadline <= now:
-                    _fail(proposal, lambda: Unavailable("the write waited until its deadline and was not proposed"))
+                    _fail(
+                        proposal,
+                        lambda: Unavailable(
+                            "timed out waiting for the managers to take the write; nothing was changed"
+                        ),
+                    )
             self.waiting = deque(proposal for proposal in self.waiting if not proposal.outcome.done())
 
     def _forget(self, batch: list[Proposal]) -> None:

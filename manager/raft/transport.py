@@ -171,7 +171,7 @@ class TlsTransport:
         host, port = self._listen
         return Unavailable(
             f"the raft port {host}:{port} cannot be used: {error.strerror or error}",
-            remedy="Stop what uses it, or let this node listen on another address.",
+            remedy="Stop the program that uses it, or let this node listen on another address.",
         )
 
     async def run(self) -> None:

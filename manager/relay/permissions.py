@@ -80,5 +80,5 @@ def check_permitted(rights: Rights, snapshot: Snapshot, task: Task, request: pb.
     if (cause := next(ServiceRules(rights, snapshot).of_touching(service), None)) is not None:
         raise PermissionDenied(
             f"{action} in service {service.spec.name} needs an admin: {cause.message}",
-            remedy="Whoever enters a task gains its access. Ask an admin to do it; you can still read its logs.",
+            remedy="Anyone who enters a task gains its privileges. Ask an admin to do it; you can still read its logs.",
         )

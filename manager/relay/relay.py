@@ -163,7 +163,7 @@ class Relay:
 
         async def invite(stream_id: str) -> pb.RelayedTask:
             if forward.requests.full():
-                raise forward.control.broken("its agent takes no more connections")
+                raise forward.control.broken("its agent accepts no more connections")
             forward.requests.put_nowait(pb.RelayInput(connection_id=stream_id).SerializeToString())
             return forward.control.task
 

@@ -113,7 +113,7 @@ class RelayServicer:
             if refusal.error.reason != Reason.UNKNOWN_METHOD:
                 raise
             raise FailedPrecondition(
-                "the leader runs an older version of pyswarm, which cannot reach into tasks on other nodes",
+                "the leader runs an older version of pyswarm, which cannot reach tasks on other nodes",
                 remedy="Upgrade all managers. Until then, run the command on the task's node.",
             ) from refusal.error
         except NoLeader as error:

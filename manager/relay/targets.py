@@ -38,7 +38,9 @@ def check_node_is_up(node: Node | None, node_id: str) -> Node:
         raise NotFound(f"node {node_id} is not in the cluster", remedy="`pyswarm node ls` lists the nodes.")
     if is_down(node):
         name = node_name(node)
-        raise Unavailable(f"node {name} is down", remedy=f"`pyswarm why {name}` shows since when. Start it again.")
+        raise Unavailable(
+            f"node {name} is down", remedy=f"`pyswarm why {name}` shows when it went down. Start the node again."
+        )
     return node
 
 
@@ -96,7 +98,7 @@ def _check_running(snapshot: Snapshot, task: Task) -> None:
     if task.state.is_terminal:
         raise FailedPrecondition(
             f"task {name}.{task.id} has ended ({state})",
-            remedy=f"`pyswarm why {task.id}` shows how. Name the service to get a running task.",
+            remedy=f"`pyswarm why {task.id}` shows how it ended. Specify the service to get a running task.",
         )
     if task.node_id:
         try:

@@ -189,7 +189,9 @@ def _check_certificate(route: Route, service: Service, secret: Secret | None) ->
             remedy=f"Create it first: `cat key.pem chain.pem | pyswarm secret create {route.certificate} -`.",
         )
     if is_managed(secret.spec):
-        raise InvalidArgument(f"{subject} is managed by pyswarm", remedy="Name a secret of your own, or none.")
+        raise InvalidArgument(
+            f"{subject} is managed by pyswarm", remedy="Use a secret of your own, or omit the certificate."
+        )
     try:
         bundle = inspect_pem(secret.spec.data)
     except InvalidArgument as error:

@@ -144,7 +144,7 @@ class ManagerTooOld(FailedPrecondition):
 
 
 class NotUpgradedYet(FailedPrecondition):
-    remedy = "Upgrade the managers that are left (`pyswarm node ls` shows versions), then try again."
+    remedy = "Upgrade the remaining managers (`pyswarm node ls` shows versions), then try again."
 
 
 def check_readable(snapshot: Snapshot, max_format: int | None = None) -> None:

@@ -133,7 +133,7 @@ def check_usable(snapshot: Snapshot, volume: ManagedVolume) -> None:
         raise FailedPrecondition(f"volume {volume.name} cannot be used: {cause}", remedy=problem.remedy)
     if volume.sealed_by:
         raise FailedPrecondition(
-            f"node {volume.node_name} has yet to reopen volume {volume.name} after a failed operation",
+            f"node {volume.node_name} has not reopened volume {volume.name} yet after a failed operation",
             remedy="Try again in a few seconds.",
         )
     raise FailedPrecondition(f"volume {volume.name} has no data yet", remedy="Start a service that mounts it.")
@@ -183,7 +183,7 @@ def check_destination(
     if why_not := refusal_of_destination(snapshot, names, volumes[0].node_id, node_id, with_tasks=with_tasks):
         raise FailedPrecondition(
             f"volume {names[0]} cannot go there: {why_not}",
-            remedy="Choose another node, or change what prevents it. `pyswarm node ls` lists the nodes.",
+            remedy="Choose another node, or fix the cause. `pyswarm node ls` lists the nodes.",
         )
     assert node is not None, "an unknown node is refused"
     for name in names:

@@ -104,14 +104,15 @@ def move(snapshot: Snapshot, volume: ManagedVolume, *, to_node: str, now: float,
     for service in services_using(snapshot, names, volume.node_id):
         if service.spec.mode.is_per_node:
             raise FailedPrecondition(
-                f"volume {volume.name} cannot move: the global service {service.spec.name} has its own on each node",
+                f"volume {volume.name} cannot move: the global service {service.spec.name} has a separate volume on "
+                f"each node",
                 remedy="To copy the data, back it up and restore it with --as NEW --to NODE.",
             )
     node_id = one_node(snapshot, to_node).id if to_node else choose_destination(snapshot, names, volume.node_id)
     if not node_id:
         raise FailedPrecondition(
             f"no other node can take volume {volume.name} and run its services",
-            remedy="Name a node with --to, to see why it cannot.",
+            remedy="Specify a node with --to to see why that node cannot take it.",
         )
     if node_id == volume.node_id:
         raise FailedPrecondition(

@@ -180,7 +180,7 @@ def _default_node(snapshot: Snapshot, volume: ManagedVolume, names: list[str]) -
         return node_id
     raise FailedPrecondition(
         f"node {volume.node_name} is lost, and no other node can take volume {volume.name} and run its services",
-        remedy="Join a node, or name one with --to to see why it cannot.",
+        remedy="Join a node, or specify one with --to to see why that node cannot take it.",
     )
 
 
@@ -222,7 +222,7 @@ def _check_node(snapshot: Snapshot, volume: ManagedVolume, node_id: str) -> None
     if why_not := refusal_of_destination(snapshot, (), node_id, node_id):
         raise FailedPrecondition(
             f"volume {volume.name} cannot be restored there: {why_not}",
-            remedy="Bring the node up to date and online, or restore a backup on another node with --to.",
+            remedy="Upgrade the node and bring it online, or restore a backup on another node with --to.",
         )
 
 

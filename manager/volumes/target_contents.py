@@ -210,6 +210,7 @@ def _replaced_volume(snapshot: Snapshot, destination: RestoreDestination) -> Man
 def _node_with_pool(snapshot: Snapshot, volume: ManagedVolume) -> str:
     if (node := ClusterNodes(snapshot).choose([volume])) is None:
         raise FailedPrecondition(
-            f"no node can take cluster volume {volume.name}", remedy="Name a node with --to, to see why it cannot."
+            f"no node can take cluster volume {volume.name}",
+            remedy="Specify a node with --to to see why that node cannot take it.",
         )
     return node.id

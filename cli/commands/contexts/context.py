@@ -140,7 +140,7 @@ def named_or_in_use(settings: Settings, name: str | None) -> SelectedContext:
     if name is not None:
         return SelectedContext(name)
     if settings.context is None:
-        raise InvalidArgument("no context is in use", remedy="Name one; `pyswarm context ls` lists them.")
+        raise InvalidArgument("no context is in use", remedy="Specify a context; `pyswarm context ls` lists them.")
     return settings.context
 
 

@@ -58,7 +58,9 @@ def create(
             remedy="An admin gets an invitation from `pyswarm user create`. To redeem it through ssh, use --via.",
         )
     if user is not None and not is_over_ssh:
-        raise InvalidArgument("--user requires an ssh:// address", remedy="Leave it out: the admin has named the user.")
+        raise InvalidArgument(
+            "--user requires an ssh:// address", remedy="Leave it out: the admin has already chosen the user's name."
+        )
     if invitation is not None:
         response = _from_invitation(name, invitation, addresses, tunnel)
     elif credentials is not None:

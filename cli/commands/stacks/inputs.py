@@ -71,12 +71,16 @@ _OPTIONS: Final = (
     ),
     click.option("-R", "--recursive", is_flag=True, help="Also read the manifests in subdirectories"),
     click.option(
-        "-n", "--namespace", default="", metavar="NAME", help="Namespace of manifests that name none (default: default)"
+        "-n",
+        "--namespace",
+        default="",
+        metavar="NAME",
+        help="Namespace for manifests that do not set one (default: default)",
     ),
     click.option(
         "--network", "networks", multiple=True, metavar="NAME", help="Also attach the manifests' workloads to a network"
     ),
-    click.option("--skip", "skips", multiple=True, metavar="KIND[/NAME]", help="Leave out objects of the manifests"),
+    click.option("--skip", "skips", multiple=True, metavar="KIND[/NAME]", help="Skip objects in the manifests"),
 )
 
 

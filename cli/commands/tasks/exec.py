@@ -18,7 +18,7 @@ from pyswarm.proto.errors import InvalidArgument
     "exec",
     cls=Command,
     help=(
-        "Execute a command in a running task on any node. A service means any one of its tasks. Exits with the "
+        "Execute a command in a running task on any node. Given a service, it picks one of its tasks. Exits with the "
         "command's status, with 126 or 127 if it cannot be executed, or with 125 if the stream breaks."
     ),
     context_settings={"allow_interspersed_args": False},

@@ -23,8 +23,9 @@ _PORT_MAX: Final = 65535
     "port-forward",
     cls=Command,
     help=(
-        "Forward local TCP ports to a task on any node, until Ctrl-C. The ports need not be published. A service means "
-        "any one of its tasks, and a task that ends is followed by its replacement. :PORT takes a free local port."
+        "Forward local TCP ports to a task on any node, until Ctrl-C. The ports need not be published. Given a "
+        "service, it picks one of its tasks. If the task ends, it switches to the replacement. :PORT takes a free "
+        "local port."
     ),
 )
 @click.option("--address", default="127.0.0.1", metavar="IP", help="Local address to listen on (default 127.0.0.1)")

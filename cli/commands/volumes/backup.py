@@ -50,7 +50,7 @@ def verify(settings: Settings, node: str, detach: bool, name: str) -> None:
 
 @click.command(
     cls=Command,
-    help="Update a volume's scheduled backups, or a cluster volume's options. What is not given stays as it is.",
+    help="Update a volume's scheduled backups, or a cluster volume's options. Other settings are not changed.",
 )
 @click.option("--backup", "target", metavar="TARGET|off", help="Backup target, or off for no scheduled backups")
 @click.option(

@@ -118,7 +118,9 @@ def protect(settings: Settings, target: str, name: str, id: str) -> None:
 
 
 @click.command(
-    cls=Command, help="Let a protected backup expire again. So can the backups of other volumes that were made with it."
+    cls=Command,
+    help="Let a protected backup expire again. This also applies to the backups of other volumes that were made with "
+    "it.",
 )
 @_target_option
 @click.argument("name", metavar="VOLUME")
@@ -162,7 +164,7 @@ def restore_file(settings: Settings, target: str, force: bool, name: str, id: st
     if destination == "-":
         if sys.stdout.isatty():
             raise InvalidArgument(
-                "a file from a backup is not written to a terminal", remedy="Redirect the output, or name a file."
+                "refusing to write a file from a backup to a terminal", remedy="Redirect the output, or name a file."
             )
         download(sys.stdout.buffer)
         sys.stdout.buffer.flush()

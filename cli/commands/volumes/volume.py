@@ -118,8 +118,8 @@ def inspect(settings: Settings, cluster: bool, format_: str, names: Sequence[str
 @volume.command(
     "rm",
     help="Remove one or more volumes and their data. A volume that is in use cannot be removed. "
-    "A cluster volume's snapshots and copies are removed with it; its backups stay. Typed at a shell's prompt, "
-    "the command asks before it removes a cluster volume that has data; in a script it warns.",
+    "A cluster volume's snapshots and copies are removed with it; its backups stay. Before removing a cluster volume "
+    "that has data, it asks for confirmation at a shell prompt and warns in a script.",
 )
 @_cluster_option
 @click.option("-f", "--force", is_flag=True, help="Do not prompt, and do not fail if a volume does not exist")

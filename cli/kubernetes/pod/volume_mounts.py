@@ -90,7 +90,9 @@ def _subpath(mount: Reader, volume: Directory | Files, environment: Environment)
     text = template_text(parts) if isinstance(volume, Directory) else literal_text(parts)
     if text is None:
         mount.error(
-            key, "cannot choose a different file for each pod", "Mount the whole volume, and choose in the command."
+            key,
+            "cannot choose a different file for each pod",
+            "Mount the whole volume, and select the path in the container's command.",
         )
         return None
     return relative_path(mount, key, text)

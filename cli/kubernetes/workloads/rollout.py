@@ -15,7 +15,7 @@ BUDGET_SPEC = Fields(
     "PodDisruptionBudgetSpec",
     supported={
         "selector": "the replicated services that it applies to, each on its own",
-        "maxUnavailable": "so many tasks are moved at once, at least 1",
+        "maxUnavailable": "this many tasks are moved at once, at least 1",
         "minAvailable": "the other tasks are moved at once, at least 1",
     },
     without_effect=("unhealthyPodEvictionPolicy",),

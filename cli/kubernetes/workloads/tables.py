@@ -38,7 +38,7 @@ ROLLING_UPDATE = Fields(
     "RollingUpdateDeployment",
     {
         "maxSurge": "start-first, so many at once",
-        "maxUnavailable": "stop-first, so many at once, without a surge or with a writable claim or a host port",
+        "maxUnavailable": "stop-first, this many at once, without a surge or with a writable claim or a host port",
     },
 )
 STATEFUL_SET_SPEC = Fields(

@@ -155,7 +155,7 @@ def failover_notice(info: ClusterVolumeInfo, *, is_node_lost: bool = True) -> st
         loss = f"Writes from up to {_duration(status.standby_loss_seconds)} before {node} failed will be lost."
     else:
         loss = "All writes since the standby's last snapshot will be lost. The age of that snapshot is unknown."
-    lines = [f"This continues {', '.join(status.set or [name])} from the standby on {standby}.", loss]
+    lines = [f"This fails over {', '.join(status.set or [name])} to the standby on {standby}.", loss]
     if status.newer_than_standby:
         lines.insert(0, f"There is newer data than the standby's: {status.newer_than_standby}.")
     if is_node_lost:  # otherwise only its pool has failed, and the managers stop the task

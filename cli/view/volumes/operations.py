@@ -29,7 +29,7 @@ _NOUNS: Final = {OperationKind.VERIFY: "verification", OperationKind.CREATE: "cr
 _PHASES: Final = {
     OperationPhase.FETCHING: "fetching the data into a new copy on {destination}",
     OperationPhase.STOPPING: "stopping the tasks",
-    OperationPhase.SEALING: "sealing the data on {source}",
+    OperationPhase.SEALING: "taking the data on {source} out of use",
     OperationPhase.COPYING: "copying from {source} to {destination}",
     OperationPhase.ACTIVATING: "activating the new copy on {destination}",
     OperationPhase.REVERTING: "reverting; the data stays where it was",

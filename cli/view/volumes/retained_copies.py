@@ -14,7 +14,7 @@ OLD_SECONDS: Final = 7 * 86_400
 RETAINED_COPIES: Final = "Retained Copies"
 """The type in `system df --nodes`."""
 
-KEEP_REMEDY: Final = "The volume's own data is not usable now, so a copy may be the newest that is left."
+KEEP_REMEDY: Final = "The volume's own data is not usable now, so a copy may be the newest data that is left."
 
 
 class CopiesNotice(NamedTuple):

@@ -52,7 +52,7 @@ leader that started thousands at once would finish none before the agents time o
 class SessionOver(FailedPrecondition):
     """The session was replaced, or this manager has not led since before it was opened."""
 
-    remedy = "The agent opens a new session by itself."
+    remedy = "The agent opens a new session automatically."
 
 
 class SessionEnd:

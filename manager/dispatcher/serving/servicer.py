@@ -34,7 +34,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
     def _dispatcher(self) -> Dispatcher:
         dispatcher = self._current()
         if dispatcher is None:
-            raise Unavailable("this manager is not currently the leader", remedy="The agent tries again by itself.")
+            raise Unavailable("this manager is not currently the leader", remedy="The agent retries automatically.")
         return dispatcher
 
     async def Session(

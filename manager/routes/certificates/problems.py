@@ -10,7 +10,7 @@ from pyswarm.manager.routes.certificates.jobs import AcmeFailed
 
 RETRY_REMEDY: Final = "The request is repeated automatically."
 DIRECTORY_REMEDY: Final = "Check the CA's status and URL: `pyswarm proxy update --acme-directory URL`."
-OWN_REMEDY: Final = "Correct that, or give the route your own certificate with `certificate: SECRET`."
+OWN_REMEDY: Final = "Fix what the CA reports, or give the route your own certificate with `certificate: SECRET`."
 ORDER_GONE: Final = AcmeFailed("refused", "the order is no longer valid", RETRY_REMEDY)
 
 _TYPE_PREFIX: Final = "urn:ietf:params:acme:error:"

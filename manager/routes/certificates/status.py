@@ -25,7 +25,7 @@ def certificate_status(snapshot: Snapshot, route: Route, *, now: float) -> Certi
         return CertificateStatus(
             source,
             error="a certificate can be ordered only for a single host name",
-            remedy="Give the route your own with `certificate: SECRET`.",
+            remedy="Give the route your own certificate with `certificate: SECRET`.",
         )
     if record is None:
         return CertificateStatus(source)

@@ -124,7 +124,7 @@ def remove(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
     lookup.check_idle(snapshot, name, volume.node_id)
     if users:
         user = f"{KIND_OF[type(users[0])].name} {users[0].id}"
-        raise FailedPrecondition(f"volume {name} is in use by {user}", remedy="Try again when that has ended.")
+        raise FailedPrecondition(f"volume {name} is in use by {user}", remedy="Try again when the operation has ended.")
     marked = marked_for_removal(volume)
     change = Update(marked) if cluster_of(marked).pending_jobs else Delete("volume", volume.id, volume.version)
     return Plan((change,), why=f"the removal of volume {name} was requested")
@@ -208,7 +208,7 @@ def _no_replica(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: Poo
     elif is_lost(snapshot.node(node_id)):
         message = f"{subject} is down"
     elif node_id not in pools.by_node:
-        return FailedPrecondition(f"{subject} has yet to report its snapshots", remedy="Try again in a few seconds.")
+        return FailedPrecondition(f"{subject} has not reported its snapshots yet", remedy="Try again in a few seconds.")
     else:
         lacking = ", ".join(each.name for each in volumes if not pools.replica_epoch(each, node_id))
         message = f"{subject} has no complete snapshot of {lacking}"

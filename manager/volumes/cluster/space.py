@@ -43,7 +43,7 @@ def check_new_limit(volume: ManagedVolume, options: Mapping[str, str], pools: Po
     """Raise FailedPrecondition if these changed options leave the volume no room for writes."""
     if problem := _limit_problem(volume, {**cluster_of(volume).options, **options}, pools):
         raise FailedPrecondition(
-            problem, remedy="Choose a larger limit, or delete data first. The measured use can be 30 s old."
+            problem, remedy="Choose a larger limit, or delete data first. The measured usage can be up to 30 s old."
         )
 
 

@@ -109,5 +109,5 @@ async def test_a_failing_manager_is_reported_once(error: Exception | None, why: 
 
     assert await answer(a_query(), a_manager("m1", [1]), LogSource("raft-m2", "m2", fail)) == (
         ["c1"],
-        [f"cannot read the audit log of manager m2, so its refusals are missing: {why}"],
+        [f"cannot read the audit log of manager m2, so the requests that it refused are missing: {why}"],
     )

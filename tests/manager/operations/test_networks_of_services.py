@@ -204,7 +204,7 @@ def test_a_container_that_was_connected_by_hand_keeps_the_network_until_it_is_di
         remove(world, "b")
     (task,) = world.running("web")
     world.apply(disconnect(world.snapshot, world.network("b"), task).changes)
-    for name, message in (("b", "is not connected"), ("a", "because its service is")):
+    for name, message in (("b", "is not connected"), ("a", "because its service is attached to it")):
         with pytest.raises(FailedPrecondition, match=message):
             disconnect(world.snapshot, world.network(name), task)
     remove(world, "b")
