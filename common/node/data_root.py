@@ -97,7 +97,7 @@ def _source_error(paths: NodePaths, target: Path) -> str:
             f"pyswarm-runtime --end-containers 60; systemctl stop pyswarmd; {unlink}mv -T {source} {target}"
         )
     if path_exists(paths.data_root_mark) and paths.runtime.is_symlink() and not _is_data_root(source) and not has_moved:
-        return f"the current data root {source} is missing. Mount its disk, or start again without its data: rm {paths.runtime}"
+        return f"the current data root {source} is missing. Mount its disk, or to start empty: rm {paths.runtime}"
     return ""
 
 

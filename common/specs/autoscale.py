@@ -197,7 +197,7 @@ def _target_problems(autoscale: Autoscale, resources: ResourceRequirements) -> I
             yield Problem(f"autoscale {key} is {percent:g}%", f"Give a percentage up to {_PERCENT_MAX}%: 70%.")
         elif percent and not target:
             yield Problem(
-                f"autoscale {key} is {percent:g}% of nothing: the service has neither a {key} reservation nor a limit",
+                f"autoscale {key} is {percent:g}%, but the service has neither a {key} reservation nor a limit",
                 f"Set one (deploy.resources, or --reserve-{key}), or give an absolute target such as {example}.",
             )
         elif target and target < least:

@@ -48,7 +48,7 @@ def bootstrap(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: 
     """
     if path_exists(paths.node_file):
         raise FailedPrecondition(
-            "this machine is already part of a cluster", remedy="Leave its cluster first: `pyswarm leave`."
+            "this machine is already part of a cluster", remedy="Leave the cluster first: `pyswarm leave`."
         )
     spec = _cluster_spec(options)
     availability = _availability(options)

@@ -62,23 +62,25 @@ def audit_action_of(request: pb.RelayRequest) -> str:
 
 def check_permitted(rights: Rights, snapshot: Snapshot, task: Task, request: pb.RelayRequest) -> None:
     """Raise PermissionDenied unless the caller may make this request of a visible task. `snapshot` is the whole one."""
-    action = rule_of_request(request).audit_action
-    if rights.is_admin or not action:
+    if not rule_of_request(request).audit_action or rights.is_admin:
         return
     if rights.role < UserRole.OPERATOR:
-        raise PermissionDenied(f"{action} needs the role operator", remedy="Ask an operator or an admin to do it.")
+        raise PermissionDenied(
+            "entering a task needs the role operator", remedy="Ask an operator or an admin to do it."
+        )
     if request.exec.privileged:
         raise PermissionDenied("a privileged exec needs an admin", remedy="Leave out --privileged, or ask an admin.")
     service = snapshot.service(task.service_id)
     if service is None:
         raise PermissionDenied(
-            f"the service of task {task.id} was removed, so {action} needs an admin", remedy="Ask an admin to do it."
+            f"the service of task {task.id} was removed, so entering the task needs an admin",
+            remedy="Ask an admin to do it.",
         )
     # As in access/checks.py: a cluster without operators does not pay for these rules' memory.
     from pyswarm.manager.access.services import ServiceRules
 
     if (cause := next(ServiceRules(rights, snapshot).of_touching(service), None)) is not None:
         raise PermissionDenied(
-            f"{action} in service {service.spec.name} needs an admin: {cause.message}",
+            f"entering a task of service {service.spec.name} needs an admin: {cause.message}",
             remedy="Anyone who enters a task gains its privileges. Ask an admin to do it; you can still read its logs.",
         )

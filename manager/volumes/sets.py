@@ -204,7 +204,7 @@ class _Destinations:
                 return f"service {name} is global, so its task cannot follow the volume to {subject}"
             volumes = local_volumes(service.spec.task_template, name, slot.slot)
             if any(".Node." in volume for volume in volumes):
-                return f"service {name} has the node's name or ID in a volume's name, so its task would not find it on {subject}"
+                return f"service {name} has a .Node placeholder in a volume's name, which would not match on {subject}"
             revision = snapshot.revision(revision_id(service.id, service.spec_version))
             if revision is not None and (why_not := refusal(info, revision, is_tied=True)):
                 return f"{subject} cannot run service {name}: {why_not}"

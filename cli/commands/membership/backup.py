@@ -189,7 +189,7 @@ async def _download(url: str, path: Path, *, key: str, credentials: bytes, snaps
     check_target_url(url)
     repository = ClusterRepository(url, key=key, credentials=parse_credentials(credentials))
     downloaded, source = await repository.download(path, snapshot_id)
-    age = ago(downloaded.created_at, SYSTEM_CLOCK.now())
+    age = ago(downloaded.created_at, SYSTEM_CLOCK.now()).lower()
     echo_stderr(f"downloaded backup {downloaded.short_id} of cluster {source.cluster_id}, made {age}")
     return source.target_name
 

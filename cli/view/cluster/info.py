@@ -1,5 +1,6 @@
 """JSON and text output of `pyswarm info`."""
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -148,7 +149,7 @@ def info_text(info: Mapping[str, Any]) -> str:
         ("Data Root", str(info.get("DockerRootDir", ""))),
         ("Registry Mirrors", info.get("RegistryConfig", {}).get("Mirrors", ())),
         ("Default Address Pools", [f"Base: {pool['Base']}, Size: {pool['Size']}" for pool in pools]),
-        ("Error", " ".join(str(info.get("Error", "")).splitlines())),
+        ("Error", re.sub(r"(?<![.:?])\n", ". ", info.get("Error", "").strip()).replace("\n", " ")),
         ("Settings", [f"{name} = {as_toml(value)}" for name, value in info.get("Settings", {}).items()]),
         ("Warnings", info.get("Warnings", ())),
     ]

@@ -72,7 +72,8 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
         from pyswarm.manager.volumes.cluster.space import check_new_limit
 
         def decide(snapshot: Snapshot) -> Plan:
-            volume = one_cluster_volume(snapshot, request.name)
+            hint = " The options of a `local` volume cannot be changed, only its backups: --backup, --backup-schedule."
+            volume = one_cluster_volume(snapshot, request.name, hint=hint)
             plan = update(snapshot, volume, request.options, version=request.version, now=self._clock.now())
             check_new_limit(volume, request.options, self._pools)
             return plan

@@ -45,10 +45,10 @@ _LABEL: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:-]{0,63}")
 _POLICY_OPTIONS: Final = {"target": "backup", "schedule": "backup-schedule", "keep": "backup-keep"}
 
 
-def one_cluster_volume(snapshot: Snapshot, name: str) -> ManagedVolume:
+def one_cluster_volume(snapshot: Snapshot, name: str, *, hint: str = "") -> ManagedVolume:
     check_volume_name(name)
     if (volume := find_cluster_volume(snapshot, name)) is None:
-        raise NotFound(f"no such cluster volume: {name}", remedy="`pyswarm volume ls --cluster` lists them.")
+        raise NotFound(f"no such cluster volume: {name}", remedy=f"`pyswarm volume ls --cluster` lists them.{hint}")
     return volume
 
 

@@ -44,6 +44,9 @@ def test_a_cluster_volume_is_managed_through_a_context(pyswarm: Any):
         pyswarm.ok("volume", "update", "-o", "standby=", "--availability=pause", "data", **admin)
         (volume,) = json.loads(pyswarm.ok("inspect", "data", **admin))
         assert volume["Options"] == {"limit-bytes": "1G", "availability": "pause"}
+        assert "`local` volume cannot be changed" in pyswarm.fails(
+            "volume", "update", "-o", "standby=1m", "x1", **admin
+        )
         assert "has no standby" in pyswarm.fails("volume", "failover", "-y", "data", **admin)
         assert "no such cluster volume" in pyswarm.fails("volume", "failover", "-y", "", **admin)
         assert pyswarm.ok("volume", "ls", "-q", **viewer) == "data\n"

@@ -51,7 +51,7 @@ def test_a_setting_replaces_only_itself_and_zero_removes_a_target() -> None:
         ("min=0,max=4,cpu=0.5", "min is 0"),
         ("min=5,max=4,cpu=0.5", "max 4 is less than min 5"),
         ("max=1000001,cpu=0.5", "too large"),
-        ("max=4,memory=80%", "80% of nothing: the service has neither a memory reservation nor a limit"),
+        ("max=4,memory=80%", "80%, but the service has neither a memory reservation nor a limit"),
         ("max=4,memory=80", "memory target is too small"),
         ("max=4,cpu=70", "7000% of the limit"),
         ("max=4,cpu=95%", "95% of the limit, so usage can never exceed it"),
@@ -86,7 +86,7 @@ def test_only_replicated_services_are_autoscaled() -> None:
         ("autoscale: {max: 4, cpu: many}", r"s.yaml:4:\d+: services.web.deploy.autoscale.cpu: .* not a number of CPUs"),
         ("autoscale: {max: 4, cpus: 1}", "unknown key services.web.deploy.autoscale.cpus"),
         ("autoscale: true", "autoscale must be a mapping"),
-        ("autoscale: {max: 4, cpu: 70%}", "s.yaml:.*70% of nothing"),
+        ("autoscale: {max: 4, cpu: 70%}", "s.yaml:.*70%, but the service has neither"),
     ],
 )
 def test_errors_in_a_stack_file_have_a_position(deploy: str, cause: str) -> None:

@@ -171,7 +171,7 @@ async def test_the_ports_that_a_cluster_chose_for_itself_need_an_admin() -> None
     await api.writer.write((Create(manager), Update(cluster)))
     api.act_as(OPERATOR)
     for edit in (port(4000), port(4001), port(7789, "udp"), port(7790, "udp")):
-        with pytest.raises(PermissionDenied, match="the node's own connections"):
+        with pytest.raises(PermissionDenied, match="connections to the node itself"):
             await api.create(edit(in_stack("shop_web")))
     await api.create(port(7789)(in_stack("shop_web")))
 

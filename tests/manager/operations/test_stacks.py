@@ -95,7 +95,7 @@ def test_there_is_nothing_to_go_back_to_after_the_first_deploy():
     with pytest.raises(NotFound):
         roll_back(world)
     deploy(world, of_shop("web"))
-    with pytest.raises(FailedPrecondition, match="deployed once"):
+    with pytest.raises(FailedPrecondition, match="deployed only once"):
         roll_back(world)
 
 

@@ -74,7 +74,7 @@ async def test_a_member_that_was_not_added_is_no_longer_dialled(
 ) -> None:
     monkeypatch.setattr("pyswarm.manager.raft.conf_changes.LINK_SECONDS", 0.05)
     a, roster = changing(monkeypatch, tmp_path, ALL_RULES)
-    with pytest.raises(FailedPrecondition, match="is not added"):
+    with pytest.raises(FailedPrecondition, match="was not added"):
         await roster.add(member_named("f"))
     assert a.dropped[-1] == "f"
     assert a.guard.match("f") is None
