@@ -11,7 +11,10 @@ from pyswarm.proto.errors import FailedPrecondition
 
 
 def write_private_files(directory: Path, files: Mapping[str, str]) -> None:
-    """Write each text by its name into a directory, which is created with mode 0700. Raises FailedPrecondition."""
+    """Write each text to the file of its name in a directory, which is created with mode 0700.
+
+    Raises FailedPrecondition.
+    """
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         for name, text in files.items():

@@ -41,7 +41,7 @@ class Origin(Actor, frozen=True, omit_defaults=True, gc=False, kw_only=True):
 
 
 class Operation(Struct, frozen=True, omit_defaults=True, gc=False):
-    """What was done to which object. `fields` are the names of those that changed.
+    """What was done to which object. `fields` names the fields that changed.
 
     `also` lists the other objects of the same write, except for the last `omitted` ones.
     """

@@ -28,7 +28,7 @@ def signed(
     now: float,
     method: str = "POST",
 ) -> dict[str, str]:
-    """Return all headers to send, the given ones among them."""
+    """Return all headers to send, including the given ones."""
     parts = urlsplit(url)
     timestamp = datetime.fromtimestamp(now, UTC).strftime("%Y%m%dT%H%M%SZ")
     canonical_headers = {name.lower(): " ".join(value.split()) for name, value in headers.items()}

@@ -43,7 +43,7 @@ class JumpDetector:
         self._offset = wall_offset(clock)
 
     def has_jumped(self) -> bool:
-        """Return whether that has happened since this last returned True."""
+        """Return whether the clock has jumped since this last returned True."""
         offset = wall_offset(self._clock)
         if abs(offset - self._offset) <= JUMP_SECONDS:
             return False

@@ -32,9 +32,9 @@ agents' timeouts, in every release, so they wait for a slow leader instead of ad
 
 STALL_CHECK_SECONDS: Final = 0.1
 STALL_SECONDS: Final = 0.05
-"""Both sides count towards a timeout only the time in which they were running, and check that at the first interval. A
-timer that fires late by the second means that the process stalled: it was frozen, starved of CPU or busy. Messages sent
-meanwhile may be waiting unread.
+"""Both sides count towards a timeout only the time in which they were running. The first constant is how often they
+check. A timer that fires late by the second constant means that the process stalled: it was frozen, starved of CPU or
+busy. Messages sent meanwhile may be waiting unread.
 """
 
 
@@ -61,12 +61,12 @@ def grace_seconds(period: float) -> float:
 
 
 def late_seconds(period: float) -> float:
-    """Return from how long after it was due a heartbeat suggests slow managers: later than a failover makes it."""
+    """Return how late a heartbeat must be to suggest slow managers: later than a failover can explain."""
     return heartbeat_timeout_seconds(period, 0) + 1.0
 
 
 OVERDUE_SECONDS: Final = 2.0
-"""From so long after its heartbeat was due, a node counts as silent. That is less than any timeout, so when the first
+"""A node counts as silent once its heartbeat is this late. That is less than any timeout, so when the first
 of many nodes times out, the others are counted with it.
 """
 

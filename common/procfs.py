@@ -100,8 +100,9 @@ def _unescape(path: bytes) -> str:
 
 
 def machine_identity() -> str:
-    """Return what changes when this machine reboots: the kernel's boot id, and our pid namespace, which is all that
-    a host made of namespaces loses."""
+    """Return what changes when this machine reboots: the kernel's boot id, and our pid namespace, which is the only
+    thing that changes when a lab host made of namespaces reboots.
+    """
     with open("/proc/sys/kernel/random/boot_id", "rb") as file:
         boot = file.read().decode().strip()
     return f"{boot} {os.readlink('/proc/self/ns/pid')}"

@@ -1,6 +1,6 @@
 """Read the state of all backups, for `doctor`, the metrics, the dashboard and `volume ls --nodes`.
 
-These have other things to show, so managers that are too old for backups count as having none.
+Those commands show other things too, so managers that are too old for backups are treated as having no backups.
 """
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient

@@ -1,4 +1,4 @@
-"""Clients for managing backup targets, whose keys they never get, and for what the targets hold."""
+"""Clients for backup targets and their contents. The managers never return a target's key."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -55,7 +55,7 @@ def builder_of(channel: Any) -> "build_pb2_grpc.BuilderAsyncStub":
 async def build_image(
     settings: Settings, request: pb.BuildRequest, offered: Offered, hear: Callable[[pb.BuildOutput], None]
 ) -> pb.BuildResult:
-    """Pass every output except questions to `hear`. There is no deadline: the call lasts as long as the build steps."""
+    """Pass every output except queries to `hear`. There is no deadline: the call lasts as long as the build steps."""
     async with runtime_channel(settings, starts=True) as channel, AsyncExitStack() as exit_stack:
         responder = _Responder(settings, offered, exit_stack)
         exit_stack.callback(responder.end)
@@ -109,7 +109,7 @@ class _Responder:
         self._answers.put_nowait(None)
 
     def register(self, question: pb.SessionQuery) -> asyncio.Queue[pb.SessionQuery]:
-        """Return the queue for follow-up questions with the same number."""
+        """Return the queue for follow-up queries with the same number."""
         self._follow_ups[question.number] = asyncio.Queue(_QUEUE_SIZE)
         return self._follow_ups[question.number]
 

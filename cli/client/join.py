@@ -59,8 +59,8 @@ async def join_any(
     op = "join-with-engine" if "engine_address" in options else "join"
     while True:
         reachable = await _reachable_managers(remotes) if len(remotes) > 1 or retries else remotes
-        # If none is reachable, try one anyway: pyswarmd words the error, and checks whether this node has already
-        # joined.
+        # If none is reachable, try one anyway: pyswarmd provides the error message, and checks whether this node has
+        # already joined.
         for remote in reachable or ([] if retries else remotes[:1]):
             try:
                 response = await ask(

@@ -18,7 +18,7 @@ QUERY_TIMEOUT_SECONDS: Final = 70.0
 
 
 class StorageReports(NamedTuple):
-    """Both are by node id."""
+    """Both mappings are keyed by node id."""
 
     reports: dict[str, pb.NodeStorageReport]
     failures: dict[str, SwarmError]
@@ -27,7 +27,10 @@ class StorageReports(NamedTuple):
 async def query_nodes(
     channel: Any, node_ids: Sequence[str], *, totals: bool = False, volume_sizes: bool = False
 ) -> StorageReports:
-    """Query each node. An error that is not one node's, such as a refusal or a lost quorum, is raised instead."""
+    """Query each node.
+
+    An error that is not specific to one node, such as a refusal or a lost quorum, is raised instead.
+    """
     stub, results = service_stub(channel, pb, "NodeStorage"), StorageReports({}, {})
 
     async def query_each(pending: Iterator[str]) -> None:

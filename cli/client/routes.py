@@ -34,7 +34,7 @@ class RoutesClient:
             return await self._list()
 
     async def routes_if_supported(self) -> RouteOverview:
-        """For callers with other things to show: managers that are too old for routes count as having none."""
+        """For callers that also show other things: managers that are too old for routes are treated as having none."""
         return await none_if_unknown(self._list()) or RouteOverview()
 
     async def proxy(self) -> ProxyInfo:

@@ -82,7 +82,7 @@ class RuntimeClient:
         return aiter(self._stub.PushImage(request))
 
     async def digest_of(self, reference: str, *, timeout_seconds: float, login: Login = ANONYMOUS) -> str:
-        """Resolve a reference to its current digest in the registry. An empty login leaves it to the node's own."""
+        """Resolve a reference to its current digest in the registry. An empty login uses the node's own."""
         from pyswarm.proto.codec.messages import to_message
 
         request = pb.ResolveImageRequest(reference=reference, login=to_message(login, pb.RegistryLogin))
@@ -98,7 +98,7 @@ class RuntimeClient:
         await self._stub.CheckLogin(pb.CheckLoginRequest(registry=registry, login=login), timeout=CALL_TIMEOUT_SECONDS)
 
     async def load(self, archive: BinaryIO) -> tuple[list[StoredImage], dict[str, str]]:
-        """Return the images of an archive, and by id the tags of those that the archive names by a tag alone."""
+        """Return the loaded images, and by id the tags of those that have a tag but no repository in the archive."""
 
         async def chunks() -> AsyncIterator[pb.LoadImageChunk]:
             while data := archive.read(CHUNK_BYTES):
@@ -115,7 +115,7 @@ class RuntimeClient:
         return await self._stub.GetDiskUsage(pb.GetDiskUsageRequest(with_leaving=True))
 
     async def remove(self, reference: str, *, force: bool) -> tuple[list[str], list[str]]:
-        """Remove a name, and the image with its last one; return (names untagged, digests deleted)."""
+        """Remove a name, and the image if it was the last name; return (names untagged, digests deleted)."""
         request = pb.RemoveImageRequest(reference=reference, force=force)
         response = await self._stub.RemoveImage(request, timeout=CALL_TIMEOUT_SECONDS)
         return list(response.untagged), list(response.deleted)

@@ -42,7 +42,7 @@ class VolumesClient:
     async def set_policy(
         self, name: str, *, node: str, target: str | None, schedule: str | None, keep: str | None, is_live: bool | None
     ) -> ManagedVolume:
-        """What is None stays as it is."""
+        """Settings that are None are not changed."""
         request = pb.SetBackupPolicyRequest(
             volume=await self._selector(name, node), target=target, schedule=schedule, keep=keep, is_live=is_live
         )

@@ -52,7 +52,7 @@ async def follow_unless_detached(
     if routed:
         from pyswarm.cli.commands.routes.deployed import echo_acme_terms, echo_routes
 
-        if not stack:  # the managers' response to a stack has the terms
+        if not stack:  # the response to a stack deploy already includes the CA's terms
             await echo_acme_terms(client, routed)
     if goals and not detach:
         with continues_in_background():

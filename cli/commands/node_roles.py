@@ -21,7 +21,7 @@ READ_SECONDS_MAX: Final = 3.0
 
 
 async def wait_for_roles(client: ControlClient, changed: Sequence[Node], *, is_leaving: bool) -> dict[str, SwarmError]:
-    """Return, by node id, the errors of the changes that need the user. Warn of those that may only be slow.
+    """Return, by node id, the errors that need action from the user. Warn of changes that may just be slow.
 
     `changed` has the nodes with their new specs. `is_leaving`: the connected manager is among the demoted.
     """

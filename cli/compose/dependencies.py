@@ -83,7 +83,7 @@ def with_awaited_running_once(services: Section, specs: Sequence[ServiceSpec], w
 
 
 def _find_cycle(specs: Iterable[ServiceSpec]) -> list[str]:
-    """Return services that wait for each other, the first of them at the end again; nothing if there are none."""
+    """Return a dependency cycle, with its first service repeated at the end; empty if there is none."""
     try:
         TopologicalSorter({s.name: [each.service for each in s.depends_on] for s in specs}).prepare()
     except CycleError as error:
@@ -131,7 +131,7 @@ def _entries(service: Section) -> Iterator[tuple[str, Section]]:
 def _dependency(
     entry: Section, name: str, *, stack: str, services: Collection[str], warnings: Warnings
 ) -> Dependency | None:
-    # `restart: false` is what happens, and needs no warning.
+    # `restart: false` matches our behaviour, so it needs no warning.
     entry.check_keys(DEPENDENCY, warnings if entry.flag("restart") else Warnings())
     is_optional = entry.get("required") is not None and not entry.flag("required")
     if name not in services and not is_optional:

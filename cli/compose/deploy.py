@@ -117,7 +117,7 @@ def deployment_of(service: Section, warnings: Warnings) -> Deployment:
 
 
 def _mode(service: Section, deploy: Section) -> ServiceMode:
-    # What runs by a schedule is a job.
+    # A service with a schedule is a job.
     mode = deploy.choice("mode", _MODES, "replicated" if deploy.get("schedule") is None else "replicated-job")
     owner, key = _replicas_key(service, deploy)
     replicas = owner.get(key)

@@ -13,7 +13,7 @@ from msgspec import Struct
 from pyswarm.proto.errors import InvalidStackFile
 
 EXPANDED_CHARACTERS_MAX = 16 * 1024**2
-"""What the aliases of a file may add to it, and again what variables may add."""
+"""How much a file may grow by expanding aliases. The same limit applies separately to variables."""
 
 ERRORS_MAX = 30
 """The most errors reported at once. Checking stops after that many."""
@@ -33,9 +33,9 @@ class FilePosition(Struct, frozen=True, gc=False):
 
 
 class Scalar(Struct, frozen=True, gc=False):
-    """`is_plain` is False for what was quoted, and so is surely text.
+    """`is_plain` is False for a quoted value, which is always a string.
 
-    `gaps` are the offsets in the text where a variable without a value has left nothing.
+    `gaps` are the offsets in the text where an unset variable expanded to nothing.
     """
 
     text: str

@@ -29,7 +29,7 @@ _ESCAPE_VALUES = dict(zip("abfnrtv\"'\\", "\a\b\f\n\r\t\v\"'\\", strict=True))
 
 
 def parse_dot_env(file: str, text: str, environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the values that a file gives; values may hold variables of `environment`, and those before them.
+    """Return a file's variables. A value may refer to `environment` and to earlier variables in the file.
 
     Raises InvalidStackFile, which names file, line and column.
     """
@@ -88,7 +88,7 @@ def _after(pattern: re.Pattern[str], text: str, position: int) -> int:
 
 
 class _Positions:
-    """Lines and columns of rising positions."""
+    """Converts increasing offsets to lines and columns."""
 
     def __init__(self, file: str, text: str) -> None:
         self._file, self._text = file, text

@@ -1,4 +1,4 @@
-"""$VARIABLES in values, with the forms that Compose files know.
+"""Interpolate $VARIABLES in values, using the syntax of Compose files.
 
     $NAME ${NAME}      the value, or nothing with a warning
     ${NAME:-text}      text when unset or empty        ${NAME-text}   text when unset
@@ -6,8 +6,8 @@
     ${NAME:+text}      text when set and not empty     ${NAME+text}   text when set; else nothing
     $$                 a dollar sign; so is one that begins no variable, as in `^a$` or `$(date)`
 
-Defaults may hold variables themselves. One with a dollar sign that begins no variable is meant as it is, as Docker
-takes it: `${HASH:-$2y$05$abc}`. Keys are left alone, as Docker leaves them.
+Defaults may contain variables. As in Docker, a default is literal if it has a dollar sign that starts no variable
+(`${HASH:-$2y$05$abc}`), and keys are not interpolated.
 """
 
 import re
@@ -37,7 +37,7 @@ _NESTING_MAX = 16
 
 
 class UnreadVariables(Struct, frozen=True):
-    """The variables of a `.env` file that Docker Compose would read by itself. They are only warned of."""
+    """The variables of a `.env` file that Docker Compose would read implicitly. They only cause warnings."""
 
     file: str = ""
     values: Mapping[str, str] = {}
@@ -95,7 +95,7 @@ class Interpolation:
         return Table({key: self.tree(value) for key, value in node.entries.items()}, node.keys, node.location)
 
     def text(self, text: str, location: FilePosition, depth: int = 0, *, is_lenient: bool = False) -> str:
-        """Return `text` with its variables replaced; a lenient one may have dollar signs that begin none."""
+        """Return `text` with its variables replaced. In lenient mode, a dollar sign need not start a variable."""
         return "".join(self._parts(text, location, depth, is_lenient=is_lenient)[0])
 
     def _parts(
@@ -104,7 +104,7 @@ class Interpolation:
         """Return the text's parts, and the offsets at which an unset variable expanded to nothing."""
         if depth > _NESTING_MAX:
             raise failure(location, "variables nested too deeply", _REMEDY)
-        # With such a sign only braces make a variable: `$05$abc` is no `$abc` either.
+        # With a literal dollar sign present, only `${...}` is a variable: `$05$abc` does not expand `$abc`.
         has_plain_dollars = is_lenient and _PLAIN_DOLLAR.search(text) is not None
         result: list[str] = []
         gaps: list[int] = []

@@ -16,7 +16,7 @@ T = TypeVar("T")
 _REPLACED = frozenset({"command", "entrypoint", "test", "pre_stop", "canary", "config"})
 _PAIRS = frozenset({"environment", "labels", "sysctls"})
 _LISTS = frozenset({"env_file", "dns", "dns_search"})
-"""Lists of which one entry may stand alone."""
+"""Lists that may also be written as a single value."""
 _NAMING = _PAIRS | {"services", "secrets", "configs", "volumes", "depends_on", "networks", "driver_opts", "sidecars"}
 """Mappings whose keys the author chose: a service may be called `test`, and is merged as any other."""
 
@@ -77,7 +77,7 @@ def _step_name(step: Node) -> str:
 
 
 def _replaces(key: str, base: Table, later: Table) -> bool:
-    """Whether `later` leaves nothing of `base`: options are for one log driver, and no check needs no test."""
+    """Whether `later` replaces `base` entirely: it selects another log driver, or disables the health check."""
     if key == "logging":
         drivers = [driver.text for t in (base, later) if isinstance(driver := t.entries.get("driver"), Scalar)]
         return len(drivers) == 2 and drivers[0] != drivers[1]
@@ -105,7 +105,7 @@ def _as_list(node: Node) -> Node:
 
 
 def latest(found: abc.Sequence[tuple[Node, T]], identity: Callable[[T], Hashable]) -> tuple[T, ...]:
-    """Drop what a later file replaces: an entry with the same identity that stands in another file; None is none.
+    """Drop each entry whose identity also appears in a later file. An identity of None matches nothing.
 
     Two such entries in one file are a mistake, and are left for validation to refuse.
     """
@@ -121,7 +121,7 @@ def latest_of(
     """As `latest`, for entries that have several keys, of which `any` or `all` must be in later files."""
     remaining = []
     later: dict[Hashable, set[str]] = {}
-    """The files that have an entry with a key, of those behind the present one."""
+    """For each key, the later files that have an entry with it."""
     for node, value in reversed(entries):
         keys = tuple(keys_of(value))
         if not keys or not is_replaced(later.get(key, set()) - {node.location.file} for key in keys):

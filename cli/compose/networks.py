@@ -40,7 +40,7 @@ _DEFINITION_KEYS = ("driver", "driver_opts", "ipam", "internal", "attachable", "
 
 
 class DeclaredNetwork(Struct, frozen=True):
-    """An entry of `networks:`. `name` is that in the cluster; one that `is_external` has to be there."""
+    """An entry of `networks:`. `name` is its name in the cluster. If `is_external`, it must already exist."""
 
     name: str
     is_external: bool
@@ -64,7 +64,7 @@ def declared_networks(top: Section, *, stack: str, warnings: Warnings) -> Mappin
 
 
 def _external(entry: Section, warnings: Warnings) -> tuple[bool, str]:
-    """Return whether it is made elsewhere, and its name there; `external: {name: …}` is the older spelling."""
+    """Return whether the network is external, and its name. `external: {name: …}` is the older syntax."""
     if not isinstance(entry.get("external"), Table):
         return entry.flag("external"), ""
     external = entry.section("external")
@@ -78,7 +78,7 @@ def _external(entry: Section, warnings: Warnings) -> tuple[bool, str]:
 def specs_of(
     declared: Mapping[str, DeclaredNetwork], used: Collection[str], *, stack: str, warnings: Warnings
 ) -> tuple[NetworkSpec, ...]:
-    """Return the networks that the stack makes, of those with the keys in `used`. Raises InvalidStackFile."""
+    """Return the networks in `used` that the stack creates. Raises InvalidStackFile."""
     specs: dict[str, NetworkSpec] = {}
     for network in (each for key, each in declared.items() if key in used):
         if network.is_external:

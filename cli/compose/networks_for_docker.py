@@ -12,7 +12,7 @@ from pyswarm.proto.model.networks import BRIDGE, OVERLAY
 
 
 def with_networks_for_docker(top: Table) -> Table:
-    """Return the tree with each network so written; nothing is checked here."""
+    """Return the tree with each network rewritten. Nothing is validated here."""
     networks = top.entries.get("networks")
     if not isinstance(networks, Table):
         return (
@@ -43,7 +43,7 @@ def _network(network: Table) -> Table:
 
 
 def _subnets_alone(ipam: Table) -> Table | None:
-    """Return `ipam` with no more than Docker takes of it; None if that is all of it."""
+    """Return `ipam` with only the keys that Docker accepts; None if it has no others."""
     config = ipam.entries.get("config")
     items = config.items if isinstance(config, Sequence) else ()
     tables = [item for item in items if isinstance(item, Table)]

@@ -81,9 +81,8 @@ def parse_stack(
 ) -> StackFile:
     """Return the services of `stack` that `files`, as (name, text), describe together.
 
-    `read_text` reads what else they name and is part of a service: its `env_file`. Relative paths of mounts count
-    from `folder`, an absolute one, and are refused without it. A variable that `environment` lacks and `unread` has
-    causes a warning.
+    `read_text` reads a service's `env_file`. Relative mount paths are resolved from the absolute path `folder`, and are
+    refused without it. A variable that `environment` lacks and `unread` has causes a warning.
 
     Raises InvalidStackFile, which names file, line and column, and InvalidArgument for the stack's name.
     """
@@ -148,7 +147,7 @@ def _stack_of(
 
 
 def _with_unset(error: InvalidStackFile, interpolation: Interpolation) -> InvalidStackFile:
-    """What is wrong may be an empty text that a variable without a value has left."""
+    """Mention unset variables, because one of them may have caused the error."""
     names = ", ".join(sorted({name for name, _ in interpolation.unset}))
     if not names:
         return error
@@ -161,7 +160,7 @@ def merged_text(
 ) -> str:
     """Return `files`, as (name, text), merged into one; with variables replaced if there is an `environment`.
 
-    A dollar sign that is meant as one is written as two then, so that the text can be deployed; `read_text` as for
+    Literal dollar signs are then doubled, so that the text can be deployed. `read_text` is as for
     `parse_stack`. Raises InvalidStackFile.
     """
     interpolation = None if environment is None else Interpolation(environment)
@@ -172,7 +171,7 @@ def merged_text(
 
 
 def tree_text(tree: Table) -> str:
-    """Return a stack file from which `parse_stack` makes what `parse_tree` makes of `tree`."""
+    """Return a stack file for which `parse_stack` gives the same result as `parse_tree(tree)`."""
     return text_of(with_networks_for_docker(tree), has_variables=False)
 
 
@@ -196,7 +195,7 @@ def _documents(files: Sequence[tuple[str, str]], interpolation: Interpolation | 
 
 
 def _interpolated(document: Table, interpolation: Interpolation) -> Table:
-    """Only what is carried out is interpolated: extension fields may hold anything."""
+    """Only the keys that are applied are interpolated: extension fields may hold anything."""
     entries: dict[str, Node] = {
         key: node if key.startswith("x-") else interpolation.tree(node) for key, node in document.entries.items()
     }

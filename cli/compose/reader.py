@@ -160,7 +160,7 @@ class Section:
         return self.parsed(key, parse_nano_cpus, 0)
 
     def parsed(self, key: str, parse: Callable[[str], T], default: T) -> T:
-        """Return what `parse` makes of the text under `key`. Its InvalidArgument is given the position."""
+        """Apply `parse` to the text under `key`, and add the position to its InvalidArgument."""
         node = self.get(key)
         if node is None:
             return default
@@ -222,7 +222,7 @@ class Section:
 
 
 def is_boolean(scalar: Scalar) -> bool:
-    """Whether YAML 1.2, which Compose reads, takes a value for a boolean."""
+    """Whether a value is a boolean in YAML 1.2, which Compose uses."""
     return scalar.is_plain and scalar.text in _BOOLEANS
 
 

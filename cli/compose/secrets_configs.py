@@ -63,7 +63,7 @@ def declared_payloads(
 
 
 def _external(entry: Section) -> tuple[bool, str]:
-    """Return whether it is created elsewhere, and its name there; `external: {name: …}` is the older spelling."""
+    """Return whether the object is external, and its name. `external: {name: …}` is the older syntax."""
     if isinstance(entry.get("external"), Table):
         return True, entry.section("external").text("name")
     return entry.flag("external"), ""
@@ -119,7 +119,7 @@ def _uses(
     service: Section, what: PayloadKind, declared: DeclaredPayloads, warnings: Warnings
 ) -> tuple[tuple[str, FileTarget], ...]:
     entries = [(node, _use(service, what, node, declared, warnings)) for node in service.items(what)]
-    # A later file's use of the same one replaces an earlier one's, whatever its target; so does another at its target.
+    # A later file's entry replaces an earlier one with the same source or the same target.
     return latest_of(entries, lambda use: (("source", use[0]), ("target", use[1].name)))
 
 
@@ -128,7 +128,7 @@ def _use(
 ) -> tuple[str, FileTarget]:
     if not isinstance(node, Table):
         key = service.text_of(what, node)
-        # The file is called as in the stack file, not as in the cluster.
+        # The file name is the key in the stack file, not the name in the cluster.
         return declared_name(service.name(what), what, node, key, declared), FileTarget(name=key)
     use = Section(node, service.name(what))
     use.check_keys(PAYLOAD_USE, warnings)
@@ -164,7 +164,7 @@ def is_octal_text(mode: Node) -> bool:
 
 
 def mode_of(use: Section, default: int, *, is_text_octal: bool = False) -> int:
-    """Return a file mode. As in YAML 1.1 a leading 0 means octal; Docker's files are written so."""
+    """Return a file mode. As in YAML 1.1 a leading 0 means octal; Docker's stack files rely on that."""
     node = use.get("mode")
     if node is None:
         return default

@@ -46,7 +46,7 @@ class ServiceNetworks(Struct, frozen=True):
     on_default: frozenset[str]
     """The services that are on the default network because they name none."""
     expected: tuple[NetworkSpec, ...]
-    """The external networks, as far as the file says that they are internal or encrypted."""
+    """The external networks that the file declares as internal or encrypted."""
 
 
 def service_networks_of(top: Section, *, stack: str, warnings: Warnings) -> ServiceNetworks:
@@ -59,7 +59,7 @@ def service_networks_of(top: Section, *, stack: str, warnings: Warnings) -> Serv
     on_default: set[str] = set()
     for name, service in entries.items():
         if mode := _mode(service, warnings):
-            # A task without networks is on bridge already: to name it would replace such tasks for nothing.
+            # A task without networks is already on bridge, and naming it would replace such tasks needlessly.
             uses[name] = {} if mode == BRIDGE else {mode: NetworkReference(network_name=mode)}
         else:
             named = _without_bridge(service, dict(_named(service, declared)), declared, warnings)
@@ -124,7 +124,7 @@ def _check_isolation(mode: str, service: Section) -> None:
 
 
 def _mode_conflict(mode: str, service: Section) -> str:
-    """Return what works as long as `network_mode` is ignored, as Docker does, and would not any more; or ""."""
+    """Return what would break if `network_mode` were applied instead of ignored as in Docker; "" if nothing."""
     ports = ports_of(service, Warnings())
     if mode == HOST and any(port.published_port != port.target_port for port in ports):
         return "the host network cannot map a port to another number: remove ports"
@@ -154,7 +154,7 @@ def _named(service: Section, declared: Mapping[str, DeclaredNetwork]) -> Iterato
 def _without_bridge(
     service: Section, named: Mapping[str, Section], declared: Mapping[str, DeclaredNetwork], warnings: Warnings
 ) -> Mapping[str, Section]:
-    """Leave out the built-in `bridge` where another network leads out: a task is on its node's bridge then anyway."""
+    """Omit the built-in `bridge` if another network has outbound access: the task is then on that bridge anyway."""
     built_in = {key for key in named if declared[key].is_external and declared[key].name in BUILT_IN}
     bridges = [key for key in named if key in built_in and declared[key].name == BRIDGE]
     if not bridges or all(declared[key].entry.flag("internal") for key in named if key not in built_in):
@@ -209,7 +209,7 @@ def _uses(
 
 
 def _port_map(use: Section) -> list[PortMapping]:
-    """Parse `{80: 8080, 53/udp: 5353}`. It is sorted, so that the order in the file replaces no task."""
+    """Parse `{80: 8080, 53/udp: 5353}`. The result is sorted, so that reordering the file replaces no task."""
     section = use.section("port_map")
     mappings = []
     for key, location in section.table.keys.items():
@@ -232,7 +232,7 @@ def _with_aliases(use: NetworkReference, *aliases: str) -> NetworkReference:
 def _add_links(services: Mapping[str, Section], uses: dict[str, _Uses], warnings: Warnings) -> None:
     """Make the name in `links: [SERVICE:NAME]` an alias of that service, on the networks that the two share.
 
-    An alias is for all on a network, so one that would mean two services there is left out.
+    An alias applies to the whole network, so one that would resolve to two services is left out.
     """
     services_by_alias: dict[tuple[str, str], set[str]] = defaultdict(set)
     for name, own in uses.items():

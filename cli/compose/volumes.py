@@ -22,7 +22,7 @@ EXCLUSIVE_KEY = "x-exclusive"
 """Makes a mount, or all writable mounts of a volume, exclusive. Docker ignores keys that begin with `x-`."""
 
 DeclaredVolume = tuple[str, VolumeSpec | None, bool]
-"""The name on the nodes, what is asked of the volume there, and whether it is exclusive."""
+"""The volume's name on the nodes, its spec, and whether it is exclusive."""
 
 Volumes = Mapping[str, DeclaredVolume]
 """By the keys in the file."""
@@ -64,7 +64,7 @@ def _check_external(entry: Section, warnings: Warnings) -> None:
 
 
 def _spec(entry: Section) -> VolumeSpec:
-    """Return what a volume is asked to be. Raises InvalidStackFile."""
+    """Return a volume's spec. Raises InvalidStackFile."""
     options, labels = ({name: text or "" for name, text, _ in entry.pairs(key)} for key in ("driver_opts", "labels"))
     driver = entry.text("driver")
     try:

@@ -1,4 +1,4 @@
-"""Calls to the managers' bootstrap port, which needs no client certificate: download the roots, and get certified."""
+"""Calls to the managers' bootstrap port, which needs no client certificate: download the roots, and get a certificate."""
 
 import asyncio
 import platform
@@ -82,7 +82,7 @@ async def certify(dialer: Dialer, context: Context, *, invitation: str = "") -> 
 
 
 def learn_cluster(context: Context, cluster: users_pb2.ClusterContact, user: users_pb2.User, answered: Address) -> None:
-    """Record what an authenticated manager has said."""
+    """Store what an authenticated manager has reported."""
     context.learn(
         roots_pem=cluster.root_ca_pem or context.roots_pem,
         managers=tuple(cluster.manager_addrs),

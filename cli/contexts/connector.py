@@ -23,7 +23,7 @@ from pyswarm.proto.v1 import users_pb2
 
 EXPIRY_WARNING_SECONDS: Final = 14 * 86400.0
 SWITCH_SECONDS_MAX: Final = 0.5
-"""How long a client that has a connection waits for one to a manager that it would prefer."""
+"""How long a connected client waits for a connection to a preferred manager."""
 _UNTRUSTED: Final = tls_reason("TLS handshake: CERTIFICATE_VERIFY_FAILED")
 
 
@@ -114,8 +114,8 @@ class Connector:
     async def _renew_after(self, failure: NoManagerAnswered, *, is_renewed: bool) -> bool:
         """Return whether another attempt may succeed, after asking the leader for a new certificate.
 
-        A manager that no longer trusts the certificate's root just closes the connection, which cannot be told from a
-        manager that is down. And a follower may not know yet of a key that was registered a moment ago.
+        A manager that no longer trusts the certificate's root just closes the connection, which looks the same as a
+        manager that is down. Also, a follower may not yet know a key that was just registered.
         """
         errors = failure.failures.values()
         if all(isinstance(error, TimedOut) or _is_untrusted(error) for error in errors):

@@ -162,5 +162,5 @@ async def open_dialer(via: SshDestination | None, notify: Callable[[str], None])
     try:
         yield dialer
     finally:
-        # The task group is not shown the block's exception, which it would wrap in an ExceptionGroup.
+        # Keep the block's exception from the task group, which would wrap it in an ExceptionGroup.
         await stack.aclose()

@@ -74,7 +74,7 @@ async def create_from_credentials(
 
 
 async def invite_over_ssh(destination: SshDestination, user: str) -> tuple[InvitationToken, list[Address]]:
-    """On a manager, invite the user, who is created as an admin if there is none of that name. Raises SwarmError."""
+    """On a manager, invite the user. A user who does not exist is created as an admin. Raises SwarmError."""
     output = await run_over_ssh(destination, _INVITE_SCRIPT.format(user=shlex.quote(user)))
     match = _INVITATION_LINE.search(output)  # login scripts may print other text
     if match is None:

@@ -46,7 +46,7 @@ class ContextConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Learned(msgspec.Struct, frozen=True, kw_only=True):
-    """What the managers have said last. `preferred` is the address that answered."""
+    """What the managers last reported. `preferred` is the address that answered."""
 
     roots_pem: str = ""
     certificate_pem: str = ""

@@ -15,7 +15,7 @@ Level = Literal["ok", "note", "warning", "error"]
 
 
 class Finding(NamedTuple):
-    """`check` is a stable name for scripts. An error stops the node from working, a warning may, a note informs."""
+    """`check` is a stable name for scripts. Errors break the node, warnings may, and notes are informational."""
 
     check: str
     level: Level

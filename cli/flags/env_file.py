@@ -4,7 +4,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 
 def parse_env_file(name: str, text: str) -> list[str]:
-    """Return the entries of an env file: one a line, `#` starts a comment, nothing is unquoted.
+    """Return the entries of an env file: one per line, `#` starts a comment, nothing is unquoted.
 
     Raises InvalidArgument, which names the file and the line.
     """

@@ -57,7 +57,7 @@ def new_network(name: str, flags: Flags) -> NetworkSpec:
 
 
 def split_commas(values: Iterable[str]) -> list[str]:
-    """Return the values of a flag that may be repeated, and may have several with commas between."""
+    """Return the values of a flag that may be repeated and comma-separated."""
     return [part.strip() for value in values for part in value.split(",")]
 
 
@@ -116,7 +116,7 @@ def _version_of(flag: str, part: str, subnets: Mapping[int, AnySubnet]) -> int:
 
 
 def parse_network(text: str) -> NetworkReference:
-    """Return the use of a network in `NAME` or `name=NAME,alias=ALIAS,driver-opt=KEY=VALUE`."""
+    """Parse a network attachment: `NAME` or `name=NAME,alias=ALIAS,driver-opt=KEY=VALUE`."""
     name, aliases, options = text, [], {}
     if "=" in text:
         name = ""
@@ -149,7 +149,7 @@ def long_form_fields(text: str) -> list[tuple[str, str]]:
 
 
 def resolve_network_name(networks: Sequence[NetworkReference], wanted: str) -> str:
-    """Return the name of the network that has this name or id, whole or as lists show it; else `wanted` itself."""
+    """Return the name of the network with this name, id or short id; otherwise `wanted` itself."""
     named = [use.network_name for use in networks if use.network_name.casefold() == wanted.casefold()]
     matches = named or [use.network_name for use in networks if is_short_id(wanted, use.network_id)]
     return matches[0] if len(matches) == 1 else wanted

@@ -163,7 +163,7 @@ def changed_spec(
         ),
     )
     changed = _with_values(changed, flags)
-    # A default of start-first ends with its reason, such as when a volume is added. A stored stop-first may have been
+    # Drop a default start-first once it no longer applies, as when a volume is added. A stored stop-first may have been
     # the user's choice, so it stays.
     defaults = default_update_order(spec), default_update_order(changed)
     has_lost_default = changed.endpoint_spec.routes and defaults == (UpdateOrder.START_FIRST, UpdateOrder.STOP_FIRST)
@@ -340,7 +340,7 @@ def _with_values(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
 
 
 def _with_log_driver(present: LogDriver, flags: Mapping[str, Any]) -> LogDriver:
-    """Return the driver that the flags name, with the options they give; options alone are for the present driver."""
+    """Return the log driver and options in the flags. Options without a driver apply to the current one."""
     name, options = flags.get("log_driver"), flags.get("log_opt", ())
     if name is None and not options:
         return present
@@ -379,7 +379,7 @@ def _changed_env(env: Sequence[str], flags: Flags, environment: Mapping[str, str
 
 
 def _changed_secrets(secrets: tuple[SecretReference, ...], flags: Flags) -> tuple[SecretReference, ...]:
-    """`--secret-add` concerns files only. A secret in a variable goes with `--secret-rm` or `--env-rm`."""
+    """`--secret-add` concerns files only. A secret in a variable is removed by `--secret-rm` or `--env-rm`."""
     added, removed = [parse_secret(text) for text in flags.get("secret_add", ())], flags.get("secret_rm", ())
     files = [secret for secret in secrets if not secret.variable]
     changed_files = merged_versions(files, added, removed, lambda secret: secret.secret_name)

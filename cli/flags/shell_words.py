@@ -19,7 +19,7 @@ _ESCAPED_WITHIN_QUOTES: Final = re.compile(r'\\([\\"])')
 
 
 def split_words(text: str) -> tuple[str, ...]:
-    """Return the words of `text`. Raises ValueError where a quotation is not closed, or nothing follows a backslash."""
+    """Return the words of `text`. Raises ValueError for an unclosed quote or a trailing backslash."""
     words: list[str] = []
     word: list[str] = []
     end = 0

@@ -174,7 +174,7 @@ class _Skips:
 
 
 def _is_generated(manifest: Manifest, owners: set[tuple[str, str]]) -> bool:
-    """Whether Kubernetes made the object by itself, as in the output of `kubectl get all -o yaml`."""
+    """Whether Kubernetes generated the object, as in the output of `kubectl get all -o yaml`."""
     if manifest.subject == "Service/kubernetes":
         return manifest.labels.get("component") == "apiserver"
     if manifest.kind not in WORKLOAD_KINDS:

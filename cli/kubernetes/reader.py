@@ -76,7 +76,7 @@ class Reader:
         self.report.warn(self.position(key), self.subject, message, topic=f"{key} {predicate}", is_predicate=not path)
 
     def invalid(self, key: str, error: InvalidArgument) -> None:
-        """Record what one of pyswarm's own checks says of a field. The stack's validation knows only the object."""
+        """Record an error from pyswarm's own validation at a field. Later validation could name only the object."""
         self.error(key, f"is not valid: {error.message}", error.remedy)
 
     def ignore(self, key: str, reason: str) -> None:

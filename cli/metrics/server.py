@@ -48,7 +48,7 @@ async def serve(scraper: Scraper, address: ListenAddress, *, report: Callable[[s
     async with asyncio.TaskGroup() as group:
         group.create_task(scraper.run(), name="scraper")
         failure = (await scraper.scrape()).failure
-        # An outage is what the exporter is there to report, also when it starts during one.
+        # The exporter must report outages, so it also starts during one.
         if failure is not None and not isinstance(failure, Unavailable | Locked):
             raise failure
         runner = web.AppRunner(_application(scraper), access_log=None, shutdown_timeout=0.1)

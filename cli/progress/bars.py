@@ -7,10 +7,10 @@ from pyswarm.cli.progress.convergence import Convergence, ServiceProgress, Slot
 from pyswarm.proto.model.states import TaskState
 
 SLOTS_SHOWN_MAX = 20
-"""Beyond that many slots only the sum is shown, as Docker does."""
+"""With more slots than this, only the total is shown, as in Docker."""
 
 WAITS_SHOWN_MAX = 5
-"""Different wait reasons that are shown at once where slots are not shown one by one."""
+"""The most wait reasons to show when slots are not listed individually."""
 
 _BAR = 50
 _STEPS: Mapping[TaskState, int] = {

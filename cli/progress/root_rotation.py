@@ -20,7 +20,7 @@ from pyswarm.proto.v1 import root_rotation_pb2 as pb
 POLL_SECONDS: Final = 0.25
 
 REMEDY_AFTER_SECONDS: Final = 5.0
-"""Every phase waits briefly for every node, which needs no advice."""
+"""Show remedies only after this long: a short wait is normal in every phase."""
 
 _LOGGED_NODES_MAX: Final = 10
 _OTHER_LINES: Final = 7
@@ -29,7 +29,7 @@ _OTHER_LINES: Final = 7
 
 class Outcome(Struct, frozen=True):
     certificate_pem: str
-    """The cluster's root in the end: the old one, if somebody aborted the rotation."""
+    """The cluster's final root: the old one if the rotation was aborted."""
     skipped_nodes: tuple[str, ...]
 
 

@@ -57,7 +57,7 @@ class Usage(Struct, frozen=True):
 
 
 def kind_rows(usage: Usage) -> list[Row]:
-    """Return a row for each kind of thing: how many there are, how many are in use, their size."""
+    """Return a row for each type of object: its count, how many are in use, and their size."""
     totals = (
         image_totals(usage.layers_of, usage.layer_bytes, (container.image_id for container in usage.containers)),
         container_totals({container.id: container.state for container in usage.containers}, usage.container_bytes),

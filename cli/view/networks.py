@@ -45,7 +45,7 @@ def network_row(network: Network, *, no_trunc: bool = False) -> Row:
 
 
 def memberships_json(networks: Iterable[Network], addresses: Collection[str]) -> Json:
-    """Return by name the networks that a container's addresses lie in: no two stored subnets overlap."""
+    """Return, by name, the networks that contain a container's addresses. Stored subnets never overlap."""
     parsed = [IPv4Address(address) for address in addresses]
     subnets = [(n, IPv4Network(n.subnets[0].subnet)) for n in networks if n.subnets and not n.spec.config_only]
     return {n.spec.name: membership_json(n, str(a)) for n, subnet in subnets for a in parsed if a in subnet}

@@ -73,7 +73,7 @@ def _render_template(rows: Sequence[Row], columns: Sequence[Column], format_: st
 
 
 def render_table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Return columns as wide as their widest cell, three blanks apart, at least ten wide, as Docker's.
+    """Align columns as Docker does: as wide as their widest cell, at least ten wide, and three spaces apart.
 
     A row is one line: line breaks and tabs in a cell become a blank, and other control characters are escaped.
     """

@@ -76,9 +76,9 @@ async def resolve_bounds(filters: Filters, find_id: FindId) -> Filters:
 
 
 async def add_current_ids(filters: Filters, key: str, find_id: FindId) -> Filters:
-    """Add to an event filter the ids that its task names stand for now: an event lacks some spellings of them."""
+    """Add the current ids of an event filter's task names, because events do not carry every form of a name."""
     for reference in filter(service_in, filters.values(key)):
-        with suppress(NotFound, InvalidArgument):  # it may be gone or still to come, and match events by name
+        with suppress(NotFound, InvalidArgument):  # a past or future container can still match events by name
             filters = filters.adding(key, await find_id(reference))
     return filters
 

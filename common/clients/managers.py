@@ -1,8 +1,8 @@
 """Reach a manager from any node.
 
 A manager node calls its own manager over the unix socket. A worker calls the managers in its node record with the
-node's certificate, and fails over between them. Callers own the connections and word the errors. Protobuf modules are
-imported on first use, to keep the engine small.
+node's certificate, and fails over between them. Callers own the connections and the error messages. Protobuf modules
+are imported on first use, to keep the engine small.
 """
 
 from collections.abc import Awaitable, Callable

@@ -60,7 +60,7 @@ class StoredLogins:
         *,
         services: Sequence[str] = (),
     ) -> runtime_pb2.RemoteImage:
-        """Like `resolve_digest`, with the image's platforms. On a node without a manager, the refusal stands."""
+        """Like `resolve_digest`, with the image's platforms. Without a manager, the registry's refusal is raised."""
         try:
             return await describe_locally()
         except (NotFound, PermissionDenied) as refusal:

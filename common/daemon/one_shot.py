@@ -22,7 +22,7 @@ Work = Callable[[NodePaths, dict[str, Any]], dict[str, Any]]
 
 
 def run(work: Work, *, description: str, makes_a_node: bool = False) -> NoReturn:
-    """Answer with what `work(paths, options)` returns or raises, and exit.
+    """Print the result or error of `work(paths, options)`, and exit.
 
     `makes_a_node`: refuse a machine whose `config.toml` has a mistake.
     """

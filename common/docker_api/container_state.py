@@ -65,7 +65,7 @@ class ContainerView(NamedTuple):
             return "removing"
         if self.standalone.is_restarting or self.has_unhandled_restart:
             return "restarting"
-        # One that has run, and whose next start has failed, is CREATED again.
+        # A container whose restart has failed is CREATED again.
         return "exited" if state == pb.STOPPED or self.container.started_at else "created"
 
 

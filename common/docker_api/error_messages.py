@@ -1,4 +1,4 @@
-"""Reword errors so that they begin with the words of Docker's that scripts match (pure).
+"""Reword errors to begin with Docker's wording, which scripts match (pure).
 
 Our own message and remedy follow. Errors of a container's start are in `failed_start.py`.
 """

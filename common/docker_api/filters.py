@@ -37,7 +37,7 @@ class Filters:
         return key not in self.given or any(each.startswith(self.given[key]) for each in candidates)
 
     def part(self, key: str, *candidates: str) -> bool:
-        """Whether one of the values is a part of one of the candidates."""
+        """Whether one of the values is a substring of one of the candidates."""
         return key not in self.given or any(value in each for value in self.given[key] for each in candidates)
 
     def pattern(self, key: str, *candidates: str) -> bool:
@@ -47,7 +47,7 @@ class Filters:
         )
 
     def labels(self, labels: Mapping[str, str], key: str = "label") -> bool:
-        """Whether all of `name` and `name=value` are there, and not all of those under `label!`."""
+        """Whether all `label` filters (`name` or `name=value`) match, and not all `label!` filters do."""
         unwanted = self.values(key + "!")
         if unwanted and all(_has(labels, each) for each in unwanted):
             return False

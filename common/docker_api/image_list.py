@@ -25,7 +25,7 @@ def names_of(image: pb.Image) -> tuple[list[str], list[str]]:
 
 
 def find_image(name: str, images: Collection[pb.Image]) -> pb.Image:
-    """Return the image with this name, or with an id that begins so; an empty one if there is none."""
+    """Return the image with this name or id prefix; an empty one if there is none."""
     with suppress(InvalidReference):
         reference = parse_reference(name)
         whole, pinned = str(reference), f"{reference.name}@{reference.digest}"
@@ -69,7 +69,7 @@ def filter_images(images: Sequence[pb.Image], filters: Filters, now: float) -> l
 
 
 def freed_bytes(images: Iterable[pb.Image], deleted: Collection[str]) -> int:
-    """Return how much is in the layers that only the images with these ids have."""
+    """Return the size of the layers that only these images use."""
     gone: dict[str, int] = {}
     retained: set[str] = set()
     for image in images:
@@ -102,7 +102,7 @@ def _narrowed(image: pb.Image, patterns: Sequence[str]) -> pb.Image:
 
 
 def matches_reference(reference: ImageReference, pattern: str) -> bool:
-    """As a shell matches paths: a star does not stand for a slash."""
+    """Match like a shell glob: `*` does not match a slash."""
     bare = ImageReference(reference.registry, reference.repository)
     wanted = pattern.split("/")
     return any(

@@ -86,7 +86,7 @@ def info_json(
         "Name": machine.name,
         "Labels": [f"{name}={value}" for name, value in settings.labels],
         "ServerVersion": docker_release(newest),
-        # Clients ask for it by this name, and are given ours.
+        # Clients request the runtime by this name, and get pyswarm's.
         "Runtimes": {"runc": {"path": "pyswarm-runtime"}},
         "DefaultRuntime": "runc",
         "LiveRestoreEnabled": True,
@@ -125,7 +125,7 @@ def _registries(insecure: Iterable[str], *, mirrors: list[str]) -> Json:
         if "/" not in each:
             hosts[each] = False
             continue
-        # Clients parse these strictly; what is no network matches no registry either.
+        # Clients parse these strictly; an invalid network would match no registry anyway.
         with suppress(ValueError):
             networks.append(str(ipaddress.ip_network(each, strict=False)))
     return {

@@ -19,7 +19,7 @@ _KINDS: Final[Mapping[type, str]] = {
 
 
 def parse_json(text: bytes | str, *, what: str = "JSON") -> Any:
-    """Return the value. Whatever passes can be written as JSON and as UTF-8 again."""
+    """Return the parsed value, which can always be encoded as JSON and UTF-8 again."""
     try:
         value = json.loads(text, parse_constant=_finite, parse_float=_finite)
         # Python accepts a lone surrogate in JSON, but it cannot be encoded as UTF-8.
@@ -45,7 +45,7 @@ class JsonObject:
         self._folded = {name.lower(): value for name, value in self.sent.items() if value is not None}
 
     def __contains__(self, name: str) -> bool:
-        """Whether it is there, and not `null`."""
+        """Whether the field is present and not `null`."""
         return name.lower() in self._folded
 
     def __bool__(self) -> bool:

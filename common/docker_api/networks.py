@@ -21,13 +21,13 @@ PREDEFINED: Final[Mapping[str, Network]] = {
     name: Network(name, spec=NetworkSpec(name, driver=driver))
     for name, driver in ((BRIDGE, BRIDGE), (HOST, HOST), (NONE, NO_DRIVER), (INGRESS, OVERLAY))
 }
-"""`ingress` stands for the routing mesh, which needs no addresses of a network."""
+"""`ingress` represents the routing mesh, which has no subnet."""
 
 _VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 
 
 def matching_networks(networks: Iterable[Network], filters: Filters, *, used: Collection[str]) -> list[Network]:
-    """Return those that a list's filters let through. Raises InvalidArgument."""
+    """Return the networks that match the filters. Raises InvalidArgument."""
     if unknown := set(filters.values("type")) - {"custom", "builtin"}:
         raise InvalidArgument(f"Invalid filter 'type={min(unknown)}'", remedy="Write custom or builtin.")
     dangling = filters.flag("dangling")
@@ -78,7 +78,7 @@ def network_json(network: Network, view: NetworkViewUpdate, containers: Json, *,
 
 
 def containers_in_view(network: Network, view: NetworkViewUpdate, here: Collection[str]) -> Json:
-    """Return `Containers` by what managers know. `here` are the ids of this node's containers."""
+    """Return `Containers` from the managers' data. `here` are the ids of this node's containers."""
     containers = {}
     for each in view.endpoints:
         if each.container_id in here:
@@ -93,7 +93,7 @@ def containers_on(
     live: Mapping[str, str],
     shown_id: Callable[[str], str] = str,
 ) -> Json:
-    """Return `Containers` by what the worker knows. `live` has the name of each container that runs, by its id."""
+    """Return `Containers` from the worker's data. `live` has the name of each container that runs, by its id."""
     return {
         shown_id(record.id): _container(
             live[record.id], shown_id(record.id), link.address, link.address6, link.hardware_address

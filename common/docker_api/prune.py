@@ -20,7 +20,7 @@ from pyswarm.proto.v1 import build_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 COMMON_FILTERS: Final = ("until", "label", "label!")
-"""Those of containers, networks and `system prune`."""
+"""The filters for pruning containers and networks, and for `system prune`."""
 IMAGE_FILTERS: Final = (*COMMON_FILTERS, "dangling")
 VOLUME_FILTERS: Final = ("label", "label!", "all")
 BUILD_CACHE_FILTERS: Final = (*COMMON_FILTERS, "unused-for", "id", "type")
@@ -35,7 +35,8 @@ class VolumeSelection(NamedTuple):
 def select_containers(
     containers: Iterable[ContainerView], images: Images, filters: Filters, *, now: float
 ) -> list[ContainerView]:
-    """A container also has the labels of its image. A task's container that has not started yet is about to.
+    """A container also has the labels of its image. A task's container that has not started yet is kept: it is about to
+    start.
 
     Init containers and sidecars stay until their main container has exited: the agent reads its progress from them.
     """

@@ -10,7 +10,7 @@ from pyswarm.common.dockerfile.location import InvalidDockerfile, SourceLocation
 
 EXPANDED_BYTES_MAX: Final = 16 << 20
 STEPS_MAX: Final = 5_000_000
-"""A step is about one character read or compared. All of them take a second or two."""
+"""A step is about one character read or compared. The whole budget takes a second or two."""
 
 _BYTES_PER_STRING: Final = 32
 

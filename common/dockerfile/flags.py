@@ -69,7 +69,7 @@ def run_mount(text: str, expanded: Callable[[str], str], place: SourceLocation) 
 
 
 def fields(text: str) -> dict[str, str]:
-    """Return `a=b,"c=d,e",f` by name; a name alone is "true". Raises InvalidArgument."""
+    """Parse `a=b,"c=d,e",f` into a mapping; a name alone means "true". Raises InvalidArgument."""
     try:
         row = next(csv.reader([text], strict=True), [])
     except csv.Error as error:
@@ -123,7 +123,7 @@ def _owner(given: Mapping[str, str], name: str) -> int:
 
 
 def changed_mode(text: str, mode: int, *, is_directory: bool) -> int | None:
-    """Return the rights that `--chmod` makes of `mode`: `0644`, or `u+x,go=rX`. None if it is neither."""
+    """Apply `--chmod`, as `0644` or `u+x,go=rX`, to `mode`. Return None if it has neither form."""
     if _OCTAL.fullmatch(text):
         return int(text, 8)
     is_executable = is_directory or mode & 0o111  # for X: before any clause, as POSIX has it
@@ -171,7 +171,7 @@ def parse_platform(text: str, native: Platform) -> Platform:
 
 
 def extra_host(text: str) -> str:
-    """Return `name:address` of that, or of `name=address`. Raises InvalidArgument."""
+    """Normalize `name:address` or `name=address` to the first form. Raises InvalidArgument."""
     name, _, address = text.partition("=" if "=" in text else ":")
     try:
         address = address if address == HOST_GATEWAY else str(ip_address(address.strip("[]")))

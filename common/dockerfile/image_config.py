@@ -119,7 +119,7 @@ class ImageConfigBuilder:
         ports: dict[str, dict[str, str]] = {}
         for value in instruction.values:
             for word in self.expanded(value, instruction).split():
-                # What stands before a colon is a port of the host, which an image cannot choose.
+                # The part before a colon is a host port, which an image cannot choose.
                 match = _PORTS.fullmatch(word.lower().rpartition(":")[2])
                 first, last = (int(match[1]), int(match[2] or match[1])) if match else (1, 0)
                 if match is None or not first <= last <= 65535:

@@ -77,7 +77,7 @@ def parse_dockerfile(text: str, file: str = "Dockerfile") -> Dockerfile:
 
 
 def parse_instructions(texts: Iterable[str], what: str) -> list[Instruction]:
-    """Return instructions that stand by themselves, as an image's triggers do. Raises InvalidDockerfile."""
+    """Parse instructions outside a Dockerfile, such as an image's triggers. Raises InvalidDockerfile."""
     instructions: list[Instruction] = []
     for text in texts:
         instructions += read_lines(text, what).instructions
@@ -119,7 +119,7 @@ def flags_of(instruction: Instruction) -> dict[str, list[str]]:
 
 
 def check(instruction: Instruction) -> None:
-    """Raise InvalidDockerfile for an instruction that no variables could make right."""
+    """Raise InvalidDockerfile for an instruction that is invalid whatever its variables expand to."""
     keyword, values, error = instruction.keyword, instruction.values, instruction.place.error
     if keyword not in _FLAGS:
         raise error(f"unknown instruction: {keyword}", _remedy_for_unknown(keyword))

@@ -25,7 +25,7 @@ _USE_FILES = "Move scripts and data into files of the context, and COPY them."
 
 
 class Heredoc(Struct, frozen=True):
-    """`written` is its text with the tabs that `<<-` takes from `text`."""
+    """`written` is the original text, including the tabs that `<<-` strips from `text`."""
 
     name: str
     written: str
@@ -41,7 +41,7 @@ class Heredoc(Struct, frozen=True):
 
 class Instruction(Struct, frozen=True):
     """`keyword` is in upper case; `written` is all of it on one line, without heredocs. `values` still have their
-    quotes and variables, unless they were JSON. `trigger` is what stands after ONBUILD."""
+    quotes and variables, unless they were JSON. `trigger` is the instruction after ONBUILD."""
 
     keyword: str
     flags: tuple[str, ...]
@@ -120,7 +120,7 @@ def _directives(rows: Sequence[str], file: str) -> dict[str, tuple[str, SourceLo
 
 
 def _joined(rows: Sequence[str], at: int, escape: str) -> tuple[str, int, bool]:
-    """Return the instruction that begins in a row, the row after it, and whether an empty one was among its own."""
+    """Return the instruction that starts at a row, the next row, and whether it contains an empty line."""
     first = rows[at].rstrip("\r").lstrip()
     part, continues = _continued("" if first.startswith("#") else first, escape)
     parts, has_gap = [part], False

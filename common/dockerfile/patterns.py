@@ -92,7 +92,7 @@ class Patterns:
         self.top = self._settled(-1, ((number, 0) for number, names in enumerate(self._names) if names))
 
     def below(self, state: State, name: str, *, keeps_all: bool = False) -> State:
-        """Return the state of what has this name in a directory. `keeps_all`: also patterns that a later one beats.
+        """Return the state of a directory's entry. `keeps_all` also keeps patterns that a later one overrides.
 
         Raises InvalidArgument when the patterns take too long to match.
         """
@@ -156,7 +156,7 @@ def walk(children: Children, *, without: Sequence[str] = (), only: Sequence[str]
     left_out = Patterns(without)
     wanted = Patterns([f"/{each}" for each in only] if only and "/" not in map(clean_path, only) else [_ANY_DEPTH])
     waiting = [("", left_out.top, wanted.top, iter(children("")))]
-    yielded = 1  # so many of the directories in `waiting` have been yielded
+    yielded = 1  # how many directories in `waiting` have been yielded
     while waiting:
         folder, above, wanted_above, rest = waiting[-1]
         name, is_directory = next(rest, ("", False))
@@ -179,7 +179,7 @@ def walk(children: Children, *, without: Sequence[str] = (), only: Sequence[str]
 
 
 def is_reached(paths: Iterable[str], only: Sequence[str]) -> bool:
-    """Whether one of some paths is what a pattern names, or on the way there; not merely in a directory that is."""
+    """Whether a pattern names one of the paths or something below it. Matching only a parent does not count."""
     wanted = Patterns([f"/{each}" for each in only if clean_path(each) != "/"])
     for path in paths:
         *folders, name = path.split("/")

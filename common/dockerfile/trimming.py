@@ -7,13 +7,13 @@ bounds the work.
 from collections.abc import Sequence
 
 _Run = Sequence[str | None]
-"""None stands for any letter."""
+"""None matches any character."""
 
 _STEPS_PER_POSITION = 6
 
 
 def trimmed(value: str, pattern: str, *, at_end: bool, longest: bool) -> str:
-    """Return a value without the shortest or longest beginning, or end, that a pattern matches."""
+    """Remove the shortest or longest prefix or suffix that a pattern matches."""
     runs = _runs(pattern)
     if at_end:
         value, runs = value[::-1], [run[::-1] for run in reversed(runs)]
@@ -23,7 +23,7 @@ def trimmed(value: str, pattern: str, *, at_end: bool, longest: bool) -> str:
 
 
 def replaced(value: str, pattern: str, other: str, *, everywhere: bool) -> str:
-    """Return a value with `other` in the place of the first longest match of a pattern, or of all."""
+    """Replace the first longest match of a pattern, or all matches, with `other`."""
     runs = _runs(pattern)
     parts, at = [], 0
     while pattern and (start := _find(value, runs[0], range(at, len(value) + 1))) is not None:
@@ -38,7 +38,7 @@ def replaced(value: str, pattern: str, other: str, *, everywhere: bool) -> str:
 
 
 def steps_to_match(value: str, pattern: str, *, is_anchored: bool) -> int:
-    """Return an upper bound on the letters that are compared. `is_anchored`: for trimming, not for replacing."""
+    """Return an upper bound on the characters compared. `is_anchored`: for trimming, not for replacing."""
     runs = _runs(pattern)
     positions = 1 if is_anchored and len(runs) == 1 else len(value) + len(runs)
     return positions * (max(map(len, runs)) + _STEPS_PER_POSITION)

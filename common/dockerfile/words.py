@@ -64,7 +64,7 @@ class _Reader:
         return self._place.error(message, remedy, self._text[start : start + 12].partition("\n")[0])
 
     def until(self, end: str, start: int = 0, *, is_pattern: bool = False) -> str:
-        """Read up to the letter `end`, or all that is left. A pattern keeps its escapes."""
+        """Read up to the character `end`, or to the end of the text. A pattern keeps its escapes."""
         parts = []
         while (letter := self._next()) != end:
             if not letter:

@@ -15,7 +15,7 @@ _SIOCGIFCONF = 0x8912
 _IFREQ_BYTES = 40
 _INTERFACES_MAX = 1024
 _CONTAINER_INTERFACES = ("pyswarm", "psw", "docker", "br-", "veth", "virbr", "cni")
-"""Interfaces with these prefixes belong to containers: never how other nodes reach this one."""
+"""Interfaces with these prefixes belong to containers, and other nodes never connect through them."""
 
 
 class InterfaceAddress(NamedTuple):
@@ -24,7 +24,7 @@ class InterfaceAddress(NamedTuple):
 
 
 def advertise_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> str:
-    """Return the address to advertise: `wanted` as an address or an interface's name, else the only one there is.
+    """Return the address to advertise: `wanted` (an address or interface), or else the machine's only one.
 
     Pure. Raises InvalidArgument or FailedPrecondition, listing the candidates.
     """
@@ -98,7 +98,7 @@ def _format_addresses(addresses: Sequence[InterfaceAddress]) -> str:
 
 
 def _resolve_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> str:
-    """Return the address that `wanted` is, or that the interface of this name has."""
+    """Resolve `wanted`, an address or the name of an interface, to an address."""
     on_interface = [a.address for a in addresses if a.interface == wanted]
     if len(on_interface) > 1:
         raise InvalidArgument(

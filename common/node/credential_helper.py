@@ -110,7 +110,7 @@ def _spawn(command: Sequence[str], input_data: bytes, now: Callable[[], float]) 
 
 
 def _read(descriptor: int, seconds: float) -> bytes | None:
-    """Return what comes next, b"" at the end, None when nothing comes in time."""
+    """Return the next chunk, b"" at EOF, or None on timeout."""
     if sys.platform == "win32":
         raise AssertionError("Windows has no poll")
     poller = select.poll()  # not `select`, which is limited to about a thousand descriptors

@@ -28,7 +28,7 @@ _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 class Instance:
-    """This machine, from one boot to the next. Without a writable run directory it lasts as long as the process."""
+    """Identifies this machine for one boot, or for one process if the run directory is not writable."""
 
     def __init__(self, paths: NodePaths) -> None:
         self._paths = paths
@@ -37,7 +37,7 @@ class Instance:
         self.is_refused = is_refused_as_duplicate(paths)
 
     def mark_refused(self) -> None:
-        """Remember that the managers know another machine as this node."""
+        """Record that the managers refused this machine because another one runs as this node."""
         if not self.is_refused:
             self.is_refused = True
             # A snapshot of a running virtual machine has the original's id.

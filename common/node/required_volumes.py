@@ -1,4 +1,4 @@
-"""Tell a `local` volume that has vanished from one that is new, so that nothing creates it again empty by itself.
+"""Distinguish a vanished `local` volume from a new one, so that it is never silently recreated empty.
 
 The agent writes which volumes the managers require on this node. The runtime records which volumes were removed on
 request. Both then ask `lost_to`, also while no manager is reachable.
@@ -16,7 +16,7 @@ from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.proto.paths import NodePaths
 
 REMOVALS_MAX: Final = 1000
-"""How many removals are remembered at least, the most recent ones."""
+"""At least this many recent removals are remembered."""
 
 
 class RequiredVolumes:

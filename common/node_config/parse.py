@@ -31,7 +31,7 @@ class ParsedConfig:
 
 
 def read_text(content: bytes) -> ParsedConfig:
-    """Read what the file holds."""
+    """Parse the file's content."""
     text = ""
     try:
         text = _decoded(content)

@@ -458,7 +458,7 @@ class NodeSettings:
 
 @dataclass(frozen=True)
 class Key:
-    """`name` as in the file, behind its section: `raft.heartbeat-seconds`, which is TOML as well."""
+    """`name` is the key prefixed by its section, as in `raft.heartbeat-seconds`, which is also valid TOML."""
 
     name: str
     field: str

@@ -72,7 +72,7 @@ def identity_of(certificate_pem: bytes) -> NodeIdentity:
 
 @lru_cache(maxsize=8192)
 def expiry_of(certificate_pem: bytes) -> float:
-    """Return when a certificate ends, in seconds since the epoch."""
+    """Return when a certificate expires, in seconds since the epoch."""
     return x509.load_pem_x509_certificate(certificate_pem).not_valid_after_utc.timestamp()
 
 
@@ -81,7 +81,7 @@ def is_valid_at(certificate_pem: bytes, now: float) -> bool:
 
 
 def check_time(certificate_pem: bytes, *, now: float) -> None:
-    """Raise PermissionDenied for a certificate that is not valid at `now`; CertificateExpired when it was."""
+    """Raise PermissionDenied for a certificate that is not valid at `now`; CertificateExpired if it has expired."""
     if now < issued_at_of(certificate_pem):
         raise PermissionDenied("its certificate is not valid yet", remedy=CLOCK_REMEDY)
     if now > expiry_of(certificate_pem):
@@ -90,7 +90,7 @@ def check_time(certificate_pem: bytes, *, now: float) -> None:
 
 @lru_cache(maxsize=8192)
 def issued_at_of(certificate_pem: bytes) -> float:
-    """Return when a certificate begins, in seconds since the epoch."""
+    """Return when a certificate becomes valid, in seconds since the epoch."""
     return x509.load_pem_x509_certificate(certificate_pem).not_valid_before_utc.timestamp()
 
 

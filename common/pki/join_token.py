@@ -28,7 +28,7 @@ class JoinToken(Struct, frozen=True):
         return f"SWMTKN-1-{self.digest}-{self.secret}"
 
     def __repr__(self) -> str:
-        # The secret must not reach a log by way of a debugging line.
+        # The secret must never be logged.
         return f"JoinToken(digest={self.digest!r}, secret=…)"
 
 

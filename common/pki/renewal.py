@@ -31,8 +31,10 @@ CHECK_SECONDS = 5.0
 """Longest sleep: timers notice neither a clock that is set nor a machine that is suspended."""
 
 PREMATURE_SECONDS = 30.0
-"""A certificate that stays not yet valid for so long was issued by a clock that has been set back since, and is
-renewed. Not at once: a machine that has just booted may not know the time yet."""
+"""Renew a certificate that stays not yet valid for this long: the issuer's clock has since been set back.
+
+The delay is needed because a machine that has just booted may not know the time yet.
+"""
 
 
 def renewal_time(certificate: x509.Certificate, part: float) -> float:

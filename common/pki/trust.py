@@ -1,7 +1,7 @@
 """Trust bundles: which root signed a certificate, and what a process does next during a root rotation (pure).
 
 A bundle is the PEM text of the trusted roots: one, or the old and the new one in that order. trust_follower.py carries
-out the steps; the phases are the leader's business (manager/ca/rotation.py).
+out the steps; the leader drives the phases (manager/ca/rotation.py).
 """
 
 from enum import Enum, auto
@@ -76,7 +76,7 @@ def bundle_digest(bundle: bytes) -> str:
 
 
 def issuer_digest(certificate: bytes, bundle: bytes) -> str:
-    """Return the digest of the root that signed a certificate, or "". If both roots have one key, that of the new."""
+    """Return the digest of the root that signed a certificate, or "". If both share a key, return the new root's."""
     return next((bundle_digest(root) for root in reversed(roots_of(bundle)) if is_trusted(certificate, root)), "")
 
 

@@ -66,7 +66,7 @@ class TrustFollower:
             await retry(self._converge, on=SwarmError, delay=BACKOFF, report=_log_failure, entropy=self._entropy)
 
     async def _converge(self) -> None:
-        """Take steps until the leader has stored a report with which it is satisfied."""
+        """Take steps until the leader has stored a report that needs no further step."""
         while True:
             self._is_due.clear()
             held = self._holder.certificates()

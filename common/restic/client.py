@@ -107,7 +107,7 @@ class Restic:
         return [snapshot for snapshot in await self.all_snapshots() if snapshot.is_complete]
 
     async def all_snapshots(self) -> list[ResticSnapshot]:
-        """Return also drafts and the snapshots that users have made themselves."""
+        """Return all snapshots, including drafts and those that users made with restic."""
         return parse_snapshots((await self._run(commands.SNAPSHOTS)).output)
 
     async def backup(
@@ -136,7 +136,10 @@ class Restic:
         return await self.save_draft(directory, names, BackupPass.SINGLE)
 
     async def _probe_later(self) -> None:
-        """Raise if the store does not respond. A backup is as silent then as while it loads a large index."""
+        """Raise if the store does not respond.
+
+        From its output, a stalled backup looks like one loading a large index.
+        """
         await asyncio.sleep(commands.PROBE_DELAY_SECONDS)
         await self._run(commands.READ_CONFIG)
 

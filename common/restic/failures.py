@@ -35,7 +35,7 @@ class RepositoryDamaged(FailedPrecondition):
 
 
 class StoreUnreachable(FailedPrecondition):
-    """Not `Unavailable`, which callers take for a daemon that is restarting, and retry without end."""
+    """Not `Unavailable`, which callers treat as a restarting daemon and retry forever."""
 
 
 OFFICIAL_RESTIC_REMEDY: Final = (

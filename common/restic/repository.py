@@ -12,7 +12,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 CLUSTER_REPOSITORY: Final = "cluster"
 CLUSTER_REFERENCE: Final = ":cluster"
-"""Stands for that repository where commands take a volume. It is not a valid name of one."""
+"""Selects that repository in commands that take a volume. It is not a valid volume name."""
 VOLUMES_FOLDER: Final = "volumes"
 
 CREDENTIAL_VARIABLES: Final = (

@@ -10,7 +10,10 @@ from pyswarm.proto.errors import InvalidArgument
 
 DEFAULT_KEEP: Final = "daily=7,weekly=4,monthly=6"
 MINIMUM_AGE_SECONDS: Final = 48 * 3600
-"""No younger backup expires. Otherwise the first backup after a mistake would replace the last one before it."""
+"""Backups younger than this never expire.
+
+Otherwise the first backup after a mistake would replace the last one before it.
+"""
 
 _PERIOD_FORMATS: Final = {"hourly": "%F %H", "daily": "%F", "weekly": "%G %V", "monthly": "%Y %m", "yearly": "%Y"}
 _RULE: Final = re.compile(r"(last|hourly|daily|weekly|monthly|yearly)=([0-9]{1,6})")

@@ -1,4 +1,5 @@
-"""A gRPC channel wrapper that raises every failed call as the server's `SwarmError`, and lets none end silently.
+"""A gRPC channel wrapper that raises every failed call as the server's `SwarmError`, and never cancels the caller
+silently.
 
 Unary calls, which are nearly all calls, bypass gRPC's interceptors. Those cost a task and about 40 µs of CPU per call,
 a tenth of the client's total.
@@ -152,7 +153,7 @@ class _Translating:
 
 
 class _UnaryCall:
-    """A call under way: awaited for its response."""
+    """A call in progress, which can be awaited for its response."""
 
     def __init__(self, call: Any, translating: _Translating) -> None:
         self._call = call
@@ -224,7 +225,7 @@ class _StreamUnary(_Translating, grpc.aio.StreamUnaryClientInterceptor):  # type
 
 
 class SwarmChannel(grpc.aio.Channel):
-    """A channel of gRPC's whose calls raise SwarmErrors."""
+    """A gRPC channel whose calls raise SwarmErrors."""
 
     def __init__(
         self, open_channel: Callable[[Sequence[Any]], grpc.aio.Channel], address: str, calls: InFlightCalls

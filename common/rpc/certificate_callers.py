@@ -1,4 +1,7 @@
-"""Turn a verified certificate into a `Caller`. Apart from the gate, which imports `cryptography` only when needed."""
+"""Turn a verified certificate into a `Caller`.
+
+Separate from the gate, which imports `cryptography` only when needed.
+"""
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm

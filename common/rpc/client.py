@@ -28,7 +28,7 @@ _OPTIONS: tuple[tuple[str, Any], ...] = (
     *FLOW,
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 1_000),
-    # A proxy of the environment is for the web, never for a cluster's own ports.
+    # Proxy environment variables are meant for the web, never for the cluster's own ports.
     ("grpc.enable_http_proxy", 0),
 )
 
@@ -106,7 +106,7 @@ class ManagerPool:
 
     @property
     def address(self) -> str:
-        """The manager that is asked now."""
+        """The address of the current manager."""
         return self._addresses[0]
 
     @property
@@ -114,7 +114,7 @@ class ManagerPool:
         return tuple(self._addresses)
 
     def channel(self) -> grpc.aio.Channel:
-        """Return the channel to the present manager, opening it when needed."""
+        """Return the channel to the current manager, opening it when needed."""
         if self._channel is None or self._channel_address != self.address:
             self._connect_seconds = self._next_connect_seconds()
             self._in_flight = InFlightCalls()
@@ -133,7 +133,7 @@ class ManagerPool:
         return connect_seconds(self._connect_seconds, silent_for=now - self._unanswered_since, period=self.period)
 
     async def fail_over(self, failed: str = "") -> None:
-        """The manager `failed` (else the present one) does not answer: the next one is asked from now on.
+        """Switch to the next manager because `failed` (by default the current one) does not respond.
 
         Several calls may fail at once with the same manager; the pool moves on once.
         """
@@ -149,7 +149,7 @@ class ManagerPool:
             await channel.close(None)
 
     def update(self, addresses: Iterable[str]) -> None:
-        """Learn the present managers; the one in use stays first while it is one of them."""
+        """Update the list of managers. The one in use stays first if it is still listed."""
         fresh = list(dict.fromkeys(addresses))
         if fresh:
             self._addresses = sorted(fresh, key=lambda a: a != self.address)

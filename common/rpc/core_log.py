@@ -31,7 +31,7 @@ LINES_PER_SECOND_MAX = 20
 
 
 class HandshakeFailureLog:
-    """Logs handshake failures, at most so many in a second."""
+    """Logs handshake failures, with a limit per second."""
 
     def __init__(self) -> None:
         self._second = 0
@@ -67,7 +67,8 @@ def install() -> None:
     source, sink = os.pipe()
     with contextlib.suppress(PermissionError):
         fcntl.fcntl(sink, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
-    # A full pipe loses lines rather than to stop the core, whose threads may hold what our reader needs.
+    # Drop lines when the pipe is full. Blocking the core could deadlock: its threads may hold locks that our reader
+    # needs.
     os.set_blocking(sink, False)
     sys.stderr.flush()
     os.dup2(sink, 2)
@@ -80,7 +81,7 @@ def install() -> None:
 
 
 def _restore(real: TextIO, reader: threading.Thread) -> None:
-    """Give standard error back; with its last writer the pipe ends, and so does the reader."""
+    """Restore standard error. That closes the pipe's last writer, which ends the reader."""
     os.dup2(real.fileno(), 2)
     reader.join(timeout=1.0)
 

@@ -34,7 +34,7 @@ class GrpcSelectorLoop(asyncio.SelectorEventLoop):
 
 
 def draining_reader(fd: Any, callback: Callable[[*Ts], Any]) -> Callable[[*Ts], Any]:
-    """Return what is to be called in place of `callback`: itself, unless it is gRPC's reader."""
+    """Return `callback`, wrapped if it is gRPC's reader."""
     reader = callback.func if isinstance(callback, partial) else callback
     owner = getattr(reader, "__self__", None)
     if not (isinstance(fd, socket.socket) and type(owner).__name__ == "PollerCompletionQueue"):

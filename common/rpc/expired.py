@@ -10,7 +10,7 @@ RENEWAL_SECONDS = 30.0
 
 
 def bootstrap_address(api_address: str) -> str:
-    """Return where a manager serves machines that have no certificate to show: on the port after its API's."""
+    """Return a manager's bootstrap address, for machines without a valid certificate: its API port plus one."""
     host, _, port = api_address.rpartition(":")
     return f"{host}:{int(port) + 1}"
 

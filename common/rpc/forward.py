@@ -46,7 +46,7 @@ Refusal = Callable[[], SwarmError | None]
 
 
 class _Route:
-    """A channel to one leader. It is closed when it is no longer the way to the leader and its last call has ended."""
+    """A channel to one leader. It is closed once it has been replaced and its last call has ended."""
 
     def __init__(self, address: str, channel: grpc.aio.Channel) -> None:
         self.address = address
@@ -68,7 +68,7 @@ class _Route:
         self._in_flight.add(call)
 
     async def leave(self, call: Any | None) -> None:
-        """End the call, if it was begun: nothing happens to one that has ended."""
+        """Cancel the call if it has started. This has no effect on a finished call."""
         if call is not None:
             call.cancel()
             self._in_flight.discard(call)
@@ -115,17 +115,17 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         return handler if leads else self._forwarding_handler(details.method, handler)
 
     async def call_leader(self, method: str, handler: Any, request: bytes, context: Any) -> bytes:
-        """Make a unary leader-only call in the name of the caller being served. On the leader, `handler` serves it."""
+        """Make a unary leader-only call on behalf of the current caller. On the leader, `handler` serves it."""
         response: bytes = await self._unary_handler(method, handler).unary_unary(request, context)
         return response
 
     async def follow(self, leaders: AsyncIterator[str | None]) -> None:
-        """Give up the calls under way to a manager that is no longer taken for the leader, until `leaders` ends.
+        """Cancel in-flight calls to a manager that is no longer the known leader. Runs until `leaders` ends.
 
         `leaders` yields the leader's API address, or None, at each change.
         """
         async for address in leaders:
-            # A fresh event for those who come later: one that was set cannot be waited for again.
+            # Later waiters need a new event, because this one stays set.
             self._changed.set()
             self._changed = asyncio.Event()
             for route in (self._route, *self._superseded):
@@ -213,7 +213,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
                 except (NoLeader, NotLeader):
                     if loop.time() >= deadline or FORWARDED_KEY in dict(context.invocation_metadata()):
                         raise
-                # A leader that is elected but not ready yet shows no further change here: it is asked again.
+                # An elected leader that becomes ready causes no further change here, so retry.
                 with suppress(TimeoutError):
                     async with asyncio.timeout(RETRY_SECONDS):
                         await changed.wait()
@@ -251,7 +251,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             route.begin(call)
             yield call
         except Unreachable as error:
-            # The next call opens a fresh channel: with the certificate of today, and at once.
+            # The next call opens a fresh channel: with the current certificate, and without backoff.
             await self._drop(route)
             raise _leader_unreachable(
                 method, _former_leader_timeout(address) if call in route.given_up else error
@@ -262,7 +262,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             await self._drop(route)
             raise _leader_unreachable(method, _former_leader_timeout(address)) from error
         except PermissionDenied as error:
-            # The leader sees this manager as its peer: only here is it known who really called.
+            # The leader sees this manager as its peer: only this manager knows the real caller.
             log.warning("call refused", method=method, peer=caller.peer, by=address, reason=error.message)
             raise ReportedRefusal(error) from error
         finally:

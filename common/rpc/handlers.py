@@ -24,7 +24,7 @@ _END: Final = object()
 
 
 class ReportedRefusal(Exception):
-    """Carries a refusal that is in the logs already, here or on the leader, past the gate's reporting."""
+    """Wraps a refusal that was already logged, here or on the leader, so that the gate does not report it again."""
 
     def __init__(self, error: SwarmError) -> None:
         super().__init__(error.message)
@@ -38,7 +38,7 @@ def encode_response(handler: Any, response: Any) -> bytes:
 
 
 def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed: Failed) -> Any:
-    """Return `handler` with `before(context)` ahead of its behaviour and `failed` for what either raises.
+    """Wrap `handler`: call `before(context)` first, and `failed` if either of them raises.
 
     `failed(request, context, error)` ends the call by aborting its context. `before` returns a check, which is run
     again before each message of a stream, and whether to run it periodically too while the call waits. A cancelled call

@@ -10,14 +10,14 @@ from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.users import User
 
 FORWARDED_KEY = "pyswarm-forwarded"
-"""Metadata of a call that a manager passes on to the leader: it may not be passed on again."""
+"""Marks a call that a manager has forwarded to the leader, so that it is not forwarded again."""
 
 CALLER_KEY = "pyswarm-caller-bin"
-"""Metadata with the original caller of a forwarded call (msgpack); believed from managers only."""
+"""Metadata with the original caller of a forwarded call (msgpack); trusted only from managers."""
 
 USER_CERTIFICATE_KEY = "pyswarm-user-certificate-bin"
 USER_PEER_KEY = "pyswarm-user-peer"
-"""Metadata with which root on a manager's unix socket gives up its rights for those of a user: see `user_metadata`."""
+"""Metadata with which root on a manager's unix socket impersonates a user: see `user_metadata`."""
 
 
 class Caller(Struct, frozen=True):

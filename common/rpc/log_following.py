@@ -18,7 +18,7 @@ Ask = Callable[[LogOptions], AsyncIterator[LogMessage]]
 
 
 async def follow_logs(ask: Ask, options: LogOptions) -> AsyncIterator[LogMessage]:
-    """Yield lines and remarks until the tasks' service is gone. Raises Unavailable when no manager answers for long."""
+    """Yield lines and notes until the service is removed. Raises Unavailable after a long outage of the managers."""
     deduplicator, retry = LogDeduplicator(), ReconnectPolicy(may_be_silent=True)
     wanted, has_begun, began_at = options, False, SYSTEM_CLOCK.now()
     while True:

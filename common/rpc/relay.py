@@ -12,7 +12,7 @@ CHUNK_BYTES: Final = 256 * 1024
 """Senders combine waiting data up to this size, because the relay's cost is mostly per message."""
 
 RELAYED_BYTES_MAX: Final = 1024 * 1024
-"""The largest input that a manager passes on."""
+"""The largest input that a manager relays."""
 
 _END_TAG: Final = pb.RelayOutput(end=pb.RelayEnd()).SerializeToString()[:1]
 

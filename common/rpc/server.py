@@ -71,7 +71,7 @@ OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.http2.min_ping_interval_without_data_ms", 2_500),
     # A client that connects and sends nothing is disconnected.
     ("grpc.server_handshake_timeout_ms", 10_000),
-    # A port that another daemon holds must be an error, not a silent share.
+    # Fail if another daemon holds the port, instead of silently sharing it.
     ("grpc.so_reuseport", 0),
 )
 
@@ -88,16 +88,16 @@ class ListenerKind(enum.Enum):
 
 
 OnRefused = Callable[[Caller | None, str, PermissionDenied, object], None]
-"""Is told the caller as far as it is known, the method, the error and the request of each refusal that this daemon
-decides. The request may be serialized. Of a stream it is the first message, or None.
+"""Called for each refusal by this daemon, with the caller (if known), the method, the error and the request. The
+request may be serialized. For a stream it is the first message, or None.
 """
 
 FIRST_MESSAGE_SECONDS = 0.5
-"""How long the gate waits for a refused user's stream to say what it was for."""
+"""How long the gate waits for the first message of a refused user's stream, in order to report it."""
 
 
 class _NotAdmitted(Exception):
-    """Carries the gate's own refusal to where the request is at hand."""
+    """Carries the gate's refusal to the handler, where the request is available."""
 
     def __init__(self, caller: Caller, error: PermissionDenied) -> None:
         super().__init__(error.message)
@@ -226,7 +226,10 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         return caller_of(certificates[0], peer), certificates[0]
 
     def _impersonated_user(self, metadata: Mapping[str, Any]) -> tuple[Caller, bytes]:
-        """Return the user as whom root calls (`user_metadata`). Anything amiss is refused, and never runs as root."""
+        """Return the user whom root impersonates (`user_metadata`).
+
+        On any error the call is refused, not run as root.
+        """
         if self._users is None:
             raise PermissionDenied(
                 "this daemon is not a manager, so it cannot act for a user", remedy="Connect to a manager."
@@ -236,13 +239,13 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         return user_caller_of(metadata.get(USER_CERTIFICATE_KEY, b""), metadata.get(USER_PEER_KEY, ""))
 
     def _original(self, direct_caller: Caller | None, context: Any) -> Caller | None:
-        """Return who called first: when a manager passes a call on, the rule is about that one."""
+        """Return the original caller, to whom the rule applies if a manager has forwarded the call."""
         if direct_caller is None or direct_caller.role is not Role.MANAGER:
             return direct_caller
         metadata = dict(context.invocation_metadata())
         if FORWARDED_KEY not in metadata or CALLER_KEY not in metadata:
             return direct_caller
-        # Before its claim is read: a removed manager must not get refusals recorded under another's name.
+        # Check the peer before reading its claim: a removed manager must not get refusals recorded under another name.
         self._check_membership(direct_caller)
         try:
             caller = msgspec.msgpack.decode(metadata[CALLER_KEY], type=Caller)
@@ -266,7 +269,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
                 raise
 
     def _check_membership(self, caller: Caller | None) -> None:
-        """Raise PermissionDenied for a certificate that is not, or not any more, one of the cluster's."""
+        """Raise PermissionDenied for a certificate that is foreign or no longer valid in this cluster."""
         if caller is None or caller.is_local:
             return
         # A connection may outlive the certificate that opened it, and the blacklist ends with the certificate.
@@ -310,7 +313,7 @@ _UNKNOWN_METHOD = grpc.stream_unary_rpc_method_handler(_no_such_method)
 
 
 def _unexpected_error(method: str, error: Exception) -> SwarmError:
-    """A full disk can fail any call that writes, and is no fault of ours."""
+    """A full disk can fail any call that writes, and is not an internal error."""
     if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
         where = f"the disk of {error.filename}" if error.filename else "the node's disk (`pyswarm info` there names it)"
         return ResourceExhausted(f"no space left on {where}", remedy=DISK_FULL_REMEDY)
@@ -323,7 +326,7 @@ def _status_of(
     """Return the status with which to abort a call, as `to_status` does. Raises `error` if the call is aborted."""
     if isinstance(error, grpc.aio.AbortError):
         raise error
-    # A caller on another node must not take this node's full disk for its own.
+    # A caller on another node must not mistake this node's full disk for its own.
     node_condition = node_condition_of(error) if is_local else ""
     if not isinstance(error, SwarmError):
         log.exception("call failed", method=method)
@@ -362,7 +365,7 @@ class _GenericHandlersOnly:
 
 
 def add_secure_port(server: grpc.aio.Server, address: str, credentials: grpc.ServerCredentials) -> int:
-    """Listen on `address`; return the port. Raises SwarmError naming the address when it cannot be had."""
+    """Listen on `address`; return the port. Raises SwarmError naming the address if binding fails."""
     try:
         with _ipv4_means_ipv4(address):
             return server.add_secure_port(address, credentials)
@@ -382,11 +385,11 @@ def _ipv4_means_ipv4(address: str) -> Iterator[None]:
     host, _, port = address.rpartition(":")
     with ExitStack() as held:
         if host == "0.0.0.0":
-            # Fails where IPv6 is off, or another program has the port there: gRPC cannot have it either then.
+            # Fails if IPv6 is off or another program has the IPv6 port. gRPC then cannot bind it either.
             with suppress(OSError):
                 holder = held.enter_context(socket.socket(socket.AF_INET6, socket.SOCK_STREAM))
                 holder.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-                # As gRPC does: connections that have just ended would keep this one from the port, and not that one.
+                # gRPC sets this too. Without it, connections in TIME_WAIT would block this socket but not gRPC's.
                 holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 holder.bind(("::", int(port)))
                 # With SO_REUSEADDR, only a listening socket keeps others from binding.

@@ -19,7 +19,7 @@ _NO_CHECK_TIME = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME of OpenSSL's x509_vfy.h."""
 
 EXCHANGES_SURVIVED = 10
-"""Renewals in a row that may overtake one reader before it gives up."""
+"""How often a reader retries when a concurrent renewal replaces the files."""
 
 ROOT_CA = "root-ca.crt"
 CERTIFICATE = "node.crt"
@@ -27,7 +27,7 @@ KEY = "node.key"
 
 
 class Certificates(NamedTuple):
-    """What a node shows and trusts, as PEM: the trust bundle, its own certificate, and the key of that."""
+    """A node's trust bundle, certificate and private key, as PEM."""
 
     root: bytes
     certificate: bytes
@@ -38,14 +38,14 @@ class Certificates(NamedTuple):
 
 
 Source = Path | Callable[[], Certificates]
-"""Where certificates are taken from at each use: a node's directory, or what a manager holds in its memory."""
+"""The source that is read at each use: a node's certificate directory, or a manager's in-memory copy."""
 
 
 def read_certificates(directory: Path) -> Certificates:
-    """Return what is in a directory, all of one renewal. Raises FailedPrecondition when the node has none.
+    """Read a consistent set of files from a directory. Raises FailedPrecondition when the node has none.
 
-    A renewal may exchange the directory meanwhile (pki/certificate_files.py). While its successor is being put in its
-    place it is called `.old`, and after that its files vanish: then the successor is read.
+    A renewal may replace the directory meanwhile (pki/certificate_files.py). During the swap the old one is named
+    `.old`. Once its files are deleted, the new directory is read instead.
     """
     failure: OSError | None = None
     for name in (directory, directory.with_name(directory.name + ".old")) * EXCHANGES_SURVIVED:
@@ -63,7 +63,7 @@ def read_certificates(directory: Path) -> Certificates:
 
 
 def _read_unless_exchanged(directory: Path) -> Certificates | None:
-    """Return None if the directory was exchanged between opening its files: the first is then no longer at its path."""
+    """Return None if the directory was replaced while its files were opened, which moves the first file."""
     with (
         (directory / ROOT_CA).open("rb", buffering=0) as root,
         (directory / CERTIFICATE).open("rb", buffering=0) as certificate,
@@ -80,14 +80,14 @@ def certificates_of(source: Source) -> Certificates:
 
 
 def channel_credentials(source: Source) -> grpc.ChannelCredentials:
-    """Credentials of a client that shows the node's certificate and trusts the cluster's root alone."""
+    """Client credentials that present the node's certificate and trust only the cluster's root."""
     _require_tls_1_3()
     root, certificate, key = certificates_of(source)
     return grpc.ssl_channel_credentials(root, key, certificate)
 
 
 def pinned_root_credentials(root_pem: bytes) -> grpc.ChannelCredentials:
-    """Credentials of a client without a certificate that trusts one root: a machine on its way into the cluster."""
+    """Client credentials for a joining machine, which has no certificate and trusts one root."""
     _require_tls_1_3()
     return grpc.ssl_channel_credentials(root_pem)
 
@@ -98,7 +98,7 @@ def _require_tls_1_3() -> None:
 
 
 def server_credentials(source: Source) -> grpc.ServerCredentials:
-    """Mutual TLS: the client must show a certificate of our root. Follows renewals."""
+    """Mutual TLS: the client must present a certificate signed by our root. Follows renewals."""
     return _reloading_credentials(source, require_client=True)
 
 
@@ -116,7 +116,7 @@ def _reloading_credentials(source: Source, *, require_client: bool) -> grpc.Serv
         return grpc.ssl_server_certificate_configuration([(key, certificate)], root if require_client else None)
 
     def fetch() -> grpc.ServerCertificateConfiguration | None:
-        # Asked at every handshake; None keeps what is in use.
+        # Called at every handshake; None keeps the current certificates.
         nonlocal in_use
         now = certificates_of(source)
         if now == in_use:
@@ -134,8 +134,8 @@ def _reloading_credentials(source: Source, *, require_client: bool) -> grpc.Serv
 def raft_ssl_contexts(source: Source) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     """Return (server, client) contexts for streams between managers: TLS 1.3, both certificates required.
 
-    Neither host names nor times are checked: the transport compares the peer's node id and role instead, and decides
-    what becomes of a certificate that has expired.
+    Neither host names nor times are checked: the transport compares the peer's node id and role instead, and handles
+    expired certificates itself.
     """
     certificates = certificates_of(source)
     return _mutual(ssl.PROTOCOL_TLS_SERVER, *certificates), _mutual(ssl.PROTOCOL_TLS_CLIENT, *certificates)
@@ -151,7 +151,7 @@ def _mutual(side: int, root: bytes, certificate: bytes, key: bytes) -> ssl.SSLCo
     context.verify_flags |= _NO_CHECK_TIME  # Python has no name for it
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an imported root may be an intermediate CA
     context.load_verify_locations(cadata=root.decode())
-    # Python loads a key from a file only: one in memory, so that it is the key of this certificate.
+    # Python loads keys only from files. Use an in-memory file, so that the key matches this certificate.
     descriptor = os.memfd_create("node", os.MFD_CLOEXEC)
     try:
         os.write(descriptor, certificate + key)

@@ -21,7 +21,7 @@ class Reason(Struct, frozen=True):
 
 
 HUNG_UP: Final = Reason("it closed the connection during the TLS handshake")
-"""Nothing was refused: the other side ended the connection. Probes of load balancers and port scans look so."""
+"""Nothing was refused: the other side ended the connection. Load balancer probes and port scans cause this."""
 
 _REASONS: Final[tuple[tuple[str, Reason], ...]] = (
     ("PEER_DID_NOT_RETURN_A_CERTIFICATE", Reason("it presented no certificate")),

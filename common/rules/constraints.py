@@ -1,4 +1,4 @@
-"""Whether a node meets placement constraints (pure). The managers decide by it, and the CLI warns by it."""
+"""Whether a node meets placement constraints (pure). Used by the scheduler and for the CLI's warnings."""
 
 import ipaddress
 from collections.abc import Sequence

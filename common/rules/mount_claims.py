@@ -71,7 +71,7 @@ def claims_of(mounts: Iterable[Mount], values: Mapping[str, str]) -> tuple[Claim
 def blocking_claim(waiter: Writer, holder: Writer) -> Claim | None:
     """Return the claim of `waiter` that must wait until `holder` has stopped, if both reach the same storage.
 
-    Without `exclusive`, a task waits only for writers that are on their way out anyway.
+    Without `exclusive`, a task waits only for writers that are already stopping.
     """
     is_leaving = holder.is_removed or (holder.is_stopping and holder.slot_key == waiter.slot_key)
     for claim in waiter.claims:

@@ -1,4 +1,4 @@
-"""What a root rotation waits for before its next phase, and how that reads to an operator (pure)."""
+"""What a root rotation waits for before its next phase, and the text that describes it (pure)."""
 
 from collections.abc import Iterable, Iterator
 from enum import Enum

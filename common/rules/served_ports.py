@@ -18,10 +18,10 @@ PORT_WAIT_SECONDS: Final = 60.0
 """How long an update waits for a new task to open a port."""
 
 LISTENERS_MAX: Final = 256
-"""What a task with more listening ports listens on is not stored."""
+"""If a task listens on more ports than this, they are not stored."""
 
 _EPHEMERAL_PORT_MIN: Final = 32768
-"""Where the default range begins from which Linux chooses a port for a program that binds port 0."""
+"""The start of Linux's default ephemeral port range."""
 
 _PORTS_SHOWN_MAX: Final = 5
 
@@ -52,7 +52,7 @@ class PortProblem(Struct, frozen=True):
 
 
 def port_problem(service: Service, tasks: Iterable[Task], *, only_port: int = 0) -> PortProblem | None:
-    """Return what keeps connections from reaching a service's running tasks; None if nothing is known to.
+    """Return why connections cannot reach a service's running tasks; None if there is no known problem.
 
     Many programs open some of their published ports only on demand. So a published port on which nothing listens is a
     problem only if the task serves no port at all, or if the task that it replaced served this one.

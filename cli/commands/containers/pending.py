@@ -25,7 +25,7 @@ POLL_SECONDS = 0.2
 class FoundContainer(NamedTuple):
     id: str
     was_awaited: bool
-    """It had not started when it was looked for."""
+    """The container had not started at the time of the lookup."""
 
 
 async def find_when_started(settings: Settings, client: ContainersClient, name: str) -> FoundContainer:

@@ -51,7 +51,7 @@ def _require_task_name(settings: Settings, name: str) -> None:
 
 
 def _service_hint() -> str:
-    """Each command that falls back to a task has a namesake under `service`."""
+    """Each command that falls back to a task also exists under `service`."""
     return f"If that is a service, use `pyswarm service {click.get_current_context().command.name}`"
 
 

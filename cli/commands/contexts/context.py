@@ -136,7 +136,7 @@ def remove(force: bool, names: Sequence[str]) -> None:
 
 
 def named_or_in_use(settings: Settings, name: str | None) -> SelectedContext:
-    """Raises InvalidArgument if there is neither."""
+    """Raises InvalidArgument if no name is given and no context is in use."""
     if name is not None:
         return SelectedContext(name)
     if settings.context is None:

@@ -226,7 +226,7 @@ class _ProgressDisplay:
 
 
 def _plain_line(line: str) -> str:
-    """Drop the colours of a step's output, and put each state of a progress meter after the one before it."""
+    """Strip colours from a step's output, and print a progress meter's updates in sequence, not in place."""
     return escape_message(_COLOUR.sub("", line).rstrip("\r").replace("\r", " "))
 
 

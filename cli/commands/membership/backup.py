@@ -111,7 +111,7 @@ def _read_key(path: Path) -> str:
 
 
 def canonical_key(text: str, *, source: str) -> str:
-    """Return the key as `new_key` wrote it. Raises InvalidArgument.
+    """Return the key in the exact form that `new_key` produces. Raises InvalidArgument.
 
     `parse_key` ignores case, but the passwords of a target's repositories are derived from the key's text.
     """
@@ -182,7 +182,7 @@ def restore(
 
 
 async def _download(url: str, path: Path, *, key: str, credentials: bytes, snapshot_id: str) -> str:
-    """Download a backup of the cluster state, and return the name that the target has in it."""
+    """Download a backup of the cluster state, and return the target's name as recorded in that backup."""
     from pyswarm.common.backup.cluster_repository import ClusterRepository
     from pyswarm.common.restic.repository import check_target_url, parse_credentials
 

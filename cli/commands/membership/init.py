@@ -186,7 +186,7 @@ async def _init(settings: Settings, *, if_needed: bool, is_quiet: bool, **option
     async with connect(Settings(settings.paths)) as client:
         root_ca = (await client.cluster()).root_ca
         key = await client.unlock_key()
-        # One working server is enough to get here: tell the user now about a mistake in another.
+        # Init succeeds with one working external CA, so warn now if another one is misconfigured.
         warnings = await external_ca_warnings(client.channel) if len(root_ca.external_cas) > 1 else []
     node_id = reply["node_id"]
     click.echo(node_id if is_quiet else initialized(node_id, root_ca.join_tokens.worker, options["advertise_addr"]))

@@ -39,7 +39,7 @@ def leave(settings: Settings, force: bool, drain: bool, drain_timeout: float | N
         raise click.BadParameter("must not be negative", param_hint="--drain-timeout")
     if drain or not force:
         run(_prepare(settings, drain_timeout, drains=drain, force=force))
-    volume_warnings = _local_volume_warnings(settings.paths)  # leaving deletes the record of them
+    volume_warnings = _local_volume_warnings(settings.paths)  # read them first: leaving deletes their record
     reply = run(ask(settings, "leave", timeout_seconds=REPLY_TIMEOUT_SECONDS, say=echo_stderr, force=force))
     echo_warnings([*reply.get("warnings", ()), *volume_warnings])
     click.echo("Node left the swarm.")
@@ -67,7 +67,7 @@ async def _prepare(settings: Settings, seconds: float | None, *, drains: bool, f
     from pyswarm.common.clients.pool_volumes import check_may_leave
 
     try:
-        # A node that cannot leave is not drained either.
+        # Do not drain a node that cannot leave.
         await ask(settings, "status", timeout_seconds=REPLY_TIMEOUT_SECONDS)
         node = read_node_record(settings.paths.node_file)
     except FailedPrecondition:

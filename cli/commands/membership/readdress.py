@@ -22,7 +22,7 @@ async def readdress(settings: Settings, name: str, address: str) -> None:
     Raises:
         InvalidArgument: `name` is another machine's node.
         FailedPrecondition: this machine belongs to no cluster.
-        Unavailable: it did not get in touch with its cluster; the new address is kept.
+        Unavailable: the node did not reconnect to its cluster; the new address is kept.
     """
     await ensure_running(settings)
     status = await ask(settings, "status", timeout_seconds=10.0)

@@ -237,7 +237,7 @@ async def remove_unused_networks(settings: Settings, wanted: Filters) -> None:
 
     try:
         for each in unused(await made_here(settings)):
-            with suppress(NotFound, FailedPrecondition):  # removed, or taken into use, in the meantime
+            with suppress(NotFound, FailedPrecondition):  # it was removed or came into use in the meantime
                 async with connect_local_networks(settings) as worker:
                     await worker.remove(each.id)
                 removed.append(each.spec.name)

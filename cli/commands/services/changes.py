@@ -141,7 +141,7 @@ async def _write(
     elif not has_same_images(spec, service.spec):
         spec = with_platforms(spec, ())
     if replace(spec, labels=service.spec.labels) != service.spec:
-        # More replicas or another order change who writes a volume, but not what a task needs of its node.
+        # The replica count and update order affect which tasks write a volume, but not a task's node requirements.
         echo_warnings(await unmet_needs(client, [spec], only_volumes=spec.task_template == service.spec.task_template))
     goal = await _goal(client, service, detach=detach)
     await client.update_service(service, spec, logins=logins)

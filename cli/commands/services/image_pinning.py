@@ -41,8 +41,8 @@ async def pin_stack_images(
 ) -> tuple[ServiceSpec, ...]:
     """As `pin_images`, for a stack whose current services are `rows`.
 
-    A service that has no platforms gets them for its present images only if the nodes' platforms differ, and all
-    managers are upgraded: an older leader would let older clients remove them again. Nodes have features from then on.
+    A service without platforms gets them for its current images only if the nodes' platforms differ and all managers
+    are upgraded: an older leader would let older clients remove them again. Nodes report features only after that.
     """
     deployed = [row.service.spec for row in rows]
     has_all = all(spec.task_template.placement.platforms for spec in deployed)
@@ -72,7 +72,7 @@ async def pin_images(
         return node.node_id if node is not None else ""
 
     pinner = ImagePinner(
-        # This node's runtime also with --host: the registry's response is the same on every node.
+        # Use this node's runtime even with --host: the registry's response is the same on every node.
         open_runtime=partial(runtime_channel, Settings(settings.paths)) if settings.context is None else nullcontext,
         manager=client.channel,
         node_id=node_id,

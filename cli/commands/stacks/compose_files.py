@@ -86,7 +86,7 @@ def echo_changes(changes: Sequence[StackChange]) -> None:
 
 
 def _unread_dot_env(path: Path, environment: Mapping[str, str]) -> UnreadVariables:
-    """Return no variables for a file that Compose could not read either. It is not an input, so that is no error."""
+    """Return no variables if Compose could not read the file either. It is not an input, so this is not an error."""
     try:
         # `.env` may also be a virtual environment, or a pipe that a password manager fills.
         text = read_text(str(path)) if path.is_file() else ""

@@ -22,20 +22,20 @@ from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 _SUFFIXES: Final = (".yaml", ".yml", ".json")
 _KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "kustomization")
 _MANIFEST_KEY: Final = re.compile(r"""apiVersion["']?\s*:|^kind\s*:""", re.MULTILINE)
-"""A text without it is no manifest, and is not parsed to find that out."""
+"""Text without this cannot be a manifest, so it need not be parsed."""
 
 _SOURCE_KEY: Final = "x-pyswarm-source"
 _KUBERNETES: Final = "kubernetes"
 TRANSLATED_HEADER: Final = f"{_SOURCE_KEY}: {_KUBERNETES}\n"
-"""The first line of manifests that are printed as a stack file. It makes that file deploy as the manifests do."""
+"""The first line of a stack file translated from manifests. It makes that file deploy like the manifests."""
 
 FILES_MAX: Final = 20_000
 BYTES_MAX: Final = CHARACTERS_MAX
-"""The files of a directory may be as large together as one file."""
+"""The size limit for one file also applies to the total of a directory's files."""
 
 
 class Inputs(Struct, frozen=True):
-    """The options that say what a stack consists of."""
+    """The options that select a stack's input."""
 
     files: Sequence[str]
     env_files: Sequence[str] = ()
@@ -223,7 +223,7 @@ def _files_in(directory: Path, inputs: Inputs, unread: list[Path]) -> Iterator[P
 
 
 def _refuse_templates(directory: Path, names: Sequence[str], *, skips_kustomization: bool) -> None:
-    """The files of a chart or a kustomization are not what their author means to deploy."""
+    """Refuse a chart or a kustomization: its files must be rendered before they are deployed."""
     if "Chart.yaml" in names:
         raise InvalidStackFile(
             f"{directory} is a Helm chart",

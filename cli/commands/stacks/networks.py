@@ -72,7 +72,7 @@ async def adapt_networks(client: ControlClient, parsed: StackFile, rows: Sequenc
 
 
 def without_implied_network_on_windows(services: Sequence[ServiceSpec], parsed: StackFile) -> tuple[ServiceSpec, ...]:
-    """Take the Windows services that name no network off the default one. `services` have their platforms."""
+    """Remove the default network from Windows services that name none. `services` have their platforms resolved."""
     names = [
         spec.name
         for spec in services
@@ -89,7 +89,7 @@ def without_implied_network_on_windows(services: Sequence[ServiceSpec], parsed: 
 
 
 def _for_windows(spec: ServiceSpec) -> ServiceSpec:
-    """Without a network there is no embedded DNS server, for which manifests get a host entry."""
+    """Translated manifests have a host entry for the embedded DNS server, which does not exist without a network."""
 
     def without_dns_host(container: ContainerSpec) -> ContainerSpec:
         hosts = tuple(host for host in container.extra_hosts if not host.endswith(f":{EMBEDDED_DNS_ADDRESS}"))
@@ -99,7 +99,7 @@ def _for_windows(spec: ServiceSpec) -> ServiceSpec:
 
 
 def leaves_networks(services: Sequence[ServiceSpec], rows: Sequence[ServiceRow]) -> bool:
-    """Return whether a service that has networks is to have none."""
+    """Return whether the deploy would remove all networks from a service."""
     having = _having_networks(rows)
     return any(spec.name.casefold() in having and not spec.task_template.networks for spec in services)
 

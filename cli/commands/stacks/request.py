@@ -1,4 +1,4 @@
-"""Build the request that `stack deploy` sends, and that `stack plan` has evaluated."""
+"""Build the request that `stack deploy` sends, and that `stack plan` evaluates."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -66,7 +66,7 @@ async def adapt_to_cluster(client: ControlClient, request: StackRequest, rows: S
 
 
 def _check_restricted_ports(parsed: StackFile, rows: Sequence[ServiceRow]) -> None:
-    """Refuse to open a port that the file limits to one address. One that is open already stays, with its warning."""
+    """Refuse to publish a port that the file limits to one address. If it is already published, only warn."""
     published = {row.service.spec.name: row.service.spec.endpoint_spec.ports for row in rows}
     for name, ports in parsed.restricted_ports.items():
         for each in ports:
@@ -83,7 +83,7 @@ def _check_restricted_ports(parsed: StackFile, rows: Sequence[ServiceRow]) -> No
 
 @contextmanager
 def explaining_refusals(request: StackRequest, policy: ContentPolicy) -> Iterator[None]:
-    """Put the managers' refusals in terms of the user's files and flags."""
+    """Reword the managers' refusals to refer to the user's files and flags."""
     try:
         with locating_refusals(request.parsed.document, request.name):
             yield

@@ -40,10 +40,10 @@ CONNECTION_WAIT_SECONDS_MAX: Final = 30.0
 _RETRY: Final = Backoff(0.1, 2.0)
 _REOPEN: Final = Backoff(0.1, CONNECTION_WAIT_SECONDS_MAX)
 _SHORT_LIVED_SECONDS: Final = 2.0
-"""Streams that keep failing this soon are reopened ever more slowly, because each one commits an audit record."""
+"""Streams that keep failing this soon are reopened with backoff, because each one commits an audit record."""
 _TEMPORARY: Final = (Unavailable, FailedPrecondition, ResourceExhausted)
 _RESET_ON_CLOSE: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
-"""SO_LINGER, on and with no time."""
+"""SO_LINGER enabled with a timeout of 0."""
 
 
 class PortMapping(NamedTuple):
@@ -144,7 +144,7 @@ class Forwarder:
         except* SwarmError as failures:
             echo_stderr(escape_line(f"A connection to port {port} failed: {_cause_of(failures.exceptions[0])}"))
         except* OSError:
-            pass  # the local program has reset its connection, and knows that
+            pass  # the local program reset its own connection, so there is nothing to report
         finally:
             if is_complete:
                 writer.close()

@@ -22,10 +22,10 @@ from pyswarm.common.tar_stream import TarReader
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 DEPTH_MAX: Final = 300
-"""More than a runtime packs, and little enough for the recursion that merges directories."""
+"""Deeper than any archive from a runtime, and shallow enough for the recursion that merges directories."""
 _BUFFER_BYTES: Final = 256 * 1024
 _PERMISSION_BITS: Final = 0o777
-"""Without setuid and setgid: the files would lend the local user's rights to a container's programs."""
+"""Without setuid and setgid: the files would give the local user's rights to a container's programs."""
 _WINDOWS_DEVICE: Final = re.compile(r"(?:CON|CONIN\$|CONOUT\$|PRN|AUX|NUL|(?:COM|LPT)[1-9¹²³]) *(?:\.|\Z)", re.I)
 
 Parts = tuple[str, ...]

@@ -54,7 +54,7 @@ def find_volume(settings: Settings, name: str, *, node: str) -> VolumeReport:
 
 
 def confirm(notice: str, *, yes: bool) -> None:
-    """State what is about to happen, and ask unless `yes`. Raises FailedPrecondition if nobody can be asked."""
+    """State what is about to happen, and ask unless `yes`. Raises FailedPrecondition without a terminal."""
     echo_stderr(notice)
     if yes:
         return

@@ -177,7 +177,7 @@ def restore_file(settings: Settings, target: str, force: bool, name: str, id: st
 
 
 def _destination_file(destination: str, path: str) -> Path:
-    """The name in a directory comes from the user's own PATH. Nothing that the backup or the manager says is used."""
+    """If DEST is a directory, the file name comes from the user's PATH argument, never from the backup or manager."""
     if not destination:
         raise InvalidArgument("the destination is empty", remedy="Give a file or a directory, or leave it out.")
     if not (destination.endswith(("/", os.sep)) or Path(destination).is_dir()):

@@ -166,7 +166,7 @@ def _lost_volume_warnings(settings: Settings, name: str) -> list[str]:
 
 
 def _is_typed_at_a_prompt() -> bool:
-    """Scripts from before there was a question must not wait for an answer, although they may have a terminal too.
+    """Scripts written before this prompt existed must not block on it, even if they run on a terminal.
 
     Only an interactive shell makes a command the leader of a foreground process group in the shell's own session.
     """
@@ -215,7 +215,7 @@ def unused_volumes(settings: Settings, filters: Filters) -> list[str]:
 
 
 def remove_volumes(settings: Settings, names: Sequence[str]) -> list[SwarmError]:
-    """Remove and list them; return what failed."""
+    """Remove the volumes and print their names; return the failures."""
 
     async def remove_all() -> list[SwarmError]:
         async with connect_runtime(settings) as runtime:

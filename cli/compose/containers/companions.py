@@ -1,4 +1,5 @@
-"""Parse a service's init containers and sidecars: `pre_start`, which is Compose's key, and `sidecars`, which is ours.
+"""Parse a service's init containers and sidecars: `pre_start`, which is Compose's key, and `sidecars`, a pyswarm
+extension.
 
 A step of `pre_start` inherits as in Compose's schema: the service's environment, mounts and working
 directory, and without an image of its own, the service's image and user.
@@ -162,5 +163,5 @@ def _is_anonymous(mount: Mount) -> bool:
 
 
 def _without_signal(file: FileTarget) -> FileTarget:
-    """The signal is meant for the service's program, and might end another."""
+    """The reload signal is meant for the service's program, and might kill a different one."""
     return replace(file, signal="")

@@ -9,12 +9,12 @@ from pyswarm.proto.model.spec import Ulimit
 
 
 def one_or_many(service: Section, key: str) -> tuple[str, ...]:
-    """Return the texts under `key`, a list or one alone, without the empty ones that unset variables leave."""
+    """Return the string or list of strings under `key`, without those that unset variables left empty."""
     return tuple(filter(None, service.texts(key) if isinstance(service.get(key), Sequence) else (service.text(key),)))
 
 
 def hosts_of(service: Section) -> tuple[str, ...]:
-    """Return `NAME:ADDRESS` entries, written so, with `=`, or as a mapping. Raises InvalidStackFile."""
+    """Return `NAME:ADDRESS` entries. The file may also use `=` or a mapping. Raises InvalidStackFile."""
     node = service.get("extra_hosts")
     if isinstance(node, Table):
         hosts = service.section("extra_hosts")

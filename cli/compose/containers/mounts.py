@@ -80,7 +80,7 @@ def _tmpfs(location: FilePosition, path: str, text: str) -> Mount:
 
 
 def _argument(location: FilePosition, path: str, parse: Callable[[str], T], text: str) -> T:
-    """Return what `parse` makes of the text. Raises InvalidStackFile with the location."""
+    """Return `parse(text)`. Raises InvalidStackFile with the location."""
     try:
         return parse(text)
     except InvalidArgument as error:
@@ -157,7 +157,7 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
 
 
 def _creates_source(bind: Section, warnings: Warnings) -> bool:
-    """The key was once ignored, whatever it held."""
+    """Earlier releases ignored this key, so any value must be accepted."""
     try:
         return bind.flag("create_host_path")
     except InvalidStackFile:
@@ -211,9 +211,9 @@ def _reach(propagation: str) -> int:
 
 
 def _check_source(location: FilePosition, path: str, written: Scalar, length: int) -> None:
-    """Refuse a source that a variable without a value has left empty or cut: the data would be somewhere else.
+    """Refuse a source that an unset variable has emptied or truncated: the data would end up in the wrong place.
 
-    Without a source a mount is a volume that goes with its task.
+    A mount without a source is an anonymous volume, which is removed with its task.
     """
     if any(gap <= length for gap in written.gaps):
         raise failure(location, f'{path}: a variable in the source of "{written.text}" has no value', _UNSET_REMEDY)
@@ -252,6 +252,6 @@ def _directory(location: FilePosition, path: str, source: str, sources: MountSou
     first, _, below = source.partition("/")
     is_at_home = first == "~"
     base = sources.home if is_at_home else sources.folder
-    if not source.startswith("/") and not base.startswith("/"):  # on Windows, no local path is a node's
+    if not source.startswith("/") and not base.startswith("/"):  # local Windows paths never refer to a node
         raise failure(location, f'{path}: "{source}" is a relative path', _ABSOLUTE_PATH_REMEDY)
     return source if source.startswith("/") else posixpath.normpath(f"{base}/{below if is_at_home else source}")

@@ -1,8 +1,8 @@
 """Parse a service's privileges, devices, GPUs, namespaces and cgroup tuning.
 
 A key that was formerly ignored (`specs/formerly_ignored.py`) may hold anything in files that already deploy, so a value
-that cannot be applied is a warning. For all other keys it is an error, and so it is for a seccomp or AppArmor profile,
-which may be stricter than the default.
+that cannot be applied is a warning. It is an error for all other keys, and for a seccomp or AppArmor profile, which may
+be stricter than the default.
 """
 
 from collections.abc import Callable, Iterator
@@ -95,7 +95,7 @@ def _lenient_changes(service: Section, read_text: ReadText) -> Iterator[tuple[st
 
 
 def _namespace(service: Section, key: str) -> str:
-    """A private one is what every container has."""
+    """Private namespaces are the default."""
     return "" if service.text(key) == "private" else service.text(key)
 
 
@@ -129,7 +129,7 @@ def _with_option(service: Section, node: Node, read_text: ReadText, container: C
 
 
 def _requests(section: Section, key: str, warnings: Warnings) -> Iterator[DeviceRequest]:
-    """Yield what `gpus: all`, `gpus: 2` or a list of requests asks for; without a number or ids it is all."""
+    """Yield the requests in `gpus: all`, `gpus: 2` or a list. One without a count or ids means all GPUs."""
     if key == "gpus" and isinstance(section.get(key), Scalar):
         if count := _count(section, key):
             yield DeviceRequest(count=count, capabilities=(GPU,))
@@ -184,7 +184,7 @@ def _tuning(service: Section, tuning: Tuning, warnings: Warnings) -> Tuning:
 
 
 def _microseconds(service: Section, key: str) -> int:
-    """A number alone counts microseconds."""
+    """A number without a unit is in microseconds."""
     has_unit = service.text(key).strip()[-1:].isalpha()
     return round(service.duration(key) * 1e6) if has_unit else service.integer(key, least=-1)
 

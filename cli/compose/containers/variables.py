@@ -35,7 +35,7 @@ def variables_of(
 ) -> tuple[str, ...]:
     """Return NAME=value entries in the order written, without the variables that come from secrets.
 
-    Of a name given twice the last value counts, and `environment:` before any file. Raises InvalidStackFile.
+    The last value of a name wins, and `environment:` overrides all files. Raises InvalidStackFile.
     """
     secrets = _secret_entries(container)
     variables: dict[str, _Variable] = {}
@@ -82,8 +82,10 @@ def secret_variables_of(container: Section, declared: DeclaredPayloads, warnings
 
 
 def with_files_read(container: Section, environment: Mapping[str, str], read_text: ReadText) -> Table:
-    """Return the container without `env_file` in the long spelling, which Docker's `stack deploy` refuses: it has the
-    variables themselves instead. Raises InvalidStackFile."""
+    """Replace a long-syntax `env_file`, which Docker's `stack deploy` refuses, with the variables that it defines.
+
+    Raises InvalidStackFile.
+    """
     table, location = container.table, container.location
     if not _has_long_spelling(table.entries.get("env_file")):
         return table
@@ -120,7 +122,7 @@ def _from_files(
         as_in_compose: Mapping[str, str] = {}
         try:
             text = read_text(file)
-            # Docker's `stack deploy` knows the short spelling alone, and takes what is in such a file as it is.
+            # Docker's `stack deploy` supports only the short syntax, and reads such a file literally.
             if not isinstance(named, Table):
                 as_in_compose = _read_as_compose(file, text, environment)
             entries = parse_env_file(file, text) if is_raw else _pairs(parse_dot_env(file, text, environment))
@@ -151,7 +153,7 @@ def _read_as_compose(file: str, text: str, environment: Mapping[str, str]) -> Ma
 
 
 def _env_file(service: Section, node: Node, warnings: Warnings) -> tuple[str, bool, bool]:
-    """Return (path, whether it is taken as it is, whether it must be there)."""
+    """Return (path, whether it is read literally, whether it is required)."""
     if not isinstance(node, Table):
         return service.text_of("env_file", node), True, True
     entry = Section(node, service.name("env_file"))

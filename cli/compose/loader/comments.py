@@ -15,7 +15,7 @@ COMMANDS = frozenset({"command", "entrypoint"})
 
 
 def without_comments(text: str, written: Sequence[str]) -> str:
-    """Return a block's text without such lines; `written` has the block's lines as they stand in the file."""
+    """Return a block's text without such lines; `written` has the block's lines as they appear in the file."""
     if not any(line.lstrip().startswith("#") for line in written):
         return text
     parts = []
@@ -35,7 +35,7 @@ def without_comments(text: str, written: Sequence[str]) -> str:
 
 
 def _open_quote(line: str, quote: str) -> str:
-    """Return the quotation mark that is open behind the line, "" for none."""
+    """Return the quotation mark that is still open at the end of the line, "" for none."""
     is_escaped = False
     for letter in line:
         if is_escaped:

@@ -67,7 +67,7 @@ def _parse(
     try:
         return json.documents(), json.duplicates
     except MalformedJson as json_error:
-        # YAML's flow style begins like JSON. If it is not that either, JSON's error is the one that helps.
+        # YAML's flow style begins like JSON. If it is not valid YAML either, the JSON error is more useful.
         try:
             return yaml.documents(), yaml.duplicates
         except InvalidStackFile:

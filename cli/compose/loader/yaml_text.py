@@ -55,7 +55,7 @@ class YamlParser:
         """Return each document with the position of its start. Raises InvalidStackFile."""
         text = self._text
         try:
-            # The parser in C: the one in Python takes 20 times as long, and stumbles over a tab behind a value.
+            # The parser in C: the one in Python takes 20 times as long, and fails on a tab after a value.
             loader = yaml.CSafeLoader(text)
         except UnicodeEncodeError as error:
             raise self._unreadable(error.start) from error
@@ -196,7 +196,8 @@ class YamlParser:
         line = near[-1] if near else ""
         if "\t" in line[: len(line) - len(line.lstrip())]:
             return "YAML is indented with spaces: replace the tab."
-        if any("\N{NO-BREAK SPACE}" in each for each in near):  # what it is taken for goes on in the next line
+        # YAML reads it as a value that continues on the next line
+        if any("\N{NO-BREAK SPACE}" in each for each in near):
             return "This is a no-break space, not an ASCII space: replace it with a normal space."
         if line.startswith("```"):
             return "Remove the lines with ```: they belong to the page that the file was copied from."

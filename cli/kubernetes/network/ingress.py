@@ -62,7 +62,7 @@ _WITHOUT_EFFECT = ("kubernetes.io/ingress.class", "kubectl.kubernetes.io/", "met
 _TLS_ACME = "kubernetes.io/tls-acme"
 _ISSUERS = ("cert-manager.io/issuer", "cert-manager.io/cluster-issuer")
 _HTTPS_ONLY = frozenset({("ssl-redirect", "true"), ("force-ssl-redirect", "true"), ("ingress.allow-http", "false")})
-"""What every https route does."""
+"""Annotations that request what every https route already does."""
 _ANY_SUFFIXES = ("/*", "/.*", "/(.*)")
 
 

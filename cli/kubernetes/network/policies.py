@@ -1,4 +1,4 @@
-"""Check NetworkPolicies. None is enforced, so one that keeps peers apart is refused rather than dropped."""
+"""Check NetworkPolicies. They are not enforced, so one that isolates peers is refused rather than ignored."""
 
 from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.objects import Manifests

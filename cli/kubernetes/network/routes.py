@@ -81,7 +81,7 @@ def _wildcard_for(host: str) -> str:
 
 
 def _merged_paths(ingresses: Sequence[Ingress]) -> list[IngressPath]:
-    """Return one entry for each host and path. Default backends get only what no rule has."""
+    """Return one entry for each host and path. Default backends get only the requests that match no rule."""
     rules = _first_of_each([path for ingress in ingresses for path in _rule_paths(ingress)])
     complete_hosts = {path.host for path in rules if not path.path}
     defaults = [path for ingress in ingresses for path in _default_paths(ingress) if path.host not in complete_hosts]
@@ -114,7 +114,7 @@ def _default_paths(ingress: Ingress) -> list[IngressPath]:
 
 
 def _other_hosts(ingress: Ingress) -> list[str]:
-    """Return what stands for all hosts without a rule. What was meant for TLS is not opened over plain HTTP."""
+    """Return the hosts for a rule without one. A backend that was meant for TLS is not exposed over plain HTTP."""
     if not ingress.tls:
         return [""]
     named = set(ingress.hosts)

@@ -24,7 +24,7 @@ _INJECTION_ANNOTATIONS = (
     "dapr.io/enabled",
 )
 _PLAIN_RUNTIME_CLASSES = ("runc", "crun", "nvidia")
-"""They isolate no more than pyswarm's runtime does. GPUs need no runtime class here."""
+"""Runtime classes that isolate no more than pyswarm's runtime does. GPUs need no runtime class here."""
 _NO_PRIORITIES = "priority classes are not translated"
 
 POD_SPEC = Fields(

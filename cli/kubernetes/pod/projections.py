@@ -95,7 +95,7 @@ class Projections:
             if self._fs_group is not None:
                 mode |= _READABLE_BY_OWNER_AND_GROUP
             files[path] = ProjectedFile(declare, mode, uid, self._fs_group or 0)
-        # In this order, what lies below a path comes directly after it.
+        # In this order, a path is directly followed by its descendants.
         for outer, inner in pairwise(sorted(f"{path}/" for path in files)):
             if inner.startswith(outer):
                 source.error("", f"uses {outer[:-1]} both as a file and as a directory", "Change one of the paths.")

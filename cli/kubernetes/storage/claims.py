@@ -289,7 +289,7 @@ class _UnboundVolumes:
             return None
         offer, name = min(fitting)
         del self._groups[offer][name]
-        # Kubernetes stores a binding, whereas each deploy makes it again.
+        # Kubernetes stores a binding, whereas here each deploy computes it again.
         if len(fitting) > 1 or (self._groups[offer] and not selector):
             claim.root.warn(
                 "",

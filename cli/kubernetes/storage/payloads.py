@@ -153,7 +153,7 @@ def _decoded(holder: Reader, key: str, text: str, plain_field: str) -> bytes:
 
 
 def _content(content: bytes, section: str) -> dict[str, Value]:
-    """Return a config as text if it is that. Secrets stay encoded, as they were in the manifest."""
+    """Return a config as text if it is valid text. Secrets stay encoded, as they were in the manifest."""
     text = content.decode(errors="surrogateescape")
     if section == "configs" and not _NOT_PLAIN_TEXT.search(text):
         return {"content": text}

@@ -159,7 +159,7 @@ def _targets(spec: Reader) -> Iterator[_Target]:
 
 
 def _target_text(target: _Target, resources: Section) -> str:
-    """Return the setting, below what the limit lets usage exceed; "" with a warning if there can be none."""
+    """Return the target, lowered so that usage can exceed it within the limit; "" with a warning if impossible."""
     sections = (resources.section("reservations"), resources.section("limits"))
     request, limit = (each.cpus("cpus") if target.resource == "cpu" else each.size("memory") for each in sections)
     base, percent = request or limit, target.percent

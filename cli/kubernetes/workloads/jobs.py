@@ -84,7 +84,7 @@ def _runs_once(workload: Workload) -> bool:
 
 def _hook_order(workload: Workload) -> tuple[int, str]:
     weight = workload.manifest.annotations.get(_WEIGHT_ANNOTATION, "").strip()
-    # Helm reads the weight as a decimal number, and takes anything else for 0.
+    # Helm reads the weight as a decimal number, and treats anything else as 0.
     sign, digits = (-1, weight[1:]) if weight.startswith("-") else (1, weight)
     return sign * (parse_integer(digits.lstrip("0")) or 0), workload.manifest.name
 

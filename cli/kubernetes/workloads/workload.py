@@ -98,7 +98,7 @@ def read_workloads(manifests: Manifests, stack: str) -> dict[str, Workload]:
 
 
 def _keys(workload: Workload, manifests: Manifests, stack: str) -> Iterator[str]:
-    """Yield the keys that the workload may have, best first. Kubernetes names have no `_`, so none is another's."""
+    """Yield the keys that the workload may have, best first. Kubernetes names have no `_`, so keys never collide."""
     name, subject = workload.manifest.name, workload.manifest.subject
     length_max = NAME_CHARACTERS_MAX - len(stack) - 1
     # A service's key is also a DNS name, which must not add the workload to a Service that does not select it.

@@ -1,4 +1,4 @@
-"""`container stats` and `container top`: what was used between two readings, and processes, as rows (pure)."""
+"""Rows for `container stats` (usage between two samples) and `container top` (pure)."""
 
 import time
 from collections.abc import Mapping, Sequence
@@ -42,9 +42,8 @@ def stats_rows(
     *,
     no_trunc: bool = False,
 ) -> list[Row]:
-    """Return a row for each container in `after`, in its order; one that `before` lacks has no rate yet.
-
-    `names` are those of containers by id.
+    """Return a row for each container in `after`, in order. One that is not in `before` has no rate yet. `names` maps
+    container ids to names.
     """
     earlier = {one.id: one for one in before}
     return [_stats_row(earlier.get(one.id), one, names.get(one.id, one.id), no_trunc) for one in after]

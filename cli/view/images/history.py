@@ -21,7 +21,7 @@ _MISSING = "<missing>"
 def history_rows(
     image_id: str, config: Mapping[str, Any], sizes: Sequence[int], *, now: float, no_trunc: bool, human: bool
 ) -> list[Row]:
-    """Return a row for each step. Only the newest is an image; `sizes` are those of the layers, the lowest first.
+    """Return a row for each step. Only the newest has an image id. `sizes` are the layers', lowest first.
 
     An image whose builder kept no history has a row for each layer.
     """
@@ -51,7 +51,7 @@ def history_rows(
 
 
 def _parse_created(text: object) -> tuple[str, float]:
-    """Return a step's time as Docker writes it, to the second, and in seconds since the epoch; 0 for one without."""
+    """Return a step's time as Docker writes it, to the second, and in seconds since the epoch; 0 if it has none."""
     try:
         parsed = datetime.fromisoformat(str(text or ""))
     except ValueError:

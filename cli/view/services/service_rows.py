@@ -60,5 +60,5 @@ def job_total(spec: ServiceSpec) -> int | None:
 
 
 def ports_of(service: Service) -> Sequence[PortConfig]:
-    """Return the ports as allocated, or as asked for while none is."""
+    """Return the allocated ports, or the requested ones if none is allocated yet."""
     return service.ports or service.spec.endpoint_spec.ports

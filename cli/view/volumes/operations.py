@@ -171,7 +171,7 @@ def not_restored_warning(report: VolumeReport) -> str:
 
 
 def _copy_newer_than_backups(volume: ManagedVolume) -> VolumeCopy | None:
-    """The managers refuse to pass over such a copy only once they know that the data is gone, which a task reports."""
+    """Warn of a newer copy. The managers refuse to skip it only after a task has reported that the data is gone."""
     backed_up_at = max((backup.created_at for backup in volume.backups), default=0.0)
     copies = (each for each in volume.copies if each.state is CopyState.RETAINED and each.node_id != volume.node_id)
     newest = max(copies, key=lambda copy: copy.created_at, default=None)

@@ -1,6 +1,7 @@
 """Report the copies that moves and restores have kept, for `doctor`, `volume ls` and `system df --nodes` (pure).
 
-Only the copy of a cluster volume's move expires. Any other may have the last of some writes, so its user decides.
+Only the copy of a cluster volume's move expires. Any other may hold writes that exist nowhere else, so the user must
+delete it.
 """
 
 from collections.abc import Iterable

@@ -34,7 +34,7 @@ def check_filter_values(filters: Filters) -> None:
 
 
 def stack_in(filters: Filters) -> str:
-    """Return the stack that all must belong to, or "": managers can leave the others out."""
+    """Return the stack that all matches must belong to, or "", so that the managers can filter by it."""
     labels = (each.partition("=") for each in filters.values("label"))
     return next((value for name, _, value in labels if name == STACK_LABEL), "")
 

@@ -12,7 +12,7 @@ P = TypeVar("P", SecretSpec, ConfigSpec)
 
 
 def payload_json(payload: Secret | Config) -> Json:
-    """Return the object as Docker's API gives it: a config with what it holds, a secret without."""
+    """Return the object in Docker's JSON: a config with its data, a secret without."""
     spec: Json = {"Name": payload.spec.name, "Labels": dict(payload.spec.labels)}
     if isinstance(payload, Config):
         spec["Data"] = base64.b64encode(payload.spec.data).decode()

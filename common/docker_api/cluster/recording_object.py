@@ -38,11 +38,11 @@ class RecordingObject(JsonObject):
         return (self._get(name, float) or 0.0) if isinstance(self.value(name), float) else float(self.integer(name))
 
     def seconds(self, name: str, default: float = 0.0) -> float:
-        """Return a length of time that is written in nanoseconds."""
+        """Read a duration that is given in nanoseconds."""
         return self.integer(name) / 1e9 if name in self else default
 
     def data(self, name: str) -> bytes:
-        """Return what is written in base64, in either of its alphabets."""
+        """Decode a base64 field, in the standard or the URL-safe alphabet."""
         text = self.text(name).rstrip("=")
         try:
             return base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)

@@ -14,7 +14,7 @@ from pyswarm.proto.model.states import TaskState
 def task_json(
     task: Task, revision: Revision | None, networks: Mapping[str, Network], *, spec: Json | None = None
 ) -> Json:
-    """Return a task; `networks` are the stored ones by their ids, `spec` stands in the place of its template."""
+    """Return a task; `networks` are the stored ones by their ids, `spec` replaces its template."""
     status, container = task.status, task.status.container_status
     uses = revision.task_template.networks if revision is not None else ()
     stored = [use for use in uses if use.network_id not in BUILT_IN]
@@ -46,7 +46,7 @@ def task_json(
 
 
 def _attachment(use: NetworkReference, address: str, networks: Mapping[str, Network]) -> Json:
-    """The network of a task that has ended may be gone: its id and name are left."""
+    """The network of a finished task may have been removed; then only its id and name are shown."""
     network = networks.get(use.network_id) or Network(use.network_id, spec=NetworkSpec(use.network_name))
     return {
         "Network": {**meta_json(network), **stored_network_json(network)},

@@ -37,7 +37,7 @@ def _device(device: JsonObject) -> Device:
 
 
 def _request(request: JsonObject) -> DeviceRequest:
-    """`Capabilities` are alternatives, each a list of what a device must have. The first is taken."""
+    """`Capabilities` lists alternative sets of required capabilities. Only the first is used."""
     alternatives = request.value("Capabilities") or []
     if not isinstance(alternatives, list):
         raise InvalidArgument(f"invalid JSON: {request.path_of('Capabilities')} has a value that is not an array")

@@ -18,7 +18,7 @@ from pyswarm.proto.model.standalone import StandaloneSpec
 Version = tuple[int, int]
 
 RUNTIMES: Final = ("runc", "io.containerd.runc.v2", "pyswarm")
-"""Names that all mean the one runtime there is."""
+"""Names that all select pyswarm's only runtime."""
 DEFAULT_GRACE_SECONDS: Final = 10
 ATTACHED: Final = ("AttachStdin", "AttachStdout", "AttachStderr")
 """These only record which streams the client attaches to at start; the node ignores them."""
@@ -37,7 +37,7 @@ _REFUSED: Final = {
 
 
 def parse_create_request(body: JsonObject, *, name: str, version: Version) -> tuple[StandaloneSpec, list[str]]:
-    """Return the container that is asked for, and warnings. Raises InvalidArgument."""
+    """Return the requested container, and warnings. Raises InvalidArgument."""
     if not body.text("Image"):
         message = "no image was specified" if body else "Config cannot be empty in order to create a container"
         raise InvalidArgument(message, remedy="Set the Image field.")
@@ -130,7 +130,7 @@ def _container_spec(body: JsonObject, host: JsonObject, version: Version) -> Con
 
 
 def _entrypoint(body: JsonObject) -> tuple[str, ...]:
-    """`--entrypoint ""` is sent as one empty word, and does without the image's command too."""
+    """`--entrypoint ""` is sent as one empty string, and also clears the image's command."""
     words = body.words("Entrypoint")
     if words == ("",) and not body.words("Cmd"):
         raise InvalidArgument("No command specified", remedy="Give a command, or keep the image's entrypoint.")

@@ -26,7 +26,7 @@ def mounts_of(body: JsonObject, host: JsonObject, version: tuple[int, int]) -> t
         target = clean_path(mount.target)
         if target in by_target:
             raise InvalidArgument(f"Duplicate mount point: {target}", remedy="Mount each path once.")
-        # Before 1.44 what is mounted below a read-only directory stays writable.
+        # Before API 1.44, submounts of a read-only mount stay writable.
         is_shallow = version < (1, 44) and mount.read_only and mount.type is MountType.BIND
         by_target[target] = replace(
             mount, target=target, read_only_non_recursive=is_shallow or mount.read_only_non_recursive
