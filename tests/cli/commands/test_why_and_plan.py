@@ -64,7 +64,8 @@ def test_a_plan_shows_what_a_deploy_would_do_and_changes_nothing(pyswarm: Any, m
     assert "Nothing would change." in pyswarm.ok("stack", "plan", "-c", stack_file(tmp_path), "shop")
     changed = pyswarm.ok("stack", "plan", "-c", stack_file(tmp_path, version=2, replicas=3), "shop")
     assert "task_template.container_spec.image: r/web:1 -> r/web:2" in changed
-    assert "Service shop_db is" not in changed
+    assert "Service shop_web: update" in changed
+    assert "Service shop_db: leave as it is\n" in changed
     assert "3 tasks would start; 2 would stop" in changed
     output = json.loads(pyswarm.ok("stack", "plan", "--format", "json", "-c", stack_file(tmp_path, 2), "shop"))
     assert output["services"][0]["change"]["action"] == "updated"

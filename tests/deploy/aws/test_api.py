@@ -103,9 +103,24 @@ def test_a_rate_matches_the_usage_and_is_never_zero() -> None:
     assert rate_in([product("BoxUsage", "Hrs", 0)], unit="Hrs", usage="BoxUsage") is None
 
 
+@pytest.mark.parametrize(
+    ("intact", "damaged"),
+    [
+        pytest.param("}}}}}}", "", id="truncated"),
+        pytest.param('"USD"', '"CNY"', id="missing key"),
+        pytest.param('"1.0000000000"', '"free"', id="not a number"),
+        pytest.param('"1.0000000000"', "null", id="no price"),
+        pytest.param('"terms":', '"terms": [], "other":', id="list for an object"),
+    ],
+)
+def test_a_damaged_price_list_raises_a_pyswarm_error(intact: str, damaged: str) -> None:
+    with pytest.raises(DeployError, match="unexpected format"):
+        rate_in([product("BoxUsage", "Hrs", 1).replace(intact, damaged)], unit="Hrs", usage="BoxUsage")
+
+
 @settings(max_examples=40)
 @given(st.integers(0, 200), st.integers(0, 30), st.text(max_size=5))
-def test_a_damaged_price_list_raises_a_pyswarm_error(start: int, length: int, text: str) -> None:
+def test_random_damage_to_a_price_list_raises_no_other_error(start: int, length: int, text: str) -> None:
     whole = product("BoxUsage", "Hrs", 1)
     with suppress(DeployError):
         rate_in([whole[:start] + text + whole[start + length :]], unit="Hrs", usage="BoxUsage")

@@ -5,12 +5,14 @@ import logging
 import ssl
 import time
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from math import inf
 from pathlib import Path
 
 import msgspec
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 from lib.pki.certificates import CertificateMaker, insecure_client_context
 from lib.raft.raft_lab import LabMember, RaftLab, raft_lab
 from lib.timeouts import TIMEOUT_SECONDS, eventually
@@ -196,16 +198,39 @@ async def test_a_stalled_handshake_is_closed_and_blocks_no_other_peer(
     await assert_undisturbed(lab)
 
 
-async def test_a_renewed_certificate_is_taken_up_by_the_next_connection(tmp_path: Path) -> None:
-    async with raft_lab(tmp_path, 3) as lab:
-        leader = await lab.leader()
-        for member in lab.members:
-            lab.certificates.issue(member.certificates, member.member.node_id)
-        for follower in await lab.followers():
-            await follower.kill()
-            await follower.start()
-        leader = await lab.leader()
-        await leader.engine.propose(b"under new certificates")
+def renew(lab: RaftLab, member: LabMember) -> bytes:
+    """Give a running member a new certificate, and return it as DER."""
+    lab.certificates.issue(member.certificates, member.member.node_id)
+    leaf, *_ = x509.load_pem_x509_certificates((member.certificates / "node.crt").read_bytes())
+    return leaf.public_bytes(Encoding.DER)
+
+
+def peer_certificate(writer: asyncio.StreamWriter) -> bytes:
+    with closing(writer):
+        return writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+
+
+async def test_a_running_member_accepts_connections_with_its_renewed_certificate(lab: RaftLab, tmp_path: Path) -> None:
+    (member,) = lab.members
+    host, _, port = member.member.raft_addr.rpartition(":")
+    peer = client(lab.certificates.issue(tmp_path / "peer", "node-9"))
+    for _ in range(2):
+        renewed = renew(lab, member)
+        _, writer = await asyncio.open_connection(host, int(port), ssl=peer)
+        assert peer_certificate(writer) == renewed
+
+
+async def test_a_running_member_dials_with_its_renewed_certificate(tmp_path: Path) -> None:
+    async with raft_lab(tmp_path, 2) as lab:
+        leader, (follower,) = await lab.leader(), await lab.followers()
+        await follower.kill()
+        renewed, presented = renew(lab, leader), []
+        host, _, port = follower.member.raft_addr.rpartition(":")
+        context, _ = raft_ssl_contexts(follower.certificates)
+        async with await asyncio.start_server(
+            lambda _, writer: presented.append(peer_certificate(writer)), host, int(port), ssl=context
+        ):
+            await eventually(lambda: renewed in presented)
 
 
 async def test_a_peer_that_dials_in_is_redialled_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -52,5 +52,9 @@ async def test_a_node_is_probed_until_it_connects(probe_socket: socket.socket):
 
 
 @pytest.mark.parametrize("address", ["", "no address", "0.0.0.0/0"])
-def test_a_node_without_an_address_is_not_probed(address: str):
+def test_a_node_without_an_address_is_not_probed(address: str, monkeypatch: pytest.MonkeyPatch):
+    sent: list[tuple[str, int]] = []
+    monkeypatch.setattr(socket.socket, "sendto", lambda _socket, _data, target: sent.append(target))
     outage.send_probe(address)
+    outage.send_probe("127.0.0.1")
+    assert sent == [("127.0.0.1", outage.DISCARD_PORT)]
