@@ -161,6 +161,16 @@ docs: dev  ## Regenerate the reference pages
 	@$(PY) docs/generate.py
 	@$(PY) tests/peers/docker_api/fields.py --write-page
 
+.PHONY: docs-site
+docs-site: $(VENV)/.ready-for-docs  ## Build the documentation site in build/site/html
+	@command -v npm > /dev/null || deploy/install-prerequisites.sh npm
+	@$(PY) docs/build_site.py
+
+$(VENV)/.ready-for-docs: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
+	@$(PY) deploy/package/locked.py '[docs]' > $(VENV)/docs.lock
+	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/docs.lock
+	@touch $@
+
 # Each prints a table, and as its last line one JSON object of named figures. Its script describes its peer and options.
 BENCH_PACKAGES_volumes = rsync
 BENCH_PACKAGES_routes = wrk
