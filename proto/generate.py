@@ -24,7 +24,7 @@ def version() -> str:
 
 
 def generate(package: Path = HERE) -> None:
-    """Write into `package`, this folder or its copy in a build. Raises RuntimeError when protoc reports an error."""
+    """Write into `package`, this directory or its copy in a build. Raises RuntimeError when protoc reports an error."""
     _write_version(package / "_version.py")
     sources = sorted((HERE / "v1").glob("*.proto"))
     plugins = _plugins_for_types()

@@ -195,8 +195,8 @@ def _entries(directory: Directory, only: Sequence[str]) -> Iterator[pb.ContextEn
         )
 
 
-def _children(top: str, folder: str) -> list[tuple[str, bool]]:
-    with os.scandir(f"{top}/{folder}") as entries:
+def _children(top: str, directory: str) -> list[tuple[str, bool]]:
+    with os.scandir(f"{top}/{directory}") as entries:
         return sorted((entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries)
 
 

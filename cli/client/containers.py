@@ -231,11 +231,11 @@ class ContainersClient:
         async for chunk in self._stub.ReadFiles(pb.FileRequest(id=container_id, path=path, follow=follow)):
             yield chunk.data
 
-    async def write_files(self, container_id: str, folder: str, archive: IO[bytes]) -> None:
+    async def write_files(self, container_id: str, directory: str, archive: IO[bytes]) -> None:
         """Unpack a tar in a directory of a container."""
 
         async def requests() -> AsyncIterator[pb.WriteFilesRequest]:
-            yield pb.WriteFilesRequest(id=container_id, path=folder)
+            yield pb.WriteFilesRequest(id=container_id, path=directory)
             while data := archive.read(CHUNK_BYTES):
                 yield pb.WriteFilesRequest(data=data)
 

@@ -20,7 +20,7 @@ five minutes.
 
 UNIT = "pyswarmd.service"
 _SYSTEMD_IS_RUNNING = Path("/run/systemd/system")
-_UNIT_FOLDERS = (Path("/etc/systemd/system"), Path("/lib/systemd/system"), Path("/usr/lib/systemd/system"))
+_UNIT_DIRECTORIES = (Path("/etc/systemd/system"), Path("/lib/systemd/system"), Path("/usr/lib/systemd/system"))
 
 
 async def ensure_running(settings: Settings) -> None:
@@ -38,7 +38,7 @@ async def ensure_running(settings: Settings) -> None:
 
 
 def _has_unit() -> bool:
-    return _SYSTEMD_IS_RUNNING.is_dir() and any((folder / UNIT).exists() for folder in _UNIT_FOLDERS)
+    return _SYSTEMD_IS_RUNNING.is_dir() and any((directory / UNIT).exists() for directory in _UNIT_DIRECTORIES)
 
 
 async def _start_unit() -> None:

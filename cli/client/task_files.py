@@ -37,7 +37,7 @@ class TaskFiles:
             async for response in stream.outputs():
                 yield response.data
 
-    async def write_files(self, target: str, folder: str, archive: IO[bytes]) -> None:
+    async def write_files(self, target: str, directory: str, archive: IO[bytes]) -> None:
         """Unpack a tar archive in a directory. The node writes nothing unless all of it arrives."""
 
         async def upload(stream: RelayStream) -> None:
@@ -45,7 +45,7 @@ class TaskFiles:
                 await stream.write(data)
             await stream.close_input()
 
-        request = pb.RelayRequest(target=target, write_files=WriteFilesRequest(path=folder))
+        request = pb.RelayRequest(target=target, write_files=WriteFilesRequest(path=directory))
         async with self._open(request) as stream, sending(upload(stream)):
             await stream.wait()
 

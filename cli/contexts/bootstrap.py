@@ -1,4 +1,4 @@
-"""Calls to the managers' bootstrap port, which needs no client certificate: download the roots, and get a certificate."""
+"""Calls to the managers' bootstrap port, which needs no client certificate: download the roots, get a certificate."""
 
 import asyncio
 import platform

@@ -96,18 +96,18 @@ def _controllers(mounts: list[MountInfo]) -> frozenset[str]:
 
 
 def _disks(paths: NodePaths, mounts: list[MountInfo]) -> tuple[Disk, ...]:
-    """Return the disk of the node's images, and those of its state, logs and sockets if different. The folders may
+    """Return the disk of the node's images, and those of its state, logs and sockets if different. The directories may
     not exist.
     """
     # Of two mounts at the same point, the later one is visible.
     kinds = {Path(mount.mount_point): mount.file_system for mount in mounts}
     disks: dict[int, Disk] = {}
     images = paths.state if paths.data_root == paths.runtime else paths.data_root
-    for folder in (Path(peek_startup_settings(paths).data_root or images), paths.state, paths.logs, paths.run):
-        existing = next(each for each in (folder, *folder.parents) if os.path.exists(each)).resolve()
+    for directory in (Path(peek_startup_settings(paths).data_root or images), paths.state, paths.logs, paths.run):
+        existing = next(each for each in (directory, *directory.parents) if os.path.exists(each)).resolve()
         usage = os.statvfs(existing)
         disk = Disk(
-            str(folder),
+            str(directory),
             next((kinds[each] for each in (existing, *existing.parents) if each in kinds), ""),
             # Count the blocks reserved for root, since the daemons run as root.
             free_bytes=usage.f_bfree * usage.f_frsize,

@@ -158,13 +158,13 @@ def walk(children: Children, *, without: Sequence[str] = (), only: Sequence[str]
     waiting = [("", left_out.top, wanted.top, iter(children("")))]
     yielded = 1  # how many directories in `waiting` have been yielded
     while waiting:
-        folder, above, wanted_above, rest = waiting[-1]
+        directory, above, wanted_above, rest = waiting[-1]
         name, is_directory = next(rest, ("", False))
         if not name:
             waiting.pop()
             yielded = min(yielded, len(waiting))
             continue
-        path = f"{folder}/{name}" if folder else name
+        path = f"{directory}/{name}" if directory else name
         state, wanted_state = left_out.below(above, name), wanted.below(wanted_above, name)
         is_wanted = wanted.is_matched(wanted_state) or (not is_directory and wanted.is_on_the_way(wanted_state))
         is_kept = is_wanted and not left_out.is_matched(state)
@@ -182,10 +182,10 @@ def is_reached(paths: Iterable[str], only: Sequence[str]) -> bool:
     """Whether a pattern names one of the paths or something below it. Matching only a parent does not count."""
     wanted = Patterns([f"/{each}" for each in only if clean_path(each) != "/"])
     for path in paths:
-        *folders, name = path.split("/")
+        *directories, name = path.split("/")
         state = wanted.top
-        for folder in folders:
-            state = State(-1, wanted.below(state, folder, keeps_all=True).pending)
+        for directory in directories:
+            state = State(-1, wanted.below(state, directory, keeps_all=True).pending)
         state = wanted.below(state, name, keeps_all=True)
         if wanted.is_matched(state) or state.pending:
             return True

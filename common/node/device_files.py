@@ -14,14 +14,14 @@ from pyswarm.common.specs.cdi import CdiDevice, cdi_devices_in, nvidia_devices
 
 log = get_logger(__name__)
 
-_FOLDERS = ("etc/cdi", "var/run/cdi")
-"""If two devices have the same name, the later folder wins."""
+_DIRECTORIES = ("etc/cdi", "var/run/cdi")
+"""If two devices have the same name, the later directory wins."""
 
 
 def offered_devices(root: Path) -> list[CdiDevice]:
     """Return the devices under all their names. An unreadable specification is logged and skipped."""
     devices: dict[str, CdiDevice] = {}
-    for file in (file for folder in _FOLDERS for file in sorted((root / folder).glob("*"))):
+    for file in (file for directory in _DIRECTORIES for file in sorted((root / directory).glob("*"))):
         if file.suffix in (".json", ".yaml"):
             try:
                 devices |= {device.full_name: device for device in cdi_devices_in(_document(file))}

@@ -17,15 +17,15 @@ STATE_MIB_MIN = 20
 
 def full_disk(paths: NodePaths) -> ResourceExhausted | None:
     """Return the error to report if there is no space for the node's state, data root, logs or sockets."""
-    for folder, least_mib in ((paths.state, STATE_MIB_MIN), (paths.data_root, 1), (paths.logs, 1), (paths.run, 1)):
-        if shortage := _shortage_at(folder, least_mib):
-            return ResourceExhausted(f"the disk of {folder} is full: {shortage}", remedy=DISK_FULL_REMEDY)
+    for directory, least_mib in ((paths.state, STATE_MIB_MIN), (paths.data_root, 1), (paths.logs, 1), (paths.run, 1)):
+        if shortage := _shortage_at(directory, least_mib):
+            return ResourceExhausted(f"the disk of {directory} is full: {shortage}", remedy=DISK_FULL_REMEDY)
     return None
 
 
-def _shortage_at(folder: Path, least_mib: int) -> str:
+def _shortage_at(directory: Path, least_mib: int) -> str:
     try:
-        stats = os.statvfs(folder)
+        stats = os.statvfs(directory)
     except OSError:
         return ""  # the machine is not a node yet, or this user has no access
     # Blocks reserved for root count as free, because the daemons run as root. Some file systems count no inodes.

@@ -13,7 +13,7 @@ from pyswarm.proto.errors import InvalidArgument
 CLUSTER_REPOSITORY: Final = "cluster"
 CLUSTER_REFERENCE: Final = ":cluster"
 """Selects that repository in commands that take a volume. It is not a valid volume name."""
-VOLUMES_FOLDER: Final = "volumes"
+VOLUMES_DIRECTORY: Final = "volumes"
 
 CREDENTIAL_VARIABLES: Final = (
     "AWS_ACCESS_KEY_ID",
@@ -62,7 +62,7 @@ def repository_password(key: str, path: str) -> str:
 
 def volume_repository(name: str, volume_id: str) -> str:
     """Return the path of a volume's repository below the target's URL."""
-    return f"{VOLUMES_FOLDER}/{name}-{volume_id}"
+    return f"{VOLUMES_DIRECTORY}/{name}-{volume_id}"
 
 
 def check_target_url(url: str) -> None:

@@ -89,14 +89,14 @@ def cdi_devices_in(document: Any) -> list[CdiDevice]:
     return [CdiDevice(spec.kind, str(each.name), each.container_edits, spec.container_edits) for each in spec.devices]
 
 
-def nvidia_devices(folder: str, files: Iterable[str], uuids: Mapping[int, str]) -> list[CdiDevice]:
-    """Return the GPUs among the `files` of the node's /dev at `folder`. `uuids` are keyed by minor number.
+def nvidia_devices(directory: str, files: Iterable[str], uuids: Mapping[int, str]) -> list[CdiDevice]:
+    """Return the GPUs among the `files` of the node's /dev at `directory`. `uuids` are keyed by minor number.
 
     The driver's libraries are not included; the image must provide them.
     """
 
     def edits(*names: str) -> ContainerEdits:
-        return ContainerEdits(device_nodes=tuple(DeviceNode(f"/dev/{name}", f"{folder}/{name}") for name in names))
+        return ContainerEdits(device_nodes=tuple(DeviceNode(f"/dev/{name}", f"{directory}/{name}") for name in names))
 
     files = set(files)
     common = edits(*sorted(files & {"nvidiactl", "nvidia-modeset", "nvidia-uvm", "nvidia-uvm-tools"}))

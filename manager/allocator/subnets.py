@@ -70,7 +70,7 @@ class SubnetAllocator:
         self._snapshot = snapshot
         networks = list(snapshot.all(Network))
         self._taken = _Spans(
-            _span_of_network(each.subnet, network.spec.name, is_going=network.is_going)
+            _span_of_network(each.subnet, network.spec.name, is_being_removed=network.is_going)
             for network in networks
             for each in network.subnets
         )
@@ -231,11 +231,11 @@ def ula_prefix(cluster_id: str) -> IPv6Network:
 
 
 @lru_cache(maxsize=PARSE_CACHE_SIZE)
-def _span_of_network(text: str, name: str, *, is_going: bool) -> _Span:
-    going = ", which was removed and releases it when its last tasks have ended" if is_going else ""
+def _span_of_network(text: str, name: str, *, is_being_removed: bool) -> _Span:
+    removal = ", which was removed and releases it when its last tasks have ended" if is_being_removed else ""
     subnet = _parse_or_none(text)
     assert subnet is not None, "stored subnets were written here"
-    return _span(subnet, f"{text} of network {name}{going}")
+    return _span(subnet, f"{text} of network {name}{removal}")
 
 
 def _span(subnet: AnySubnet, description: str = "") -> _Span:

@@ -16,7 +16,7 @@ from pyswarm.common.restic.output import ResticNode, ResticSnapshot, protected_i
 from pyswarm.common.restic.repository import Repository, repository_password
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.leader.cluster_backup_writer import store_credentials
-from pyswarm.manager.object_stores.listing import list_volume_folders
+from pyswarm.manager.object_stores.listing import list_volume_directories
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes import lookup
 from pyswarm.manager.volumes import target_contents as contents
@@ -59,8 +59,10 @@ class TargetReader:
         self._credentials = store_credentials(snapshot, self.target)
 
     async def volumes(self) -> list[TargetVolume]:
-        folders = await asyncio.to_thread(list_volume_folders, self.target.url, self._credentials)
-        return [volume for volume in contents.volumes_in(folders) if is_visible(self._rights, self._snapshot, volume)]
+        directories = await asyncio.to_thread(list_volume_directories, self.target.url, self._credentials)
+        return [
+            volume for volume in contents.volumes_in(directories) if is_visible(self._rights, self._snapshot, volume)
+        ]
 
     async def backups(self) -> list[StoredBackup]:
         """Return those of all volumes that the reference matches."""
@@ -176,7 +178,7 @@ class TargetReader:
         except RepositoryMissing:
             if volume == CLUSTER_STATE:
                 raise
-            return []  # the folder is from a first backup that failed, and must not hide the others of its name
+            return []  # the directory is from a first backup that failed, and must not hide the others of its name
         protected = protected_ids(snapshots)
         return [StoredBackup(volume, each, each.id in protected) for each in snapshots if each.is_complete]
 

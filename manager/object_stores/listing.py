@@ -12,7 +12,7 @@ from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.common.restic.failures import StoreUnreachable
 from pyswarm.common.restic.repository import (
     CLUSTER_REPOSITORY,
-    VOLUMES_FOLDER,
+    VOLUMES_DIRECTORY,
     check_credentials,
     check_target_url,
 )
@@ -31,8 +31,8 @@ class _Response(NamedTuple):
     region: str
 
 
-def list_volume_folders(url: str, credentials: Mapping[str, str]) -> list[str]:
-    """Return the names in the target's folder `volumes`. Raises a SwarmError with a remedy."""
+def list_volume_directories(url: str, credentials: Mapping[str, str]) -> list[str]:
+    """Return the names in the target's directory `volumes`. Raises a SwarmError with a remedy."""
     check_target_url(url)
     check_credentials(url, credentials)
     return sorted(_list_directory(url) if url.startswith("/") else _list_store(url, credentials))
@@ -43,14 +43,14 @@ def _list_directory(url: str) -> list[str]:
     try:
         if not is_directory(Path(url, CLUSTER_REPOSITORY)):
             raise FailedPrecondition(f"the leader does not see the backup target {url}", remedy=remedy)
-        folder = Path(url, VOLUMES_FOLDER)
-        return [entry.name for entry in folder.iterdir() if is_directory(entry)] if is_directory(folder) else []
+        directory = Path(url, VOLUMES_DIRECTORY)
+        return [entry.name for entry in directory.iterdir() if is_directory(entry)] if is_directory(directory) else []
     except OSError as error:
         raise FailedPrecondition(f"the leader failed to list {url}: {error.strerror}", remedy=remedy) from error
 
 
 def _list_store(url: str, credentials: Mapping[str, str]) -> list[str]:
-    location, names, marker, region = f"{url.rstrip('/')}/{VOLUMES_FOLDER}", [], "", ""
+    location, names, marker, region = f"{url.rstrip('/')}/{VOLUMES_DIRECTORY}", [], "", ""
     for _ in range(_PAGES_MAX):
         response = _get(url, list_request(location, credentials, marker=marker, region=region, now=time.time()))
         if response.status != HTTPStatus.OK and response.region and not region:

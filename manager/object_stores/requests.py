@@ -1,4 +1,4 @@
-"""Build the requests that list a folder in S3 or Azure Blob Storage, and read their responses (pure).
+"""Build the requests that list a directory in S3 or Azure Blob Storage, and read their responses (pure).
 
 restic cannot list the repositories below a URL. The endpoints and credentials are those that it would use.
 """
@@ -37,7 +37,7 @@ class ListPage(NamedTuple):
 def list_request(
     location: str, credentials: Mapping[str, str], *, marker: str = "", region: str = "", now: float
 ) -> ListRequest:
-    """Return the request for the folders directly below `location`. `region` is one that S3 has asked for."""
+    """Return the request for the directories directly below `location`. `region` is one that S3 has asked for."""
     if location.startswith("azure:"):
         return _azure_request(location, credentials, marker, now)
     return _s3_request(location, credentials, marker, region, now)

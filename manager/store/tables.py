@@ -101,8 +101,8 @@ class Draft:
         self._claimed: list[tuple[str, Object]] = []
         """Claims are recorded last, because another object of the same entry may release them."""
 
-    def put(self, objects: Sequence[Object], olds: Sequence[Object | None]) -> Sequence[Object]:
-        """Store `objects`, all of one kind, in place of `olds`, which are what the draft holds under their ids.
+    def put(self, objects: Sequence[Object], before: Sequence[Object | None]) -> Sequence[Object]:
+        """Store `objects`, all of one kind, in place of `before`, which are what the draft holds under their ids.
 
         Either all of them are new, or none. Returns them as stored: `objects` itself, unless their kind shares parts
         between objects.
@@ -113,16 +113,16 @@ class Draft:
             objects = [sharing(object, self._find) for object in objects]
         for object in objects:
             table[object.id] = object
-        self._update_indexes(layout, ids, olds, objects)
+        self._update_indexes(layout, ids, before, objects)
         return objects
 
-    def remove(self, olds: Sequence[Object]) -> None:
-        """Forget `olds`, all of one kind, which are what the draft holds under their ids."""
-        layout = _LAYOUTS[type(olds[0])]
-        table, ids = self._open(layout.objects), [old.id for old in olds]
+    def remove(self, before: Sequence[Object]) -> None:
+        """Forget `before`, all of one kind, which are what the draft holds under their ids."""
+        layout = _LAYOUTS[type(before[0])]
+        table, ids = self._open(layout.objects), [old.id for old in before]
         for id in ids:
             del table[id]
-        self._update_indexes(layout, ids, olds, [None] * len(ids))
+        self._update_indexes(layout, ids, before, [None] * len(ids))
 
     def conflicting_claim(self) -> tuple[str, str, Object] | None:
         """Return an address or subnet that would be held twice, the id of its holder, and the other claimant."""
@@ -143,32 +143,32 @@ class Draft:
         return Tables(maps)
 
     def _update_indexes(
-        self, layout: _Layout, ids: Sequence[str], olds: Sequence[Object | None], news: Sequence[Object | None]
+        self, layout: _Layout, ids: Sequence[str], before: Sequence[Object | None], after: Sequence[Object | None]
     ) -> None:
-        """Update the name and index maps from `olds` to `news`.
+        """Update the name and index maps from `before` to `after`.
 
         It goes index by index, because most entries leave most indexes alone, which one comparison of two lists shows.
         """
         kind = layout.kind
         if kind.name_of is not None:
-            for old, new in zip(olds, news, strict=True):
+            for old, new in zip(before, after, strict=True):
                 self._rename(layout, old, new)
         for index, position in layout.indexes:
-            old_keys, new_keys = _column(index.key, olds, ""), _column(index.key, news, "")
+            old_keys, new_keys = _column(index.key, before, ""), _column(index.key, after, "")
             if old_keys != new_keys:
                 self._open_index(position, is_count=index.is_count).move(zip(ids, old_keys, new_keys, strict=True))
         for many, position in layout.many_indexes:
-            old_sets, new_sets = _column(many.keys, olds, _NO_KEYS), _column(many.keys, news, _NO_KEYS)
+            old_sets, new_sets = _column(many.keys, before, _NO_KEYS), _column(many.keys, after, _NO_KEYS)
             if old_sets != new_sets:
                 self._open_index(position).move(_moves(ids, old_sets, new_sets))
         if (claims := kind.claims) is not None:
-            had, has = _column(claims.member, olds, None), _column(claims.member, news, None)
+            had, has = _column(claims.member, before, None), _column(claims.member, after, None)
             if any(had) or any(has):
-                for id, old, new, held, holds in zip(ids, olds, news, had, has, strict=True):
+                for id, old, new, held, holds in zip(ids, before, after, had, has, strict=True):
                     if held or holds:
                         self._claim(claims, id, old, new)
-        if (order := kind.ordered_by) is not None and olds[0] is not None and news[0] is not None:
-            for new in compress(news, map(ne, map(order, olds), map(order, news))):
+        if (order := kind.ordered_by) is not None and before[0] is not None and after[0] is not None:
+            for new in compress(after, map(ne, map(order, before), map(order, after))):
                 self._reorder(layout, new)
 
     def _reorder(self, layout: _Layout, object: Object | None) -> None:

@@ -27,7 +27,7 @@ from pyswarm.manager.volumes.transitions import unfinished_operations
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.volumes import BackupTarget, ClusterVolume, ManagedVolume, OperationKind
 
-_DATA_FOLDER: Final = "/_data"
+_DATA_DIRECTORY: Final = "/_data"
 _PATH_BYTES_MAX: Final = 4096
 
 
@@ -50,9 +50,9 @@ class TargetVolume(NamedTuple):
 CLUSTER_STATE: Final = TargetVolume(CLUSTER_REFERENCE, "")
 
 
-def volumes_in(folders: Iterable[str]) -> list[TargetVolume]:
-    """Return the volumes of a target's folders, without what others have put there."""
-    parts = (folder.rpartition("-") for folder in folders)
+def volumes_in(directories: Iterable[str]) -> list[TargetVolume]:
+    """Return the volumes of a target's directories, without what others have put there."""
+    parts = (directory.rpartition("-") for directory in directories)
     return sorted(TargetVolume(name, id) for name, _, id in parts if is_volume_name(name) and _is_id(id))
 
 
@@ -98,11 +98,11 @@ def snapshot_path(path: str) -> str:
         raise InvalidArgument(
             f"invalid path {path!r}", remedy='Give the path from the root of the volume, without "..".'
         )
-    return "/".join((_DATA_FOLDER, *parts))
+    return "/".join((_DATA_DIRECTORY, *parts))
 
 
 def volume_path(path_in_snapshot: str) -> str:
-    return path_in_snapshot.removeprefix(_DATA_FOLDER).removeprefix("/")
+    return path_in_snapshot.removeprefix(_DATA_DIRECTORY).removeprefix("/")
 
 
 def made_together(snapshot: Snapshot, target: str, operation_id: str) -> dict[TargetVolume, str]:

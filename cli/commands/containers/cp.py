@@ -122,12 +122,12 @@ class _Files(Protocol):
 
     async def stat_file(self, container: str, path: str, /, *, follow: bool) -> FileStat | None: ...
     def read_files(self, container: str, path: str, /, *, follow: bool) -> AsyncIterator[bytes]: ...
-    async def write_files(self, container: str, folder: str, archive: IO[bytes], /) -> None: ...
+    async def write_files(self, container: str, directory: str, archive: IO[bytes], /) -> None: ...
 
 
 class _Unpack(Protocol):
     async def __call__(
-        self, archive: AsyncIterator[bytes], source: str, folder: Path, *, keeps_owners: bool
+        self, archive: AsyncIterator[bytes], source: str, directory: Path, *, keeps_owners: bool
     ) -> None: ...
 
 
@@ -185,17 +185,17 @@ class _Container:
         is_directory = stat.S_ISDIR(os.lstat(real).st_mode)
         path, mode = await self._resolve_links(target)
         if mode is not None and stat.S_ISDIR(mode):
-            folder = path
+            directory = path
             name = "." if os.path.basename(source) == "." else os.path.basename(os.path.abspath(source)) or "."
         else:
-            folder, name = posixpath.split(path.rstrip("/"))
-            has_parent = await self._client.stat_file(self._id, folder, follow=True) is not None
+            directory, name = posixpath.split(path.rstrip("/"))
+            has_parent = await self._client.stat_file(self._id, directory, follow=True) is not None
             _check_target(target, exists=mode is not None, has_parent=has_parent, source_is_directory=is_directory)
         with TemporaryFile() as packed:
             with tarfile.open(fileobj=packed, mode="w") as archive:
                 archive.add(real, arcname=name)
             packed.seek(0)
-            await self._client.write_files(self._id, folder, packed)
+            await self._client.write_files(self._id, directory, packed)
 
     async def _resolve_links(self, path: str) -> tuple[str, int | None]:
         """Follow symbolic links; return the final path and its mode, or None if it does not exist."""
@@ -227,14 +227,14 @@ def _check_target(target: str, *, exists: bool, has_parent: bool, source_is_dire
         raise NotFound(f"no such directory: {missing}", remedy="Create it first.")
 
 
-async def _unpack(archive: AsyncIterator[bytes], source: str, folder: Path, *, keeps_owners: bool) -> None:
+async def _unpack(archive: AsyncIterator[bytes], source: str, directory: Path, *, keeps_owners: bool) -> None:
     # GNU tar creates links last, so an archive cannot write through a link that it contains.
     owners = "--same-owner" if keeps_owners else "--no-same-owner"
-    command = ("tar", "-xf", "-", "-C", str(folder), "--numeric-owner", owners)
+    command = ("tar", "-xf", "-", "-C", str(directory), "--numeric-owner", owners)
     with subprocess.Popen(command, stdin=subprocess.PIPE) as unpacking:  # noqa: ASYNC220 - nothing else waits
         assert unpacking.stdin is not None, "stdin is a pipe"
         with suppress(BrokenPipeError), unpacking.stdin as incoming:  # tar prints its own error if it stops reading
             async for chunk in archive:
                 incoming.write(chunk)
     if unpacking.returncode:
-        raise FailedPrecondition(f"failed to extract {source} to {folder}", remedy="See tar's error above.")
+        raise FailedPrecondition(f"failed to extract {source} to {directory}", remedy="See tar's error above.")

@@ -270,12 +270,12 @@ async def _push(settings: Settings, names: Sequence[str], display: _ProgressDisp
     return digest
 
 
-def _unpack(archive: IO[bytes], folder: Path) -> None:
+def _unpack(archive: IO[bytes], directory: Path) -> None:
     """Extract the runtime's archive, in which every entry follows its parent directory. The caller owns the files."""
 
     def members(tar: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
         for entry in tar:
-            path = folder / entry.name
+            path = directory / entry.name
             # Do not follow a link that an earlier export left here.
             if path.is_symlink() or (path.exists() and not path.is_dir()):
                 path.unlink()
@@ -290,10 +290,10 @@ def _unpack(archive: IO[bytes], folder: Path) -> None:
             pass
     except tarfile.ReadError as error:
         raise InvalidArgument(
-            f"the build's output is damaged: {error}", remedy=f"Nothing was written to {folder}. Build again."
+            f"the build's output is damaged: {error}", remedy=f"Nothing was written to {directory}. Build again."
         ) from error
     archive.seek(0)
-    folder.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(parents=True, exist_ok=True)
     with tarfile.open(fileobj=archive, mode="r:") as tar:
         tar.extraction_filter = lambda entry, _: entry  # images contain links to absolute paths
-        tar.extractall(folder, members(tar), numeric_owner=True)
+        tar.extractall(directory, members(tar), numeric_owner=True)

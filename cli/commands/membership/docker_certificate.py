@@ -15,12 +15,12 @@ from pyswarm.cli.settings import Settings, pass_settings
     "docker-certificate",
     cls=Command,
     help=(
-        "Issue a TLS certificate for the Docker API over TCP: write ca.pem, cert.pem and key.pem to FOLDER, "
+        "Issue a TLS certificate for the Docker API over TCP: write ca.pem, cert.pem and key.pem to DIRECTORY, "
         "signed by the cluster's CA. Until it expires, a client certificate gives root access to every node "
         "that listens on TCP."
     ),
 )
-@click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
 @click.option(
     "--server",
     "hosts",
@@ -32,7 +32,7 @@ from pyswarm.cli.settings import Settings, pass_settings
     "--days", type=click.IntRange(1, 3650), default=90, show_default=True, help="Validity period of the certificate"
 )
 @pass_settings
-def docker_certificate(settings: Settings, folder: Path, hosts: tuple[str, ...], days: int) -> None:
+def docker_certificate(settings: Settings, directory: Path, hosts: tuple[str, ...], days: int) -> None:
     files = run(docker_api_files(settings, hosts, seconds=days * 86400.0))
-    write_private_files(folder, files)
-    click.echo(folder)
+    write_private_files(directory, files)
+    click.echo(directory)

@@ -48,9 +48,9 @@ def parse_texts(
         stack=name,
         environment=environment,
         read_text=relative_reader(files),
-        folder=str(_folder(files).absolute()),
+        folder=str(_base_directory(files).absolute()),
         # With `--env-file`, Docker Compose does not read `.env` either.
-        unread=UnreadVariables() if has_env_files else _unread_dot_env(_folder(files) / ".env", environment),
+        unread=UnreadVariables() if has_env_files else _unread_dot_env(_base_directory(files) / ".env", environment),
     )
     echo_warnings(parsed.warnings)
     return parsed
@@ -58,8 +58,8 @@ def parse_texts(
 
 def relative_reader(files: Sequence[str]) -> Callable[[str], str]:
     """Return a function that reads the files that the Compose files reference."""
-    folder = _folder(files)
-    return lambda file: read_text(str(folder / Path(file).expanduser()))
+    directory = _base_directory(files)
+    return lambda file: read_text(str(directory / Path(file).expanduser()))
 
 
 def texts_of(files: Sequence[str]) -> list[tuple[str, str]]:
@@ -103,8 +103,8 @@ def _text(file: str) -> tuple[str, str]:
         raise InvalidStackFile(error.message, remedy=error.remedy) from error
 
 
-def _folder(files: Sequence[str]) -> Path:
-    """Return the base folder for relative paths in the Compose files: that of the first file."""
+def _base_directory(files: Sequence[str]) -> Path:
+    """Return the base directory for relative paths in the Compose files: that of the first file."""
     return Path.cwd() if files[0] == "-" else Path(files[0]).parent
 
 
@@ -115,7 +115,7 @@ def _content(data: StackData, files: Sequence[str]) -> bytes:
     """
     if data.content is not None:
         return data.content
-    path = _folder(files) / Path(data.file).expanduser()
+    path = _base_directory(files) / Path(data.file).expanduser()
     try:
         return read_bytes(str(path), max_bytes=CONFIG_BYTES_MAX)
     except InvalidArgument as error:

@@ -31,20 +31,20 @@ _WINDOWS_DEVICE: Final = re.compile(r"(?:CON|CONIN\$|CONOUT\$|PRN|AUX|NUL|(?:COM
 Parts = tuple[str, ...]
 
 
-async def unpack_untrusted(archive: AsyncIterator[bytes], source: str, folder: Path, *, keeps_owners: bool) -> None:
-    """Unpack the archive of the container's path `source` in `folder`. Raises InvalidArgument, OSError."""
+async def unpack_untrusted(archive: AsyncIterator[bytes], source: str, directory: Path, *, keeps_owners: bool) -> None:
+    """Unpack the archive of the container's path `source` in `directory`. Raises InvalidArgument, OSError."""
     name = posixpath.basename(source.rstrip("/")) or "."
     if keeps_owners and (sys.platform == "win32" or os.geteuid() != 0):
         raise FailedPrecondition("only root can preserve the owners of files", remedy="Remove --archive, or use sudo.")
-    with TemporaryDirectory(dir=folder, prefix=".pyswarm-cp-") as temporary:
+    with TemporaryDirectory(dir=directory, prefix=".pyswarm-cp-") as temporary:
         staging = Path(temporary)
         extractor = _Extractor(staging, name, keeps_owners=keeps_owners)
         await _extract_in_thread(archive, extractor)
-        for staged, destination in list(_plan_moves(staging, folder)):
+        for staged, destination in list(_plan_moves(staging, directory)):
             if staged.is_dir() and destination.is_symlink():
                 destination.unlink()
             staged.replace(destination)
-    extractor.finish_directories(folder)
+    extractor.finish_directories(directory)
     echo_warnings(extractor.warnings)
 
 
@@ -117,10 +117,10 @@ class _Extractor:
                 f"the task's archive is damaged: {error}", remedy="Nothing was copied. Try again."
             ) from error
 
-    def finish_directories(self, folder: Path) -> None:
-        """Set the modes and times of the directories, which are now in `folder`. Children go first."""
+    def finish_directories(self, directory: Path) -> None:
+        """Set the modes and times of the directories, which are now in `directory`. Children go first."""
         for parts, entry in reversed(self._directories.items()):
-            self._set_attributes(folder.joinpath(*parts), entry)
+            self._set_attributes(directory.joinpath(*parts), entry)
 
     def _extract_entry(self, archive: TarReader, entry: tarfile.TarInfo) -> None:
         parts = self._parts(entry.name)
@@ -171,10 +171,10 @@ class _Extractor:
             os.lchown(path, entry.uid, entry.gid)
 
 
-def _plan_moves(staging: Path, folder: Path) -> Iterator[tuple[Path, Path]]:
-    """Yield the renames that merge `staging` into `folder`. An existing link is replaced, never followed."""
+def _plan_moves(staging: Path, directory: Path) -> Iterator[tuple[Path, Path]]:
+    """Yield the renames that merge `staging` into `directory`. An existing link is replaced, never followed."""
     for staged in staging.iterdir():
-        destination = folder / staged.name
+        destination = directory / staged.name
         is_directory = stat.S_ISDIR(staged.lstat().st_mode)
         if not os.path.lexists(destination) or destination.is_symlink():
             yield staged, destination

@@ -100,7 +100,7 @@ def protection_line(listed: pb.TargetBackup, *, now: float) -> str:
 
 
 def ownership_hint(file: pb.BackupFile) -> str:
-    """Mention owner and mode: a program that cannot read the file may not restart, and `service cp` needs it running."""
+    """A program that cannot read the file may fail to restart, and `service cp` needs a running task to fix that."""
     return (
         f"In the volume it had the owner {file.uid}:{file.gid} and the mode {file.permissions:04o}. "
         "Set both before you put it back: `pyswarm service cp` copies those of the local file."

@@ -58,11 +58,11 @@ MERGE_FACTOR: Final = 4
 class Chunk:
     """Part of an update, shared by all the nodes that need it."""
 
-    __slots__ = ("_encoded", "news")
+    __slots__ = ("_encoded", "build_update")
 
-    def __init__(self, news: Callable[[], NetworkViewUpdate | MeshViewUpdate]) -> None:
+    def __init__(self, build_update: Callable[[], NetworkViewUpdate | MeshViewUpdate]) -> None:
         """The update is built on demand, because it takes more memory than its inputs or its encoding."""
-        self.news = news
+        self.build_update = build_update
         self._encoded: bytes | None = None
 
     @property
@@ -72,7 +72,7 @@ class Chunk:
     def encoded(self, encode: Callable[[NetworkViewUpdate | MeshViewUpdate], bytes]) -> bytes:
         """Return the encoded update. `encode` is called only once."""
         if self._encoded is None:
-            self._encoded = encode(self.news())
+            self._encoded = encode(self.build_update())
         return self._encoded
 
 

@@ -196,7 +196,9 @@ def _parts(
         is_cached = may_pack and chunk.is_encoded
         # Only the packed form is cached: no released agent takes network updates but cannot unpack them.
         update = (
-            chunk.encoded(_encode_network_update) if may_pack else _encode_network_update(chunk.news(), may_pack=False)
+            chunk.encoded(_encode_network_update)
+            if may_pack
+            else _encode_network_update(chunk.build_update(), may_pack=False)
         )
         updates.append(update)
         size += len(update)

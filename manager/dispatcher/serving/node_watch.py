@@ -334,14 +334,14 @@ class NodeWatch:
     def end_of(self, node_id: str) -> SessionEnd:
         return self._ends[node_id]
 
-    async def leave(self, node_id: str, session_id: str, *, for_good: bool = False) -> None:
+    async def leave(self, node_id: str, session_id: str, *, has_left: bool = False) -> None:
         """Handle a node's graceful disconnect: DISCONNECTED at once, or DOWN if it has left the cluster."""
         self.check(node_id, session_id)
         self._liveness.forget(node_id)
         self._states.cancel(node_id)
         self.identities.release(node_id)
         self.end(node_id)
-        if for_good:
+        if has_left:
             await self._writer.update(partial(self._plan_leave, node_id), attempts=20)
         else:
             await self._set_state(node_id, NodeState.DISCONNECTED, "the node disconnected gracefully")

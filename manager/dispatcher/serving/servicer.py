@@ -58,7 +58,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             opening.disconnected()
 
     async def Leave(self, request: pb.LeaveRequest, context: Any) -> pb.LeaveResponse:
-        await self._dispatcher().nodes.leave(current_caller().node_id, request.session_id, for_good=request.for_good)
+        await self._dispatcher().nodes.leave(current_caller().node_id, request.session_id, has_left=request.for_good)
         return pb.LeaveResponse()
 
     async def Pause(self, request: pb.PauseRequest, context: Any) -> pb.PauseResponse:

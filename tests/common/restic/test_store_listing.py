@@ -9,7 +9,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from pyswarm.manager.object_stores.listing import list_volume_folders
+from pyswarm.manager.object_stores.listing import list_volume_directories
 from pyswarm.manager.object_stores.requests import list_request
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 
@@ -58,7 +58,7 @@ def test_all_pages_are_read_in_the_region_that_the_store_asks_for(store: Store) 
         (200, PAGE.format(folder("b-2") + "<NextContinuationToken>a+/=</NextContinuationToken>")),
         (200, PAGE.format("<Prefix>prod/volumes/</Prefix>" + folder("a-1"))),
     ]
-    assert list_volume_folders(store.url, CREDENTIALS) == ["a-1", "b-2"]
+    assert list_volume_directories(store.url, CREDENTIALS) == ["a-1", "b-2"]
     query, authorization = store.requests[-1]
     assert (query["prefix"], query["continuation-token"]) == (["prod/volumes/"], ["a+/="])
     assert "/eu-north-1/s3/" in authorization
@@ -78,15 +78,15 @@ def test_a_failure_is_not_taken_for_an_empty_target(
 ) -> None:
     store.responses = [(status, body)]
     with pytest.raises(kind, match=f"HTTP {status}") as raised:
-        list_volume_folders(store.url, CREDENTIALS)
+        list_volume_directories(store.url, CREDENTIALS)
     assert "hunter2" not in str(raised.value)
 
 
 def test_a_directory_that_is_not_mounted_is_not_taken_for_an_empty_target(tmp_path: Path) -> None:
     with pytest.raises(FailedPrecondition, match="does not see"):
-        list_volume_folders(str(tmp_path), {})
+        list_volume_directories(str(tmp_path), {})
     (tmp_path / "cluster").mkdir()
-    assert list_volume_folders(str(tmp_path), {}) == []
+    assert list_volume_directories(str(tmp_path), {}) == []
 
 
 @pytest.mark.parametrize("token", ["", "t/=="])

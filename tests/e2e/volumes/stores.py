@@ -21,7 +21,7 @@ from pyswarm.common.restic import commands
 from pyswarm.common.restic.failures import RepositoryDamaged, RepositoryLocked, StoreUnreachable, WrongPassword
 from pyswarm.common.restic.output import protected_ids
 from pyswarm.common.restic.repository import Repository, repository_password
-from pyswarm.manager.object_stores.listing import list_volume_folders
+from pyswarm.manager.object_stores.listing import list_volume_directories
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, ResourceExhausted
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
@@ -109,7 +109,8 @@ async def test_the_cluster_and_both_drivers_are_restored_from_a_store(store: Obj
 async def test_a_store_is_browsed_and_a_backup_in_it_protected(store: ObjectStore, tmp_path: Path) -> None:
     def listed(credentials: dict[str, str]) -> str:
         """In a process of its own, since only the store's namespace can reach it."""
-        script = f"from {list_volume_folders.__module__} import *; print(list_volume_folders({url!r}, {credentials!r}))"
+        call = f"list_volume_directories({url!r}, {credentials!r})"
+        script = f"from {list_volume_directories.__module__} import *; print({call})"
         done = subprocess.run([*store.enter, sys.executable, "-c", script], capture_output=True, text=True, check=False)
         return done.stdout + done.stderr
 

@@ -77,7 +77,7 @@ def with_aliases(service: Service, *, ready: tuple[str, ...] = (), task: tuple[s
 
 def update_from(pending: PendingUpdate, *, is_complete: bool = False) -> NetworkUpdate:
     """Return the update that a node decodes from the dispatcher's pending chunks."""
-    updates = [chunk.news() for chunk in pending.chunks]
+    updates = [chunk.build_update() for chunk in pending.chunks]
     return NetworkUpdate(
         is_complete,
         pending.place,

@@ -116,7 +116,7 @@ def test_only_the_address_is_sent_when_a_task_starts_or_stops_serving():
     for task, member in ((T2, "serving"), (in_state(T2, is_shut=True), "leaving")):
         cluster.write(task)
         (chunk,) = cluster.send("n1").chunks
-        assert chunk.news() == replace(NetworkViewUpdate("net"), **{member: ("10.0.0.3",)})
+        assert chunk.build_update() == replace(NetworkViewUpdate("net"), **{member: ("10.0.0.3",)})
         assert cluster.known_to("n1").networks["net"].endpoints["10.0.0.3"].is_serving == (task is T2)
 
 
@@ -150,7 +150,7 @@ def test_who_is_a_peer_follows_from_what_the_managers_store_of_nodes_and_from_no
     cluster.send("n1")
     cluster.write(a_peer_node(2, state=NodeState.DOWN))
     (chunk,) = cluster.send("n1").chunks
-    assert (chunk.news().gone_peers, chunk.news().gone_endpoints) == ((2,), ("10.0.0.3",))
+    assert (chunk.build_update().gone_peers, chunk.build_update().gone_endpoints) == ((2,), ("10.0.0.3",))
     cluster.write(a_peer_node(2))
     assert set(cluster.known_to("n1").peers) == {2}
 
@@ -194,7 +194,7 @@ def test_a_node_that_has_missed_many_steps_gets_a_few_chunks_without_what_has_co
         brief = placed(f"b{number}", WEB, "n1", f"10.0.1.{number}")
         cluster.write(brief, gone=[task] if (task := cluster.snapshot.task(f"b{number - 1}")) else [])
         cluster.send("n1")
-    updates = [chunk.news() for chunk in cluster.send("n2").chunks]
+    updates = [chunk.build_update() for chunk in cluster.send("n2").chunks]
     assert all(update.settings is None for update in updates)
     assert sum(len(update.endpoints) for update in updates) == len(updates) == 13, "blocks of 1, 4 and 16 steps"
     assert cluster.views["n2"].networks == cluster.views["n1"].networks
@@ -217,7 +217,7 @@ def test_a_node_with_a_known_digest_is_sent_only_the_later_changes():
     (network,) = cluster.table.topics.subscribed_by("n1")
     earlier = network.digest
     cluster.write(in_state(T2, is_shut=True))
-    assert [chunk.news() for chunk in network.since_digest(earlier)] == [
+    assert [chunk.build_update() for chunk in network.since_digest(earlier)] == [
         NetworkViewUpdate("net", leaving=("10.0.0.3",))
     ]
     assert network.since_digest(network.digest) == ()
@@ -232,7 +232,7 @@ def test_a_new_leader_sends_deltas_to_a_node_that_is_a_few_commits_behind():
     cluster.write(in_state(T2, TaskState.SHUTDOWN))
     cluster.write(replace(T1, desired_state=TaskState.SHUTDOWN))
     assert [stop.task.id for stop in cluster.refill()] == ["t1"]
-    updates = [chunk.news() for chunk in cluster.table.topics.subscribed_by("n1")[0].since_digest(earlier)]
+    updates = [chunk.build_update() for chunk in cluster.table.topics.subscribed_by("n1")[0].since_digest(earlier)]
     assert [(update.settings, update.leaving, update.gone_endpoints) for update in updates] == [
         (None, ("10.0.0.3",), ()),
         (None, (), ("10.0.0.3",)),
@@ -247,7 +247,7 @@ def test_a_node_that_is_far_behind_is_sent_the_full_state():
     cluster.send("n1")
     for _ in range(2):
         cluster.table.topics.evict_unused()
-    assert cluster.send("n2").chunks[0].news().settings is not None
+    assert cluster.send("n2").chunks[0].build_update().settings is not None
     assert cluster.views["n2"].networks["net"].endpoints == cluster.views["n1"].networks["net"].endpoints
 
 
@@ -275,7 +275,7 @@ def test_startup_steps_and_tasks_without_networks_wake_no_session():
 def test_an_agent_is_sent_only_the_kinds_that_it_names():
     cluster = Cluster(WEB, FRONT, T1, T2)
     assert not cluster.send("n1", ("task", "payload"))
-    assert [chunk.news().id for chunk in cluster.send("n2", ("place", "network")).chunks] == ["net"]
+    assert [chunk.build_update().id for chunk in cluster.send("n2", ("place", "network")).chunks] == ["net"]
 
 
 def test_the_mesh_is_not_sent_while_no_port_is_published():

@@ -86,7 +86,7 @@ async def test_a_learner_that_does_not_catch_up_is_not_added(tmp_path: Path, mon
         try:
             await eventually(restoring.has_begun.is_set)
             monkeypatch.setattr("pyswarm.manager.raft.conf_changes.CATCH_UP_SECONDS", 0.0)
-            with pytest.raises(FailedPrecondition, match="node-2 was not added .* replicated only 0 of"):
+            with pytest.raises(FailedPrecondition, match=r"node-2 was not added .* replicated only 0 of"):
                 await adding
         finally:
             restoring.may_end.set()

@@ -287,7 +287,7 @@ async def test_a_scoped_operator_enters_only_ordinary_tasks_of_the_stack_and_is_
                 await run(alice, target, "true")
             with pytest.raises(NotFound):
                 await relay_pb2_grpc.RelayStub(alice).ListProcesses(pb.TopTaskRequest(target=target))
-        with pytest.raises(PermissionDenied, match="^entering a task of service shop_agent needs an admin"):
+        with pytest.raises(PermissionDenied, match=r"^entering a task of service shop_agent needs an admin"):
             await run(alice, "shop_agent", "true")
     records = await audit_records(root, "alice")
     assert [(each["action"], each["object"], each["result"]) for each in records] == [

@@ -85,7 +85,7 @@ def test_a_unit_that_fails_to_start_is_reported_with_a_remedy(
     (tmp_path / "systemctl").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setattr(daemon, "_SYSTEMD_IS_RUNNING", tmp_path)
-    monkeypatch.setattr(daemon, "_UNIT_FOLDERS", (tmp_path,))
+    monkeypatch.setattr(daemon, "_UNIT_DIRECTORIES", (tmp_path,))
     monkeypatch.setattr(daemon, "UNIT_TIMEOUT_SECONDS", unit_seconds)
     monkeypatch.setattr(daemon, "START_TIMEOUT_SECONDS", 0.1)
     monkeypatch.setattr(daemon, "ask", raise_unavailable)  # also where this machine has a node

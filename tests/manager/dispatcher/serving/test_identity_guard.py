@@ -144,7 +144,7 @@ async def test_a_copy_that_reaches_a_new_leader_first_does_not_win(stored_format
         copy = FakeMachine(leader, COPY, "b", was_refused=was_refused)
         await time_passes(NEW_LEADER_SECONDS)
         with pytest.raises(SessionOver):
-            await nodes(leader).leave("n1", copy.session_id, for_good=True)
+            await nodes(leader).leave("n1", copy.session_id, has_left=True)
         original = FakeMachine(leader, ORIGINAL, "a")
         await time_passes(2.0)
         assert (original.has_session, copy.session_id, copy.is_duplicate) == (True, "", True)
