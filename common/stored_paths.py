@@ -1,4 +1,4 @@
-"""Check for stored files without taking a failed disk for an empty one.
+"""Check for stored files without mistaking a failed disk for an empty one.
 
 `Path.glob` (since Python 3.13) and `Path.exists`, `is_dir` and `is_file` (since 3.14) report any error as "not there".
 A caller that then starts empty, or deletes what looks unused, would lose data. These functions raise OSError instead.

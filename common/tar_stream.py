@@ -1,4 +1,4 @@
-"""Read a tar archive in one pass, and refuse one that is damaged or cut.
+"""Read a tar archive in one pass, and refuse one that is damaged or truncated.
 
 `tarfile.TarFile` takes an invalid header for the end of the archive, reads extended headers of any size into memory,
 and has no public hook to change either. So this module walks the headers itself. `tarfile` only decodes them, one entry

@@ -1,8 +1,8 @@
 """Generate what is not committed: Python from `proto/v1/*.proto`, and `proto/_version.py`.
 
 Run as a script (`python proto/generate.py`) or from the package build. protoc writes imports relative to its own root;
-they are rewritten to `pyswarm.proto.v1`. The code demands a grpcio and a protobuf as new as the tools that made it, so
-`pyproject.toml` has wheels built with the oldest ones.
+they are rewritten to `pyswarm.proto.v1`. The generated code needs grpcio and protobuf at least as new as the tools that
+generated it, so `pyproject.toml` builds wheels with the oldest tools.
 """
 
 import os

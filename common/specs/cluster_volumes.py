@@ -93,7 +93,7 @@ def slot_count(spec: ServiceSpec) -> int:
 
 
 def without_cluster_options(task: TaskSpec) -> TaskSpec:
-    """Return what a task runs with: options and labels belong to the volume, and change under a running task."""
+    """Return the task without its cluster volumes' options and labels, which can change while it runs."""
 
     def stripped(container: ContainerSpec) -> ContainerSpec:
         mounts = (
@@ -224,7 +224,7 @@ def _snapshot_problems(key: str, value: str) -> Iterator[Problem]:
     if problems := list(policy_problems(policy)):
         yield from problems
     elif policy.keep:
-        from pyswarm.common.restic.retention import parse_keep  # as late as in `policy_problems`
+        from pyswarm.common.restic.retention import parse_keep  # imported lazily, as in `policy_problems`
 
         if (count := sum(parse_keep(value).values())) > SCHEDULED_SNAPSHOTS_MAX:
             yield Problem(

@@ -32,7 +32,7 @@ _REMEDY = "Write KEY==VALUE or KEY!=VALUE; keys are {}, node.labels.NAME and eng
 
 
 class Constraint(Struct, frozen=True):
-    """`key` compares with `value`, equal or not. Plain keys are in lower case, label names as written."""
+    """Tests `key` for equality or inequality with `value`. Plain keys are lower case; label names keep their case."""
 
     key: str
     is_equal: bool
@@ -56,7 +56,7 @@ def parse_constraint(text: str) -> Constraint:
 
     Cached, because the scheduler parses the same few constraints for every node and task.
     """
-    # The operator that comes first counts: a value may contain the other one only behind it.
+    # Split at the first operator, because the value may contain the other one.
     positions = [(at, op) for op in ("==", "!=") if (at := text.find(op)) >= 0]
     if not positions:
         raise InvalidArgument(f"constraint {text!r} has neither == nor !=", remedy=_REMEDY)
@@ -71,7 +71,7 @@ def parse_constraint(text: str) -> Constraint:
 
 
 def parse_preference(text: str) -> str:
-    """Return the label key to spread over (`node.labels.NAME`); raise `InvalidArgument` when it is none."""
+    """Return the label key to spread over (`node.labels.NAME`); raise `InvalidArgument` for any other key."""
     key = text.removeprefix("spread=").strip()
     for prefix in LABEL_PREFIXES:
         if key.lower().startswith(prefix) and len(key) > len(prefix) and _KEY.fullmatch(key):
@@ -88,7 +88,7 @@ def label_preferences(keys: Iterable[str]) -> tuple[str, ...]:
 
 
 def preference_warnings(keys: Iterable[str]) -> list[str]:
-    """Warn of those that `label_preferences` drops, unless they ask for what happens anyway: a spread over nodes."""
+    """Warn of those that `label_preferences` drops, except a spread over nodes, which is the default."""
     return [
         f"placement preference {key!r} is ignored: only node.labels.NAME and engine.labels.NAME can be spread over"
         for key in keys

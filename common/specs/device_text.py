@@ -33,7 +33,7 @@ def is_cdi_name(text: str) -> bool:
 
 
 def are_permissions(text: str) -> bool:
-    """Whether `text` is some of r, w and m, each once."""
+    """Whether `text` is a combination of r, w and m without repeats."""
     return bool(text) and len(set(text)) == len(text) and set(text) <= set("rwm")
 
 
@@ -50,7 +50,7 @@ def parse_device(text: str) -> Device:
 
 
 def parse_devices(texts: Iterable[str]) -> tuple[tuple[Device, ...], tuple[DeviceRequest, ...]]:
-    """Return what several `--device` ask for: paths, and one request for all CDI names. Raises InvalidArgument."""
+    """Parse several `--device` values into devices, and one request for all CDI names. Raises InvalidArgument."""
     texts = tuple(texts)
     names = tuple(filter(is_cdi_name, texts))
     devices = tuple(parse_device(text) for text in texts if not is_cdi_name(text))
@@ -58,7 +58,7 @@ def parse_devices(texts: Iterable[str]) -> tuple[tuple[Device, ...], tuple[Devic
 
 
 def device_text(device: Device) -> str:
-    """Return what `parse_device` reads back."""
+    """The inverse of `parse_device`."""
     return ":".join(filter(None, (device.source, device.target, device.permissions)))
 
 
@@ -96,7 +96,7 @@ def parse_gpus(text: str) -> DeviceRequest:
 
 
 def parse_count(text: str) -> int:
-    """Return how many devices `all` or a number are. Raises InvalidArgument."""
+    """Parse a device count: `all` or a number. Raises InvalidArgument."""
     count = ALL_DEVICES if text in ("all", "-1") else whole_number(text, most=_COUNT_MAX)
     if count is None:
         raise InvalidArgument(f'invalid count ({text}): value must be either "all" or an integer', remedy=_GPUS)

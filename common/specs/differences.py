@@ -101,7 +101,7 @@ def _format_value(value: Any) -> str:
     if isinstance(value, tuple):
         return ", ".join(_format_value(item) for item in value)
     if isinstance(value, NetworkReference):
-        # Not its id: that of a network which is only planned means nothing.
+        # Not its id, which is meaningless for a network that is only planned.
         more = [*value.aliases, *(f"{key}={item}" for key, item in value.options.items())]
         more += (f"ready alias {alias}" for alias in value.ready_aliases)
         more += (f"task alias {alias}" for alias in value.task_aliases)

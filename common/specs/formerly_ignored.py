@@ -46,7 +46,7 @@ def without(container: ContainerSpec, keys: Iterable[str]) -> ContainerSpec:
 
 
 def _copied(key: str, source: ContainerSpec, target: ContainerSpec) -> ContainerSpec:
-    """Return `target` with what `source` has for one key."""
+    """Copy one key's settings from `source` to `target`."""
     if key == "domainname":
         return replace(target, domainname=source.domainname)
     if key == "no-new-privileges":

@@ -22,7 +22,7 @@ def requested_gpu_count(confinement: Confinement | None) -> int:
 
 
 def with_gpus_reserved(task: TaskSpec, *, before: int = 0) -> TaskSpec:
-    """Return the task with as many GPUs reserved for each container as that requests.
+    """Return the task with each container's requested number of GPUs reserved.
 
     `before` is the number that the main container requested so far.
     """

@@ -1,6 +1,6 @@
-"""What lies in the directories of secrets and configs that are replaced in place (pure).
+"""The directories of secrets and configs that are replaced in place, and their contents (pure).
 
-Such a directory is one read-only mount, which holds the files that lie directly in it.
+Such a directory is one read-only mount, which holds the files directly inside it.
 """
 
 import posixpath

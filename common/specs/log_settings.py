@@ -120,7 +120,7 @@ class SplunkSettings:
 class LogSettings:
     """`largest_file_bytes` 0 means no limit, `facility` is a syslog number, and `address` None is the local syslog.
 
-    The settings of files are those of the cache if the driver forwards logs. `line_overhead_bytes` count towards the
+    If the driver forwards logs, the file settings apply to the cache. `line_overhead_bytes` count towards the
     size for each line. `packs_full_files`: rotated files are compressed. `may_be_absent`: the container starts even if
     the destination is down, and its output is buffered until the destination is up.
     """
@@ -264,7 +264,7 @@ def _splunk_settings(values: Mapping[str, Any]) -> SplunkSettings:
 
 
 def tag_of(template: str, *, container_id: str, name: str, image_id: str, image: str) -> str:
-    """Return what a tag's template stands for, for one container."""
+    """Expand a tag's template for one container."""
     values = {
         ".ID": container_id[:12], ".FullID": container_id, ".Name": name, ".ImageID": image_id[7:19],
         ".ImageFullID": image_id, ".ImageName": image, ".DaemonName": "pyswarm",

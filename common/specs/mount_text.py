@@ -67,7 +67,7 @@ def parse_volume(text: str) -> Mount:
 
 
 def with_propagation(mount: Mount, propagation: str) -> Mount:
-    """Return the mount with this propagation; none is rprivate. Raises InvalidArgument."""
+    """Return the mount with this propagation; the default is rprivate. Raises InvalidArgument."""
     if propagation and propagation not in PROPAGATIONS:
         raise InvalidArgument(f"invalid propagation mode: {propagation}", remedy=f"Use {', '.join(PROPAGATIONS)}.")
     is_standard = propagation in ("rprivate", "rslave")
@@ -75,7 +75,7 @@ def with_propagation(mount: Mount, propagation: str) -> Mount:
 
 
 def with_service_propagation(mount: Mount, propagation: str) -> Mount:
-    """As `with_propagation`. Stored services have private and slave as their recursive forms, which do the same."""
+    """As `with_propagation`. Services store private and slave in their equivalent recursive forms."""
     return with_propagation(mount, f"r{propagation}" if propagation in ("private", "slave") else propagation)
 
 
@@ -99,7 +99,7 @@ def parse_tmpfs(text: str) -> Mount:
 
 
 def tmpfs_mount(target: str, options: Iterable[str]) -> Mount:
-    """Return a tmpfs with options as mount(8) has them. Raises InvalidArgument."""
+    """Return a tmpfs mount for options in the syntax of mount(8). Raises InvalidArgument."""
     size, read_only, others = 0, False, []
     for option in filter(None, options):
         if option in ("ro", "rw"):

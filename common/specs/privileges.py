@@ -127,7 +127,7 @@ def _privileges(container: ContainerSpec) -> Iterator[Privilege]:
     if (tuning := container.tuning) is not None:
         yield Privilege("tuning")
         if tuning.cgroup_parent or tuning.oom_kill_disable or tuning.cpu_realtime_runtime_us:
-            yield Privilege("unconfined")  # each can starve the node, or leave the limits that it has set
+            yield Privilege("unconfined")  # each can starve the node or escape its limits
 
 
 def _of_confinement(wanted: Confinement) -> Iterator[Privilege]:

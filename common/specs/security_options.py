@@ -25,7 +25,7 @@ class SecurityOptions(Struct, frozen=True):
     seccomp: str | None = None
     apparmor: str | None = None
     open_paths: bool | None = None
-    """Whether nothing of /proc and /sys is masked or read-only."""
+    """Whether /proc and /sys have no masked or read-only paths."""
     labels: tuple[str, ...] = ()
 
     def apply_to(self, confinement: Confinement) -> Confinement:

@@ -5,7 +5,7 @@
         _shm/_data/       the /dev/shm of a task with several containers
         .fs-group/<name>  exists once `fs_group` has been applied to that named volume for this task
 
-After a reboot the tmpfs and its `_data` are gone, so no container writes to the disk what was meant for memory.
+After a reboot the tmpfs and its `_data` are gone, so data meant for memory is never written to disk.
 """
 
 import re

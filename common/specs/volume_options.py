@@ -61,7 +61,7 @@ def volume_problems(driver: str, options: Mapping[str, str]) -> Iterator[Problem
 
 
 def binds(options: Mapping[str, str]) -> bool:
-    """Whether the volume is a directory that its node has already."""
+    """Whether the volume is a bind mount of an existing host directory."""
     return not _BINDS.isdisjoint(options.get("o", "").split(","))
 
 

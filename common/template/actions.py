@@ -49,7 +49,7 @@ def split_at_quotes(action: str) -> Iterator[tuple[str, str]]:
 
 
 def _closing(template: str, at: int) -> int:
-    """Return where the braces are that close an action whose inside begins at `at`, or -1."""
+    """Return the position of the braces that close the action whose content starts at `at`, or -1."""
     comment = _COMMENT.match(template, at)
     if comment:
         at = template.find("*/", comment.end())

@@ -52,7 +52,7 @@ def compile_template(template: str, **functions: Callable[..., Any]) -> Callable
 
 
 def unescape(template: str) -> str:
-    """Return the template with `\\t` and `\\n`, as typed in a shell, made real."""
+    """Return the template with `\\t` and `\\n`, as typed in a shell, converted to tab and newline."""
     return template.replace("\\t", "\t").replace("\\n", "\n")
 
 
@@ -70,7 +70,7 @@ def heading(template: str, title: Callable[[str], str]) -> str:
 
 
 def _tokens(template: str) -> _Tokens:
-    """Yield ("text", …) and ("action", …), without comments and the blanks that a `-` takes away."""
+    """Yield ("text", …) and ("action", …), without comments and the white space that a `-` trims."""
     position, trims = 0, False
     for count, action in enumerate(actions_in(template)):
         if count == ACTIONS_MAX:
@@ -153,7 +153,7 @@ def _output(action: str) -> Part:
 
 
 def _block(word: str, head: str, tokens: _Tokens, depth: int) -> Part:
-    """Take a block with its `{{else if …}}`, one after the other, up to its `{{end}}`."""
+    """Parse a block and its `{{else if …}}` branches, up to its `{{end}}`."""
     branches: list[_Branch] = []
     while True:
         branch, end = _branch(word, head, tokens, depth)

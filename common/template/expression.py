@@ -23,7 +23,7 @@ _USER_KEYED = frozenset({"Labels", "Options", "Sysctls", "Attributes"})
 
 
 DEPTH_MAX: Final = 50
-"""Blocks, parentheses and pipes within each other: each takes a few frames of Python's stack."""
+"""The nesting limit for blocks, parentheses and pipes: each level takes a few frames of Python's stack."""
 
 WORK_MAX: Final = 32 * 1024**2
 """The characters that one rendering may process, about half a second of work. Calls, loop iterations and list entries
@@ -104,7 +104,7 @@ def check_depth(depth: int) -> None:
 
 
 def _pipeline(tokens: deque[str], depth: int) -> Expression:
-    """Take `a | f | g b`: each command gets what the one before gave as its last argument."""
+    """Parse `a | f | g b`: each command gets the previous result as its last argument."""
     compiled = _command(tokens, (), depth)
     while tokens and tokens[0] == "|":
         tokens.popleft()
@@ -193,7 +193,7 @@ def _constant(value: Any) -> Expression:
 
 
 def _path(token: str) -> Expression:
-    """`.A.B` of what is shown, `$x.A` of a variable."""
+    """Compile a field access: `.A.B` on the current value, or `$x.A` on a variable."""
     variable, _, rest = token.partition(".")
     path = f".{rest}"
     if not variable:

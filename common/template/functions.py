@@ -59,7 +59,7 @@ def _printf(template: str, *values: Any) -> str:
 
 
 def _padded(text: str, flags: str) -> str:
-    """Go pads text with zeros too, as in `printf "%02s" .Task.Slot`; Python pads only numbers so."""
+    """Go pads text with zeros too, as in `printf "%02s" .Task.Slot`; Python zero-pads only numbers."""
     padded = f"%{flags}s" % text
     if "-" in flags or not flags.lstrip("+ #").startswith("0"):
         return padded
@@ -68,7 +68,7 @@ def _padded(text: str, flags: str) -> str:
 
 
 def _print(*values: Any) -> str:
-    """Return the values one after the other, with a blank between two of which neither is text."""
+    """Concatenate the values, with a space between neighbours if neither is a string."""
     return "".join(
         " " * (not isinstance(before, str) and not isinstance(value, str)) + text_of(value)
         for before, value in zip(("", *values), values, strict=False)

@@ -14,7 +14,7 @@ from pyswarm.common.validation.problems import Problem
 from pyswarm.proto.errors import InvalidArgument
 
 TEMPLATE_DRIVER: Final = "golang"
-"""The only one there is, in Swarm too."""
+"""The only template driver, as in Swarm."""
 
 _REMEDY = f'Use {", ".join(PLACEHOLDERS)}, and env "NAME", secret "TARGET", config "TARGET".'
 

@@ -87,7 +87,7 @@ def is_template(text: str) -> bool:
 def with_newer_field_checks(template: bytes) -> bytes:
     """Return a secret's or config's template with actions in front that print nothing, and fail on older agents.
 
-    Those agents lack the ordinal and the addresses. They refuse to print such a field, but take it for empty in a
+    Those agents lack the ordinal and the addresses. They refuse to print such a field, but treat it as empty in a
     condition, and would give the task a wrong file.
     """
     if b".Ordinal" not in template and b".Address" not in template:
@@ -163,7 +163,7 @@ def substitute_placeholders(text: str, values: Mapping[str, str]) -> str:
 
 
 def nested_fields(values: Mapping[str, str]) -> dict[str, Any]:
-    """Return `.Node.Platform.OS` and the like as mappings within mappings."""
+    """Convert dotted names such as `.Node.Platform.OS` to nested mappings."""
     fields: dict[str, Any] = {}
     for path, value in _with_ordinal(values).items():
         *above, name = path.removeprefix(".").split(".")
@@ -215,7 +215,7 @@ def _inside_braces(text: str) -> Iterator[str]:
 
 
 def _braces(text: str) -> Iterator[tuple[int, int]]:
-    """Yield where placeholders begin and end. Where one is not closed, none behind it is either."""
+    """Yield where placeholders begin and end. If one is not closed, no later one is either."""
     end = 0
     while (start := text.find("{{", end)) >= 0 and (close := text.find("}}", start + 2)) >= 0:
         end = close + 2

@@ -88,7 +88,7 @@ def tuning_problems(tuning: Tuning, limits: Resources) -> Iterator[Problem]:
 
 
 def numbers_in(text: str) -> frozenset[int] | None:
-    """Return the CPUs or memory nodes in `0-3,7`; None if it is no such list."""
+    """Return the CPUs or memory nodes in `0-3,7`; None if the syntax is invalid."""
     numbers: set[int] = set()
     for part in dict.fromkeys(text.split(",", CPUS_MAX)):
         match = _SET.fullmatch(part)

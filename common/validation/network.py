@@ -160,7 +160,7 @@ def _config_problems(spec: NetworkSpec) -> Iterator[Problem]:
 
 def _subnets_problems(spec: NetworkSpec, *, derives_ipv6: bool) -> Iterator[Problem]:
     gateway_at = {4: 1}
-    """How far the gateway lies into the subnet of each family."""
+    """The gateway's offset in the subnet of each address family."""
     families: set[int] = set()
     for named in spec.subnets:
         if not named.subnet:
@@ -186,7 +186,7 @@ def _subnets_problems(spec: NetworkSpec, *, derives_ipv6: bool) -> Iterator[Prob
 
 
 def _check_parts(named: Subnet, subnet: AnySubnet, *, derives_ipv6: bool) -> None:
-    """Raise InvalidArgument for a range or an address that does not belong into its subnet."""
+    """Raise InvalidArgument for a range or an address that is outside its subnet."""
     if derives_ipv6 and subnet.version == 6 and (named.ip_range or named.aux_addresses):
         raise InvalidArgument(
             f"{subnet} has a range or auxiliary addresses, which are supported only for IPv4",

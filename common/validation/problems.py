@@ -35,7 +35,7 @@ def raise_if_any(subject: str, problems: Iterable[Problem]) -> None:
 
 
 def caught(parse: Callable[[str], object], text: str) -> Iterator[Problem]:
-    """Yield what `parse` raises for `text`, as a problem."""
+    """Yield the error of `parse(text)`, if any, as a problem."""
     try:
         parse(text)
     except InvalidArgument as error:

@@ -26,7 +26,7 @@ class LogAddress:
 
 
 def parse_address(text: str, *, of: str, kinds: Collection[str], port: int) -> LogAddress:
-    """Return the address of a log: one of `kinds`, with `port` where it names none. Raises InvalidArgument."""
+    """Parse a log address whose scheme is one of `kinds`. `port` is the default port. Raises InvalidArgument."""
     forms = [f"{kind}:///PATH" if kind in SOCKETS else f"{kind}://HOST:PORT" for kind in kinds]
     remedy = f"Write {' or '.join((', '.join(forms[:-1]), forms[-1]) if forms[1:] else forms)}."
     try:

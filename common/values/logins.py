@@ -27,7 +27,7 @@ def username_of(login: Login) -> str:
 
 
 def parse_registry(address: str) -> str:
-    """Return a registry's name as image references spell it. Raises InvalidArgument if none can name it."""
+    """Return a registry's name as image references spell it. Raises InvalidArgument if it is not valid in one."""
     host = normalize_registry(address)
     try:
         is_valid = parse_reference(f"{host}/image").registry == host

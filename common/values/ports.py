@@ -19,10 +19,10 @@ _WITH_ADDRESS = re.compile(
     r":(?P<port>.*)",
     re.DOTALL,
 )
-"""IPv4, IPv6 with or without brackets, or the nothing that an unset variable leaves in `${ADDRESS}:443:443`."""
+"""IPv4, IPv6 with or without brackets, or empty, as left by an unset variable in `${ADDRESS}:443:443`."""
 ANY_ADDRESSES = ("", "0.0.0.0", "::")
 _ANY_ADDRESS = "0.0.0.0:"
-"""Every address of the node: what a published port answers on anyway."""
+"""The wildcard addresses. A published port listens on every address anyway."""
 PROTOCOLS = ("tcp", "udp")
 PORT_MAX = 65535
 _REMEDY = "Write [PUBLISHED:]TARGET[/tcp|udp], for example 8080:80 or 9000-9002:9000-9002/udp."
@@ -68,12 +68,12 @@ def without_address(text: str) -> tuple[str, str]:
 
 
 def is_chosen_by_node(port: PortConfig) -> bool:
-    """Whether each task gets its own free port of its node for this one."""
+    """Whether each task's node chooses a free published port for this entry."""
     return port.publish_mode is PublishMode.HOST and not port.published_port
 
 
 def with_host_ports(ports: Iterable[PortConfig], host_ports: Iterable[int]) -> tuple[PortConfig, ...]:
-    """Return a task's ports with the numbers that its node chose (`TaskStatus.host_ports`), as far as it has."""
+    """Return a task's ports with the numbers that its node chose (`TaskStatus.host_ports`), where known."""
     numbers = iter(host_ports)
     return tuple(replace(port, published_port=next(numbers, 0)) if is_chosen_by_node(port) else port for port in ports)
 

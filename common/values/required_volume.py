@@ -4,7 +4,7 @@ from msgspec import Struct
 
 
 class RequiredVolume(Struct, frozen=True, omit_defaults=True):
-    """`service` has written the volume on this node; or an earlier service of its name has, if it `is_inherited`."""
+    """`service` wrote the volume on this node. With `is_inherited`, an earlier service of the same name did."""
 
     service: str
     is_inherited: bool = False

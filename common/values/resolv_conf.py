@@ -27,7 +27,7 @@ NO_DNS_DEFAULTS: Final = DnsDefaults()
 
 
 def parse_nameservers(resolv_conf: str) -> list[str]:
-    """Return the addresses behind `nameserver`, in their order."""
+    """Return the addresses of the `nameserver` lines, in order."""
     lines = (line.split() for line in resolv_conf.splitlines())
     return [words[1] for words in lines if len(words) > 1 and words[0] == "nameserver"]
 

@@ -24,7 +24,7 @@ _FORM = "Write HOST[/PATH]:TARGET/https or /http, for example shop.example.com:8
 
 
 def is_short_route(text: str) -> bool:
-    """Whether an entry of `ports` or `--publish` is meant as a route. No valid port is."""
+    """Whether an entry of `ports` or `--publish` is meant as a route. False for every valid port."""
     return text.strip().lower().endswith(("/https", "/http")) or "://" in text
 
 

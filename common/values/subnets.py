@@ -8,7 +8,7 @@ from pyswarm.proto.errors import InvalidArgument
 AnySubnet = IPv4Network | IPv6Network
 
 HOST_BITS_MIN: Final = 3
-"""Of eight addresses five are left for containers and services: /29 in IPv4."""
+"""The smallest subnet has eight addresses (/29 in IPv4), five of them for containers and services."""
 
 _CHARACTERS_MAX: Final = 64
 
@@ -25,7 +25,7 @@ _UNUSABLE: Final[tuple[tuple[AnySubnet, str], ...]] = (
 
 
 def parse_subnet(text: str) -> AnySubnet:
-    """Return the subnet that ADDRESS/LENGTH means. Raises InvalidArgument, also when ADDRESS is not its first."""
+    """Parse ADDRESS/LENGTH. Raises InvalidArgument, also if ADDRESS has host bits set."""
     address, _, length = text.partition("/")
     remedy = "Use CIDR notation: 10.20.0.0/24, or fd00:20::/64."
     if len(text) > _CHARACTERS_MAX or "%" in text or not length.isdigit():

@@ -30,9 +30,9 @@ NANO_CPUS_PER_CPU = 10**9
 
 
 def whole_number(text: str, *, most: int) -> int | None:
-    """Return the number that the digits in `text` are; None for anything else, and for more than `most`.
+    """Parse a string of digits. Return None for anything else, and for a number above `most`.
 
-    Python refuses to read thousands of digits, with an exception of its own.
+    `int` alone would raise ValueError for thousands of digits.
     """
     if len(text) > _DIGITS_MAX or not (text.isascii() and text.isdigit()):
         return None

@@ -110,7 +110,10 @@ class ServiceRules:
         return ""
 
     def _is_restricted(self, dependent: Dependent) -> bool:
-        """Whether the operator may not change a dependent, and so neither what it uses. All guards ask this."""
+        """Whether a dependent is restricted for the operator, which also protects what it uses.
+
+        All guards call this.
+        """
         holder, spec = dependent.holder, dependent.spec
         if not self._is_in_scope(dependent):
             return True

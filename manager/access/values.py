@@ -14,10 +14,10 @@ from pyswarm.common.template.placeholders import LITERAL_BRACES
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig
 
 SHORT_VALUE_CHARACTERS: Final = 3
-"""A value such as `1` occurs everywhere by chance, so it counts only where it stands alone."""
+"""A value such as `1` occurs in unrelated text, so it matches only as a whole word."""
 
 SEARCH_STEPS_MAX: Final = 2_000_000
-"""Values times characters. Beyond that, the commands are hidden without a search."""
+"""The limit on values times characters. Above it, the commands are hidden without a search."""
 
 _HEADER: Final = re.compile(r"""--header '([^:\s]*+):[^']*+(?:'"'"'[^']*+)*'""")
 """As a manifest's `preStop.httpGet` is translated (cli/kubernetes/pod/lifecycle.py), quoted by `shlex`."""
@@ -56,7 +56,7 @@ def without_substituted_values(container: ContainerSpec, placeholder: str) -> Co
 
 
 def _hidden(word: str, values: Collection[str], placeholder: str) -> str:
-    """Replace all up to the spaces around each value, except a `NAME=` before it: `--(hidden)-port` would be a hint."""
+    """Replace the whole word around each value, except a leading `NAME=`: `--(hidden)-port` would be a hint."""
     spans = [span for value in values if value in word for span in _occurrences(word, value)]
     if not spans:
         return word

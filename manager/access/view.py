@@ -70,7 +70,10 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
 
 
 def _shows_revision(snapshot: Snapshot, scope: Scope, revision: Revision) -> bool:
-    """A removed service's label is gone while its tasks still stop. Its name is not enough: it may be root's."""
+    """A removed service's label is gone while its tasks are still stopping.
+
+    Its name is not enough: it may be root's.
+    """
     if (service := snapshot.service(revision.service_id)) is not None:
         return scope.owns(service)
     stack = spec_of_revision(snapshot, revision).labels.get(STACK_LABEL, "")
@@ -80,7 +83,7 @@ def _shows_revision(snapshot: Snapshot, scope: Scope, revision: Revision) -> boo
 class EventFilter:
     """Filters the commits of one stream.
 
-    A task is deleted after its service and together with its revision. Nothing then tells whose it was, so the filter
+    A task is deleted after its service and together with its revision. Nothing then identifies its stack, so the filter
     remembers the services that it has seen.
     """
 

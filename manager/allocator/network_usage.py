@@ -20,7 +20,7 @@ def networks_of(snapshot: Snapshot, template: TaskSpec) -> list[Network]:
 
 
 def tasks_on(snapshot: Snapshot, network_id: str) -> Iterator[Task]:
-    """Yield the tasks whose revision names the network, those that wait or have ended too, service by service."""
+    """Yield all tasks whose revision names the network, including pending and finished ones, by service."""
     versions: dict[str, set[int]] = {}
     for revision in snapshot.found_by(Revision, "network", network_id):
         versions.setdefault(revision.service_id, set()).add(revision.spec_version)

@@ -39,10 +39,10 @@ class _Span(NamedTuple):
 
 
 class _Spans:
-    """Spans of which none overlaps another, in order."""
+    """Sorted spans that do not overlap."""
 
     def __init__(self, spans: Iterable[_Span]) -> None:
-        """Subnets overlap only by lying in each other: of such the largest is kept."""
+        """Subnets overlap only if one contains the other. The largest is kept."""
         self._spans: list[_Span] = []
         for span in sorted(spans, key=lambda span: (span.first, -span.last, span.description)):
             if not self._spans or span.first > self._spans[-1].last:
@@ -184,14 +184,14 @@ def overlaps_nodes(snapshot: Snapshot, subnet: AnySubnet) -> bool:
 
 
 class _Routes(NamedTuple):
-    """What nodes have routes to, and their own addresses."""
+    """The networks that nodes have routes to, and the nodes' own addresses."""
 
     every: list[_Span]
     widest: _Spans
 
 
 class _RoutesCache:
-    """Keeps the routes until a node changes: reading 5,000 nodes takes five times as long as all else in creating a
+    """Caches the routes until a node changes: reading 5,000 nodes takes five times as long as the rest of creating a
     network.
     """
 
@@ -226,7 +226,7 @@ def _routes_of(snapshot: Snapshot) -> list[_Span]:
 
 
 def ula_prefix(cluster_id: str) -> IPv6Network:
-    """Return the cluster's own /48 of unique local addresses: 40 bits that no other is likely to have (RFC 4193)."""
+    """Return the cluster's own /48 of unique local addresses: with 40 bits that are unlikely to collide (RFC 4193)."""
     return IPv6Network((b"\xfd" + sha256(cluster_id.encode()).digest()[:5] + bytes(10), 48))
 
 

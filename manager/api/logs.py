@@ -223,7 +223,7 @@ class LogBroker:
         except Overrun as error:
             failure = error
         finally:
-            # However following ended, the reader must not wait for ever.
+            # End the stream however this task ended, so that the reader does not wait forever.
             subscription.end(failure)
 
     def _send(self, node_id: str, instruction: pb.LogSubscription) -> bool:

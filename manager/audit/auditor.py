@@ -63,13 +63,13 @@ current_call: Final[ContextVar[Call | None]] = ContextVar("audited_call", defaul
 
 
 def note_request(request: object) -> None:
-    """Say which message of a stream is being served, so that a refusal can name its action and object."""
+    """Record which message of a stream is being served, so that a refusal can name its action and object."""
     if (call := current_call.get()) is not None:
         call.request = request
 
 
 def note_key(key_id: str) -> None:
-    """Say which key a caller without a certificate holds, so that a refusal can name its user."""
+    """Record which key a caller without a certificate holds, so that a refusal can name its user."""
     if (call := current_call.get()) is not None:
         call.key_id = key_id
 
@@ -87,7 +87,7 @@ class Auditor:
         self._store = store
         self._clock = clock
         self._node_id = node_id
-        # Apart, so that anonymous callers cannot use up the records of the others.
+        # A separate limit, so that anonymous callers cannot use up that of other callers.
         self._limits = {logs.local: RefusalLimit(), logs.anonymous: RefusalLimit()}
 
     def describe(self, snapshot: Snapshot, writes: Sequence[Sequence[Change]]) -> AuditPayload | None:
@@ -204,7 +204,7 @@ def _write_action(method: str) -> str:
 
 def _anonymous_source(snapshot: Snapshot, caller: Caller) -> str:
     """Return an anonymous caller's address. The bootstrap port cannot authenticate a manager that forwards a call, so
-    the forwarded address is believed only on a connection from a manager's own address.
+    the forwarded address is trusted only on a connection from a manager's own address.
     """
     source, call = _address(caller.peer), current_call.get()
     forwarded = dict(call.metadata).get(CALLER_KEY) if call is not None else None

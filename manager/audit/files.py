@@ -54,7 +54,7 @@ class LogFiles:
             size = 0
         if size and size + len(data) > self._file_bytes_max:
             self._rotate()
-        # Not `open`, with twice the system calls: after each, this thread takes the GIL from the event loop.
+        # `open` makes twice as many system calls, and after each one this thread takes the GIL from the event loop.
         descriptor = os.open(self.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             while data:

@@ -9,7 +9,7 @@ REFUSALS_PER_WINDOW: Final = 10
 """Recorded refusals of one caller; further ones are counted."""
 
 CALLERS_PER_WINDOW: Final = 100
-"""Callers that are told apart. The refusals of all further ones are counted together."""
+"""The most callers that are tracked separately. The refusals of any others are counted together."""
 
 OTHER_CALLERS: Final = Actor(source="others")
 

@@ -19,7 +19,7 @@ _OBJECT_FIELDS: Final = (
     *("volume.name", "backup.volume", "name", "user", "id", "spec.name", "ids", "object"),
     *("target", "registry", "reference", "service_id", "node_id"),
 )
-"""The first that is set names a request's object."""
+"""The first of these fields that is set names a request's object."""
 
 
 def describe_request(snapshot: Snapshot, method: str, request: object) -> Operation:

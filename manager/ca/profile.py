@@ -1,4 +1,4 @@
-"""Certificate profiles: what a leaf certificate says, whichever CA signs it (pure)."""
+"""Certificate profiles: the contents of a leaf certificate, whichever CA signs it (pure)."""
 
 import ipaddress
 

@@ -15,7 +15,7 @@ ROOT_YEARS = 20
 ROOT_NAME = "swarm-ca"
 
 BACKDATE_SECONDS = 3600.0
-"""Certificates begin this long before they are issued, so that clocks may differ by as much."""
+"""Certificates are backdated by this much, to tolerate clock skew."""
 
 
 def new_key() -> ec.EllipticCurvePrivateKey:

@@ -158,7 +158,7 @@ def _check_upgraded(snapshot: Snapshot, skipped_ids: tuple[str, ...]) -> None:
 
 
 def _down_workers(snapshot: Snapshot) -> tuple[str, ...]:
-    """Not those in the state UNKNOWN, which all nodes pass through after an election."""
+    """Nodes in the state UNKNOWN do not count: all nodes pass through it after an election."""
     return tuple(
         sorted(node.id for node in snapshot.nodes() if is_down(node) and can_skip(node) and not node.status.has_left)
     )

@@ -81,7 +81,7 @@ class Signer:
         return await self.sign(root, make_csr()[1], _PROBE)
 
     async def check(self, root: RootCA) -> list[str]:
-        """Return the problem of each external CA, "" for none. Contacts them all, but has nothing signed."""
+        """Return the problem of each external CA, "" for none. Contacts them all, but signs nothing."""
         from pyswarm.manager.ca import cfssl_protocol
 
         async def problem_of(server: ExternalCA) -> str:

@@ -6,7 +6,7 @@ from typing import Final
 from msgspec import Struct
 
 TOLERANCE_SECONDS: Final = 30.0
-"""Clocks that differ by no more agree, and a smaller step of a clock is followed at once."""
+"""Clocks within this tolerance agree, and a smaller clock step is followed immediately."""
 
 SETTLE_SECONDS: Final = 30.0
 """How long a majority must show another time before a manager switches to it. A shorter jump changes nothing."""

@@ -1,11 +1,11 @@
-"""A wall clock that does not jump by itself. monitor.py decides when it does."""
+"""A wall clock that jumps only when monitor.py tells it to."""
 
 from pyswarm.common.clock import Clock, wall_offset
 from pyswarm.manager.clock.agreement import TOLERANCE_SECONDS
 
 
 class ClusterClock:
-    """Implements `Clock`. Shows the system's time; after a jump of that, it runs on by the monotonic clock.
+    """Implements `Clock`. Follows the system clock, and continues on the monotonic clock if that jumps.
 
     The jump is noticed in the very call that would have returned the wrong time, so no decision ever sees it.
     """

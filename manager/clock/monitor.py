@@ -25,10 +25,10 @@ log = get_logger(__name__)
 CHECK_SECONDS: Final = 1.0
 
 SAMPLE_TTL_SECONDS: Final = 3.0
-"""A manager that has sent no sample for so long has no vote."""
+"""A manager that has sent no sample for this long has no vote."""
 
 STEP_DOWN_SECONDS: Final = 2.0
-"""How long the leader's clock must be wrong before it steps down: clocks that are set together are not set at once."""
+"""How long the leader's clock must be wrong before it steps down: clocks are never all set at the same instant."""
 
 STEP_DOWN_RETRY_SECONDS: Final = 30.0
 """Delay after a failed attempt, because writes block during a leadership transfer."""

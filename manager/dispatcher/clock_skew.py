@@ -7,16 +7,18 @@ from pyswarm.manager.clock.agreement import TOLERANCE_SECONDS
 from pyswarm.proto.model.conditions import CLOCK_SKEW, NodeCondition
 
 SET_AFTER_SECONDS: Final = 1.5
-"""The condition is set when a clock has been beyond the tolerance for so long: clocks that are set together are not set
-at the same instant."""
+"""The condition is set when a clock has been beyond the tolerance for this long: clocks are never all set at the same
+instant.
+"""
 
 CLEAR_SECONDS: Final = TOLERANCE_SECONDS / 2
 CLEAR_AFTER_SECONDS: Final = 10.0
-"""It is cleared when the clock has been within half of the tolerance for so long."""
+"""It is cleared when the clock has been within half of the tolerance for this long."""
 
 DISRUPTIVE_SECONDS: Final = 1200.0
-"""A clock that is off by more may fail TLS handshakes: the shortest certificates are renewed about so long before they
-expire."""
+"""A clock that is off by more may fail TLS handshakes: the shortest certificates are renewed about this long before
+they expire.
+"""
 
 CLOCK_REMEDY: Final = (
     "Set that machine's clock and keep it synchronized, for example with chrony or systemd-timesyncd; "

@@ -34,7 +34,7 @@ def merge_conditions(
 ) -> Conditions:
     """Return the conditions to store, sorted by type. One that is stored already keeps its `since`.
 
-    What is unknown stays as it is stored: the agent's conditions while `reported` is None, and those of the leader's
+    Conditions without new information are kept: the agent's while `reported` is None, and those of the leader's
     types that are missing from `observed`.
     """
     since = {condition.type: condition.since for condition in stored}

@@ -1,4 +1,4 @@
-"""Decide which machine gets a node's session when more than one shows the node's certificate (pure).
+"""Decide which machine gets a node's session when more than one presents the node's certificate (pure).
 
 A copy of a disk has everything that the original has, so the only proof is that the machine which holds the session
 is still alive. A newcomer that may be another machine therefore waits until the holder is either heard again or timed
@@ -107,6 +107,6 @@ def _continues_session(claim: SessionClaim, holder: SessionHolder) -> bool:
 
 
 def _is_same_machine(one: Machine, other: Machine) -> bool:
-    """Return whether no name or address that is known of both differs, as after a reboot."""
+    """Return whether the names and addresses known for both machines match, as they do after a reboot."""
     pairs = (one.hostname, other.hostname), (one.data_path_address, other.data_path_address), (one.source, other.source)
     return all(first == second or not first or not second for first, second in pairs)

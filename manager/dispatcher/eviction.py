@@ -12,11 +12,11 @@ from typing import Final
 
 FEW_NODES: Final = 5
 FEW_SHARE: Final = 0.01
-"""Up to that many silent nodes, or that share of the cluster if it is more, are taken for ordinary failures."""
+"""Up to this many silent nodes, or this share of the cluster if that is more, count as ordinary failures."""
 
 MAJORITY_SHARE: Final = 0.55
 MAJORITY_NODES_MIN: Final = 3
-"""More silent nodes than that share are more than a lost zone explains, even with only two zones."""
+"""A lost zone cannot explain more than this share of silent nodes, even with only two zones."""
 
 ZONE_HOLD_SECONDS: Final = 15.0
 """How long after their timeout many silent nodes are held while all other nodes are on time."""
@@ -31,18 +31,21 @@ session needs several round trips for the next, and begins again if one of them 
 
 STALLED_SECONDS_MIN: Final = 3.0
 STALL_HOLD_SECONDS_MAX: Final = 10.0
-"""A leader that was recently stalled for longer than the first in total holds nodes for that time, up to the second.
+"""If the leader's recent stalls total more than the first limit, it holds evictions that long, up to the second limit.
 Whatever starves it may starve them too, such as a host that their virtual machines share.
 """
 
 MANAGER_HOLD_SECONDS: Final = 15.0
-"""The least hold for a manager that Raft still hears. Its machine and its containers run; only its agent is silent."""
+"""The minimum hold for a manager that is still in Raft contact.
+
+Its machine and its containers run; only its agent is silent.
+"""
 
 LINGER_SECONDS: Final = 5.0
 """How long a hold outlasts its cause. The first nodes that return end it, and the others may be reconnecting too."""
 
 EVICTIONS_PER_SECOND: Final = 5
-"""The same for all cluster sizes, because the managers' capacity to replace tasks is."""
+"""The same for all cluster sizes, because the managers' capacity to replace tasks does not grow with them."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,7 +99,10 @@ class EvictionQueue:
         self._hold_seconds = 0.0
         self._lingers_until = -math.inf
         self._stopped_at = -math.inf
-        """When evictions were last stopped. Holds count from then: the nodes had no fair chance before."""
+        """When evictions were last stopped.
+
+        Holds count from then, because the nodes may have been unable to get through before.
+        """
 
     def take(
         self,

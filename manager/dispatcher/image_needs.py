@@ -20,7 +20,7 @@ from pyswarm.proto.model.states import TaskState
 
 
 class NodeImageState(IntEnum):
-    """What is known of an image on a node. Of several tasks the highest counts."""
+    """What is known about an image on a node. With several tasks, the highest value applies."""
 
     UNKNOWN = 0
     WAS_PRESENT = 1

@@ -117,14 +117,14 @@ class Liveness:
             self._schedule_check(node_id)
 
     def admit(self, node_id: str, *, now: float) -> None:
-        """The node was just let into the cluster, and is about to start its agent."""
+        """The node has just joined the cluster, and is about to start its agent."""
         if node_id not in self._nodes:
             at = now + FIRST_SESSION_SECONDS
             self._nodes[node_id] = _HeartbeatState("", at, self.period_seconds, self.stalled_seconds)
             self._schedule_check(node_id)
 
     def register(self, node_id: str, session_id: str, *, now: float) -> None:
-        """A node opened a session; the one it had is void (swarm mistake 47)."""
+        """A node opened a session, which invalidates its previous one (swarm mistake 47)."""
         self.mark_alive(node_id, now=now)
         self._nodes[node_id] = _HeartbeatState(session_id, now, self.period_seconds, self.stalled_seconds)
         self._schedule_check(node_id)
@@ -148,7 +148,7 @@ class Liveness:
             self._stalls.popleft()
 
     def note_delay(self, node_id: str, seconds: float, *, now: float) -> None:
-        """Record that a live node was heard or served this much too late."""
+        """Record how late a live node's heartbeat arrived or was answered."""
         if seconds > late_seconds(period_seconds(self._wanted_period, len(self._nodes))):
             self._late.append((now, node_id, seconds))
 

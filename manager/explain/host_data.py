@@ -1,4 +1,4 @@
-"""Say when a replica leaves the data in its host paths behind: before an update, and afterwards in `why` (pure)."""
+"""Warn when a replica leaves the data in its host paths behind: before an update, and afterwards in `why` (pure)."""
 
 from collections.abc import Iterator
 from functools import cached_property

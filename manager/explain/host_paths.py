@@ -32,7 +32,7 @@ Answers = Mapping[str, Collection[str]]
 
 
 class RequiredPath(Struct, frozen=True):
-    """One of `paths` has to be there."""
+    """At least one of `paths` must exist."""
 
     paths: tuple[str, ...]
     purpose: str
@@ -59,7 +59,7 @@ class PathCheck(Struct, frozen=True):
 
 
 def path_checks(specs: Iterable[ServiceSpec], nodes: Iterable[Node]) -> list[PathCheck]:
-    """Return one for each of the valid `specs` that needs a path and has a node to run on."""
+    """Return a check for each of the valid `specs` that needs a path and has a node to run on."""
     active = {node.id: node for node in nodes if not is_lost(node) and node.spec.availability is Availability.ACTIVE}
     index = NodeIndex(active.values())
     allowed: dict[object, tuple[Node, ...]] = {}

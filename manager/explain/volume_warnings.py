@@ -1,7 +1,7 @@
 """Warn before a service is created or updated that tasks could write one volume together, or miss its data (pure).
 
 `service create`, `service update`, `stack deploy`, `stack plan` and Docker's API all get these texts through
-`ListUnmetNeeds`. Where a task would go is asked of the scheduler's own functions.
+`ListUnmetNeeds`. The scheduler's own functions predict where a task would go.
 """
 
 from collections import defaultdict
@@ -46,7 +46,7 @@ _RISK = "which corrupts data that is made for one writer, such as a database's"
 _ADD_EXCLUSIVE = "add `exclusive` to the mount (`x-exclusive: true` in a stack file)"
 
 _WRITERS_MAX = 50
-"""Services that are compared for one volume, so that thousands which share it cost no more than that each."""
+"""The most services compared for one volume, which bounds the cost if thousands share it."""
 
 
 def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[str]:
@@ -212,7 +212,7 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
 
 
 def _replica_warnings(snapshot: Snapshot, spec: ServiceSpec, known: dict[str, dict[str, str]]) -> Iterator[str]:
-    """Several replicas are spread over the nodes, wherever the data of a volume is that is new to the service."""
+    """When a service with several replicas gets a new volume, they are spread regardless of where its data is."""
     deployed = snapshot.service_by_name(spec.name)
     in_use = {} if deployed is None else local_volumes(deployed.spec.task_template, spec.name, 1)
     constraints = spec.task_template.placement.constraints

@@ -68,5 +68,5 @@ async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: W
 
 async def _end(leading: "asyncio.Task[None]") -> None:
     leading.cancel()
-    # Not awaited itself: if it fails now, that is the group's to raise.
+    # Do not await the task directly: if it fails now, the task group raises the error.
     await asyncio.wait({leading})

@@ -72,7 +72,7 @@ loop for the GIL, and during an update of 10,000 replicas the service is dirty a
 """
 
 PAUSE_SECONDS_MIN = 0.01
-"""No rest after a round that took less: small services are decided on as things happen."""
+"""No pause after a shorter round, so that small services are reconciled immediately."""
 
 
 class LeaderLoop:
@@ -126,7 +126,7 @@ class LeaderLoop:
 
     async def _decide(self, dirty: DirtySet, commits: Subscription) -> None:
         """Make one round of decisions; each write marks what it touched, so rounds go on until nothing changes."""
-        # Small ones do not wait for what large ones have to write.
+        # Small services do not wait for the writes of large ones.
         size = self._store.view.count_of_service
         services, dirty.services = sorted(dirty.services, key=lambda id: (size(id), id)), set()
         for service_id in services:

@@ -35,7 +35,7 @@ async def clean_up_networks(store: Store, writer: Writer) -> None:
 
 
 async def _round(store: Store, writer: Writer) -> None:
-    """Delete what can go, or else return when something may have changed that."""
+    """Delete what is unused. If nothing is, wait for a change that may make something deletable."""
     snapshot = store.view
     plan, awaited = plan_cleanup(snapshot)
     if plan.changes:

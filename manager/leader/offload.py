@@ -22,7 +22,7 @@ class Offload(Protocol):
         """Return the result of `decide`, which examines about `tasks` tasks."""
 
 
-async def run_inline(decide: Callable[[], T], *, tasks: int) -> T:  # noqa: ARG001 - takes all in the same way
+async def run_inline(decide: Callable[[], T], *, tasks: int) -> T:  # noqa: ARG001 - the size makes no difference here
     """Decide on the event loop, however long it takes."""
     return decide()
 

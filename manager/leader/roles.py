@@ -33,7 +33,7 @@ RETRY_SECONDS = 0.5
 def check_demotion(snapshot: Snapshot, node_id: str, reachable: Collection[str]) -> None:
     """Raise FailedPrecondition when the managers that stay could not form a quorum of reachable members.
 
-    `reachable` are raft ids; counted are the members left after the removal (swarm mistake 11).
+    `reachable` are raft ids. Only the members left after the removal count (swarm mistake 11).
     """
     managers = [n for n in snapshot.managers() if n.spec.role is Role.MANAGER]
     rest = [n for n in managers if n.id != node_id]

@@ -34,7 +34,7 @@ RETRY_SECONDS = 0.5
 
 _ID_OF = attrgetter("object.id")
 _NODE_OF = attrgetter("object.node_id")
-"""Of the scheduler's changes, which are updates of tasks."""
+"""Sort keys for the scheduler's changes, which are all task updates."""
 
 
 class SchedulerLoop:
@@ -67,7 +67,7 @@ class SchedulerLoop:
             while True:
                 has_written = False if work.is_done else await self._round(work)
                 if not work.is_done and not has_written:
-                    continue  # else what was written comes back, so there is something to wait for
+                    continue  # otherwise our own write comes back as an event, which ends the wait
                 events = 0
                 for commit in await commits.next_batch():
                     work.apply_commit(commit)
@@ -97,7 +97,7 @@ class SchedulerLoop:
             work.requeue(changes)
             raise
         for part in outcome.overtaken:
-            # A task moved while we decided: its event is on the way.
+            # A task changed while we decided, and its event will arrive shortly.
             log.debug("placement overtaken", kind=part.conflict.kind, id=part.conflict.id)
             work.requeue(part.changes)
         if changes:

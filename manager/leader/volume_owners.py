@@ -56,7 +56,7 @@ def _raises_format(event: Event) -> bool:
 
 
 def _with_changed_spec(event: Event) -> Iterator[Service]:
-    """Yield the service as it was and as it is, as far as it has mounts."""
+    """Yield the old and the new service, each only if it has mounts."""
     versions = [each for each in (event.old, event.object) if isinstance(each, Service)]
     if event.action != "update" or len(versions) < 2 or versions[0].spec != versions[1].spec:
         yield from (each for each in versions if mounts_of(each.spec.task_template))

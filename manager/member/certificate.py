@@ -59,7 +59,7 @@ class ManagerCertificate:
         self._renew_now.set()
 
     async def run(self) -> None:
-        """Renew for ever, until cancelled."""
+        """Renew the certificate whenever it is due, until cancelled."""
         await run_renewal(
             lambda: self.certificates().certificate,
             self.renew,

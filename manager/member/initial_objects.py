@@ -38,7 +38,7 @@ def write_initial_objects(file: Path, objects: Sequence[Object], *, unlock_key: 
 
 
 def read_initial_objects(file: Path, *, unlock_key: bytes) -> list[Object]:
-    """Return what was written with the same `unlock_key`. Raises Locked with another one."""
+    """Read the objects. Raises Locked unless `unlock_key` is the key that they were written with."""
     content = file.read_bytes()
     if unlock_key:
         _, content = unwrap([unlock_key], content, _AAD)

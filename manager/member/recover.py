@@ -77,7 +77,7 @@ def recover(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
 
 
 def make_only_manager(store: Store, member: Member, *, index: int, clock: Clock, entropy: Entropy) -> list[str]:
-    """Have the entry at `index` make `member` the store's only manager; return the hostnames of those removed."""
+    """Apply an entry at `index` that makes `member` the only manager; return the hostnames of those removed."""
     snapshot = store.view
     status = ManagerStatus(raft_id=member.raft_id, addr=member.api_addr, reachability=Reachability.REACHABLE)
     plan = keep_only_manager(snapshot, member.node_id, status, now=clock.now())

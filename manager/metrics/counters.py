@@ -35,7 +35,7 @@ class ManagerCounters:
         self.requests: Counter[int] = Counter(dict.fromkeys((0, *ERROR_STATUSES), 0))
         """By gRPC status number. The listeners' gates increment it."""
         self.outcomes = Outcomes()
-        """Starts from zero in each term. Prometheus would take a count from an earlier term for new failures."""
+        """Starts from zero in each term. Prometheus would mistake a count from an earlier term for new failures."""
         self._leader_changes = 0
 
     async def run(self, engine: RaftEngine) -> None:

@@ -1,4 +1,4 @@
-"""List the volumes' repositories in a backup target. Blocking. store_requests.py has the object stores' protocols."""
+"""List the volumes' repositories in a backup target. Blocking. requests.py has the object stores' protocols."""
 
 import time
 from collections.abc import Mapping

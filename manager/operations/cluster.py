@@ -28,13 +28,13 @@ def updated_cluster(
     """Return the cluster with `spec`.
 
     Args:
-        version: that the operator saw, or 0 for whatever it is.
+        version: the version that the operator read, or 0 for any.
         fresh_key: 32 random bytes, used if an unlock key is needed.
 
     Raises:
         OutOfSequence: the cluster object was changed since.
         FailedPrecondition: there is no unlock key to rotate.
-        InvalidArgument: `spec` changes what was settled at the cluster's birth.
+        InvalidArgument: `spec` changes a setting that is fixed when the cluster is created.
     """
     if version and cluster.version != version:
         raise OutOfSequence(f"the cluster object is at version {cluster.version}, not {version}")

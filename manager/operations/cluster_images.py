@@ -23,7 +23,7 @@ from pyswarm.proto.model.states import Availability, NodeState
 
 IMAGE_REPLICAS: Final = 3
 ASSIGNED_NODES_MAX: Final = 12
-"""If this many nodes cannot get an image, the fault lies with those that have it."""
+"""If this many nodes cannot fetch an image, the problem is with the nodes that serve it."""
 FETCH_SECONDS: Final = 30.0
 """How long assigned nodes have to fetch an image after its last change, plus a second for each megabyte."""
 UNTAGGED_RETENTION_SECONDS: Final = 600.0
@@ -87,7 +87,7 @@ def push_image(
 def check_all_nodes_support(snapshot: Snapshot, architecture: str, older: Collection[str]) -> None:
     """Raise FailedPrecondition when a node could not fetch an image of the cluster, or not run it.
 
-    `older` are the nodes whose version fetches from no other. Engine nodes do not count: they get no such task.
+    `older` are the nodes that are too old to fetch from peers. Engine nodes do not count: they get no such task.
     """
     for node in filter(is_up, snapshot.nodes()):
         if node.description.runtime:
@@ -200,7 +200,7 @@ def _chooser(snapshot: Snapshot, serving: Collection[str]) -> Callable[[Collecti
 
 
 def _used(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str]:
-    """Return the name of a service for each image that one needs."""
+    """Map each image that a service needs to the name of one such service."""
     used: dict[str, str] = {}
     for service in snapshot.services():
         specs = [service.spec, *([service.previous_spec] if with_rollbacks and service.previous_spec else [])]

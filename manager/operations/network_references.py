@@ -20,7 +20,7 @@ SHORT_ID_LENGTH: Final = 12
 
 
 def awaits_upgrade(snapshot: Snapshot) -> bool:
-    """Whether a manager is left that could not read a network."""
+    """Whether any manager is still too old to read networks."""
     return not can_store(snapshot, "Network")
 
 
@@ -105,7 +105,7 @@ def _resolved(snapshot: Snapshot, service: str, requested: NetworkReference, *, 
 
 
 def find_network(snapshot: Snapshot, id: str, name: str) -> Network | None:
-    """Return the network with this id or, if that has gone, the one that is called so now."""
+    """Return the network with this id or, if it was removed, the one that now has its name."""
     for network in (snapshot.find(Network, id), snapshot.named(Network, name), snapshot.find(Network, name)):
         if network is not None and not network.is_going:
             return network

@@ -52,7 +52,7 @@ def is_used(snapshot: Snapshot, network: Network) -> bool:
 
 
 def current_use(snapshot: Snapshot, network: Network) -> NetworkUse | None:
-    """Describe what stays on a network. Tasks whose service has left it do not count."""
+    """Describe what still uses a network. Tasks whose service has left it do not count."""
     name, staying = network.spec.name, list(_staying(snapshot, network, Need.NOW))
     holders = [dependent.holder for dependent, _ in staying]
     if derived := [each.spec.name for each in holders if isinstance(each, Network)]:
@@ -101,7 +101,7 @@ def prune_networks(snapshot: Snapshot, ids: Iterable[str]) -> tuple[Plan, tuple[
 
 
 def removed_network(snapshot: Snapshot, network: Network) -> tuple[Change, ...]:
-    """Return what takes a network away: at once, or as soon as its tasks have ended."""
+    """Return the changes that remove a network: immediately, or once its tasks have ended."""
     if _last_task(snapshot, network) is not None:
         return (Update(replace(network, is_going=True)),)
     return _deleted(snapshot, network)

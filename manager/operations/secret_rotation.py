@@ -38,7 +38,7 @@ from pyswarm.proto.model.spec import (
 
 
 class Rotation(Struct, frozen=True):
-    """The newest version, and the services that are updated to it: none when that has this content already."""
+    """The newest version, and the services that are updated to it; none if the content is unchanged."""
 
     payload: Payload
     service_ids: tuple[str, ...] = ()
@@ -65,7 +65,7 @@ def rotate_payload(snapshot: Snapshot, payload: Payload, data: bytes, *, new_id:
     changes += _deletes(unused)
     why = f"{kind_of_payload(new_version.spec)} {new_version.spec.name} is the newest version"
     removed = tuple(p.spec.name for p in unused)
-    # The new one is written by the same entry, so nothing is expected of it.
+    # The new version is written in the same entry, so it needs no precondition.
     return Plan(with_preconditions(snapshot, changes), why=why), Rotation(new_version, tuple(sorted(users)), removed)
 
 

@@ -44,12 +44,12 @@ def kind_of_payload(spec: SecretSpec | ConfigSpec) -> str:
 
 
 def secret_versions(snapshot: Snapshot, name: str) -> tuple[Secret, ...]:
-    """Return all versions of the secret called `name`, the oldest first; a version's own name means it alone."""
+    """Return all versions of the secret called `name`, the oldest first; a versioned name selects only that version."""
     return tuple(sorted(snapshot.secrets_named(name), key=version_number))
 
 
 def config_versions(snapshot: Snapshot, name: str) -> tuple[Config, ...]:
-    """As `secret_versions`, of a config."""
+    """Like `secret_versions`, for a config."""
     return tuple(sorted(snapshot.configs_named(name), key=version_number))
 
 
@@ -79,7 +79,7 @@ def create_payload(snapshot: Snapshot, spec: SecretSpec | ConfigSpec, *, new_id:
 
 
 def relabel_payload(payload: Payload, version: int, labels: dict[str, str], *, same_data: bytes = b"") -> Plan:
-    """Raises OutOfSequence when it is not at `version` any more, InvalidArgument when it does not hold `same_data`."""
+    """Raises OutOfSequence if the object is no longer at `version`, and InvalidArgument unless `same_data`."""
     kind, name = kind_of_payload(payload.spec), payload.spec.name
     if version and payload.version != version:
         raise OutOfSequence(f"{kind} {name} is at version {payload.version}, not {version}")

@@ -201,7 +201,7 @@ def hold_update(snapshot: Snapshot, service_id: str, version: int, *, resume: bo
             f"no update of service {service.spec.name} is {expected_state}",
             remedy=f"`pyswarm service inspect --pretty {service.spec.name}` shows its update status.",
         )
-    # Only tasks made since `started_at` are held against an update.
+    # Only failures of tasks created since `started_at` count against an update.
     status = UpdateStatus(transitions[state], now if resume else service.update_status.started_at)
     status = replace(status, message="resumed by request" if resume else "paused by request")
     return Plan((Update(replace(service, update_status=status)),), why=f"the update of {service.spec.name} was held")
@@ -250,8 +250,8 @@ def changed_service(
         spec_version=service.spec_version + 1 if affects_tasks else service.spec_version,
         # Only a change of tasks begins an update; the reconciler stamps its start.
         update_status=UpdateStatus(state) if affects_tasks and not is_job else service.update_status,
-        # Any change runs a job again (SwarmKit controlapi/service.go), unless it has a schedule to run by, or only what
-        # comes before its first start has changed.
+        # Any change runs a job again (SwarmKit controlapi/service.go), unless it has a schedule, or only its
+        # dependencies have changed.
         job_status=JobStatus(iteration=service.job_status.iteration + 1) if runs_again else service.job_status,
         runs=() if runs_again else service.runs,
         cron=service.cron if keeps_schedule else CronStatus(forced=_runs_forced(service)),
@@ -261,7 +261,7 @@ def changed_service(
 
 
 def _runs_forced(service: Service) -> int:
-    """Return up to which forced update a job has been run: by its schedule, or at once if it had none."""
+    """Return the last forced update for which a job has run: by its schedule, or immediately if it had none."""
     return service.cron.forced if service.spec.schedule is not None else service.spec.task_template.force_update
 
 
@@ -308,7 +308,7 @@ def _existing(snapshot: Snapshot, service_id: str) -> Service:
 
 
 class ReplicaCounts(Struct, frozen=True):
-    """What `service ls` shows as REPLICAS; `completed` is of a job's present run."""
+    """What `service ls` shows as REPLICAS; `completed` counts the tasks of a job's current run."""
 
     running: int
     desired: int
@@ -340,7 +340,7 @@ def _nodes_to_run_on(snapshot: Snapshot, service: Service) -> list[Node]:
     constraints = service.spec.task_template.placement.constraints
     held = {task.node_id for task in snapshot.tasks_of_service(service.id) if task.is_live}
     supports = NodeSupport(snapshot, service)
-    # A paused node keeps what it has, and gets nothing new.
+    # A paused node keeps its tasks, but gets no new ones.
     return [
         node
         for node in snapshot.nodes()

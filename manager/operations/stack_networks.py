@@ -22,7 +22,7 @@ from pyswarm.proto.model.spec import ServiceSpec
 
 
 def networks_of_stack(snapshot: Snapshot, stack: str) -> list[Network]:
-    """Return the networks that a stack has made, by name."""
+    """Return the networks that a stack created, by name."""
     networks = [network for network in present_networks(snapshot) if network.spec.labels.get(STACK_LABEL) == stack]
     return sorted(networks, key=lambda network: network.spec.name)
 
@@ -30,7 +30,7 @@ def networks_of_stack(snapshot: Snapshot, stack: str) -> list[Network]:
 def apply_networks(
     snapshot: Snapshot, stack: str, requested: Sequence[NetworkSpec], *, new_id: NewId
 ) -> list[NetworkStep]:
-    """Return a step for each network of a stack. Raises InvalidArgument for two of one name, and as `new_networks`."""
+    """Return a step for each network of a stack. Raises InvalidArgument for a duplicate name, and as `new_networks`."""
     specs: dict[str, NetworkSpec] = {}
     for request in requested:
         spec = replace(request, labels={**request.labels, STACK_LABEL: stack})

@@ -84,7 +84,7 @@ def restore_payloads(snapshot: Snapshot, replaced_ids: Iterable[str], *, new_id:
 
 
 def prune_replaced(snapshot: Snapshot, steps: Sequence[PayloadStep]) -> list[Change]:
-    """Remove the old versions that nothing needs once the steps, and all else of their deploy, are in `snapshot`."""
+    """Remove the old versions that nothing needs once the steps and the rest of their deploy are in `snapshot`."""
     old = [each for step in steps if step.replaced is not None for each in versions_of(snapshot, step.payload)[:-1]]
     return [
         Delete("secret" if isinstance(each, Secret) else "config", each.id, each.version)

@@ -61,7 +61,7 @@ from pyswarm.proto.model.states import TaskState
 class StackChange(Struct, frozen=True):
     """What an apply did to one object; `action` is created, updated, unchanged or removed.
 
-    A network that was to go and is used by others is kept, and so is a secret whose stored content stays.
+    "kept" is for a network that could not be pruned because others use it, and for a secret whose stored content stays.
     A `local` volume that becomes a cluster volume is converted.
     """
 
@@ -98,7 +98,7 @@ def apply_stack(
     if not name:
         raise InvalidArgument("the stack has no name", remedy="Name it: `pyswarm stack deploy -c FILE NAME`.")
     if not can_store(snapshot, "ServiceSpec.depends_on"):
-        # Managers of an older version, which are still there, start all at once.
+        # While older managers remain, all services start at once.
         specs = [replace(spec, depends_on=()) for spec in specs]
     specs = [_with_stable_platforms(snapshot, spec) for spec in specs]
     if not leaves_networks:
@@ -116,9 +116,9 @@ def apply_stack(
 
 
 def rollback_stack(snapshot: Snapshot, name: str, *, new_id: NewId) -> StackDecision:
-    """Make the stack what it was before its last deploy; doing it again undoes it.
+    """Roll the stack back to before its last deploy. A second rollback undoes the first.
 
-    Raises NotFound for an unknown stack, FailedPrecondition when nothing is known of the time before.
+    Raises NotFound for an unknown stack, and FailedPrecondition if there is no previous deploy.
     """
     stack = snapshot.stack(name)
     if stack is None:
@@ -238,7 +238,7 @@ def _applied(
 
 
 def _port_donors_first(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
-    """Put the services first that give up a published port which another one takes."""
+    """Order the services so that one which releases a published port precedes the one that takes it."""
 
     def numbers(spec: ServiceSpec) -> set[tuple[int, str]]:
         return {(port.published_port, port.protocol) for port in spec.endpoint_spec.ports if port.published_port}
@@ -289,7 +289,7 @@ def _service_step(
 
 
 def _scaling_warnings(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> tuple[str, ...]:
-    """Warn if a stack file ends autoscaling with fewer replicas than there are. Without the key, it asks for one."""
+    """Warn if a stack file ends autoscaling with fewer replicas than there are. Without `replicas`, the count is 1."""
     if service.spec.autoscale is None or spec.autoscale is not None or spec.mode.replicated is None:
         return ()
     current, wanted = desired_replicas(snapshot, service), spec.mode.replicated.replicas

@@ -38,7 +38,7 @@ Grant = UserKey | Invitation
 def find_user(snapshot: Snapshot, reference: str) -> User:
     """Return the user with this id, name or unique id prefix.
 
-    A prefix has at least 8 characters: `user rm a` must not remove whoever has an id that begins with "a".
+    A prefix has at least 8 characters: `user rm a` must not remove a user whose id happens to begin with "a".
     """
     user = snapshot.find(User, reference) or snapshot.named(User, reference)
     if user is not None:
@@ -94,7 +94,7 @@ def invite_user(snapshot: Snapshot, user: User, grant: Grant, *, now: float) -> 
 
 
 def redeem_invitation(snapshot: Snapshot, secret_digest: str, key: UserKey, *, now: float) -> Plan:
-    """Register the key and use the invitation up."""
+    """Register the key and consume the invitation."""
     user = holder_of(snapshot, secret_digest)
     if user is None or user.invitation is None:
         raise PermissionDenied(

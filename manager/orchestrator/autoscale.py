@@ -39,7 +39,9 @@ STEP_REPLICAS: Final = 4
 """One step at most doubles the count, or adds this many if that is more."""
 
 _SETTLE_SECONDS: Final = MEAN_SECONDS + PERIOD_SECONDS / 2
-"""Until the mean covers only the time after a change, allowing for tasks to start or stop and for samples to arrive."""
+"""How long until the mean covers only the time after a change, allowing for tasks to start or stop and for samples to
+arrive.
+"""
 
 _UPDATE_STATES: Final = frozenset(
     {UpdateState.UPDATING, UpdateState.PAUSED, UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED}
@@ -173,8 +175,8 @@ def _step_up(service: Service, load: ServiceLoad, need: Need, state: AutoscaleSt
     limit = min(most, max(2 * current, current + STEP_REPLICAS))
     if need.replicas > limit:
         return _Step(limit, f"{need.arithmetic}; {'the maximum is' if limit == most else 'one step allows'} {limit}")
-    # A step on a mean that has not caught up falls short, and its tasks then hide the rest of the load while they count
-    # as idle. Waiting for the mean reaches the right count sooner.
+    # Scaling on a lagging mean adds too few replicas, and those then count as idle and hide the remaining load. Waiting
+    # for the mean reaches the right count sooner.
     since = monotonic if state.rising_since is None else state.rising_since
     if need.replicas < limit and need.is_rising and monotonic - since < MEAN_SECONDS - PERIOD_SECONDS / 2:
         return _Step(current, "scaling up once the mean has caught up with the rising usage", rising_since=since)

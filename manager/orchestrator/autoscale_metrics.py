@@ -20,7 +20,7 @@ from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState
 
 STARTUP_SECONDS: Final = 60.0
-"""For this long a task's usage is that of its start, and says nothing about the load."""
+"""For this long a task's usage reflects its startup, not the load."""
 
 FUTILE_MEMORY_STEPS_MAX: Final = 2
 
@@ -61,7 +61,7 @@ class Need(Struct, frozen=True):
 
 
 def load_of(tasks: Iterable[Task], usage: Mapping[str, MeanUsage], *, replicas: int, now: float) -> ServiceLoad:
-    """Sort a service's tasks by whether their `usage`, which is by task id, counts."""
+    """Split a service's tasks into those whose usage counts and the others. `usage` is keyed by task id."""
     measured: list[MeanUsage] = []
     measured_slots, starting_slots, waiting = set[int](), set[int](), 0
     for task in tasks:

@@ -23,8 +23,8 @@ from pyswarm.proto.model.spec import CronSchedule
 from pyswarm.proto.model.states import Concurrency, JobState, TaskState
 
 CLOCK_SECONDS_MAX = 3600.0
-"""A schedule that was processed further into the future than this was processed with a wrong clock. A smaller lead is
-waited out, because the times in between have had their runs.
+"""A schedule that was processed further into the future than this was processed with a wrong clock. For a smaller lead,
+wait until the clock catches up: the runs in between have already happened.
 """
 
 
@@ -124,7 +124,7 @@ def _with_new_run(service: Service, schedule: CronSchedule, scheduled_at: float,
 
 
 def _retained_runs(schedule: CronSchedule, runs: Sequence[JobStatus]) -> tuple[JobStatus, ...]:
-    """Return the runs that are active, and the last ones that ended well or badly, in their order."""
+    """Return the runs that are active, and the latest completed and failed ones, in order."""
     kept = {run.iteration for run in runs if run.is_active}
     for state, count in ((JobState.COMPLETE, schedule.keep_completed), (JobState.FAILED, schedule.keep_failed)):
         ended = [run.iteration for run in runs if run.state is state]

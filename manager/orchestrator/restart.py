@@ -73,7 +73,7 @@ def retry_after_node_fault(slot: Slot, dead: Task, *, now: float) -> float:
 
 
 def delay_of(policy: RestartPolicy, quick_ends: int) -> float:
-    """Return how long to wait after so many quick ends in a row: twice as long each time, up to a limit."""
+    """Return the crash loop backoff, which doubles with each consecutive quick exit, up to a limit."""
     if quick_ends < 2:
         return policy.delay_seconds
     doubled = max(policy.delay_seconds, LEAST_BACKOFF_SECONDS) * 2.0 ** min(quick_ends - 1, 40)
@@ -81,7 +81,7 @@ def delay_of(policy: RestartPolicy, quick_ends: int) -> float:
 
 
 def _recent_crashes(slot: Slot, dead: Task, policy: RestartPolicy) -> int:
-    """How many of this version's last tasks in the slot, `dead` included, ended sooner than the longest wait lasts."""
+    """Count the slot's latest tasks of this version, including `dead`, that ran for less than the maximum delay."""
     count = 0
     for task in reversed([t for t in _attempts(slot, dead) if t.state.is_terminal]):
         ran = task.status.timestamp - task.status.running_at if task.status.running_at else 0.0

@@ -146,7 +146,7 @@ def _rebased(now: Snapshot, change: Change, then: Snapshot) -> Change | None:
 def _changed_tasks(
     touched: Collection[str], then: Snapshot, now: Snapshot, own: Collection[tuple[str, int]]
 ) -> Iterator[Task]:
-    """Yield those tasks that were changed, made or forgotten in between, by others."""
+    """Yield the tasks that other writes have changed, created or deleted in between."""
     for id in touched:
         old, new = then.task(id), now.task(id)
         if new is None:
@@ -157,18 +157,18 @@ def _changed_tasks(
 
 
 def _slot(service: Service | None, task: Task) -> SlotKey:
-    # What is left of a service that was removed is decided task by task.
+    # The remaining tasks of a removed service are decided one by one.
     return task.id if service is None else slot_key(service, task)
 
 
 def _slot_of(change: Change, service: Service | None, then: Snapshot) -> SlotKey | None:
-    """Return the slot that a change is about, None for one about no task."""
+    """Return the slot of a task's change; None for any other change."""
     task = _task_of(change, then)
     return None if task is None else _slot(service, task)
 
 
 def _task_of(change: Change, then: Snapshot) -> Task | None:
-    """Return the task that a change is about, None for one about something else."""
+    """Return the changed task; None for a change of any other object."""
     if isinstance(change, Create | Update):
         return change.object if isinstance(change.object, Task) else None
     return then.task(change.id) if change.kind == "task" else None

@@ -1,9 +1,9 @@
 """Choose which slots a replicated service adds or removes to reach its replica count (pure).
 
-An ordinary service fills the lowest free numbers, and removes the slots that cost it least. A service with stable slots
-always arrives at the numbers 1 to N. If it is ordered, a slot gets its first task when the slot below is ready. The
-order applies to nothing else: slots that exist are restarted independently, because after a power failure the members
-of a quorum become ready only together.
+An ordinary service fills the lowest free numbers, and removes the slots whose loss matters least. A service with stable
+slots always arrives at the numbers 1 to N. If it is ordered, a slot gets its first task when the slot below is ready.
+The order applies to nothing else: slots that exist are restarted independently, because after a power failure the
+members of a quorum become ready only together.
 """
 
 from collections import Counter
@@ -87,7 +87,7 @@ def _is_ready_or_done(slot: Slot) -> bool:
 
 
 def slots_to_remove(slots: Mapping[SlotKey, Slot], count: int) -> list[Slot]:
-    """Return `count` of an ordinary service's slots, which are in ascending order, to give up.
+    """Choose `count` slots to remove from an ordinary service's, which are in ascending order.
 
     First those that do not run, then those on the nodes with the most tasks of the service, then the highest numbers. A
     node's count changes with each slot removed there, so the heap holds nodes rather than slots: a removal makes one
@@ -115,7 +115,7 @@ def slots_to_remove(slots: Mapping[SlotKey, Slot], count: int) -> list[Slot]:
             remaining.pop()
         if not remaining:
             continue
-        # Nodes only get emptier, so their slots are only ever worth more than when the entry was made.
+        # Nodes only get emptier, so a stale entry can only rank its slots too early for removal.
         if removal_key(group) == known:
             slot = remaining.pop()
             chosen[slot.key] = slot

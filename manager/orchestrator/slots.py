@@ -14,7 +14,7 @@ from pyswarm.proto.model.states import TaskState
 SlotKey = int | str
 
 NewId = Callable[[], str]
-"""Where the ids of new tasks come from."""
+"""Generates the ids of new tasks."""
 
 
 class Slot(Struct, frozen=True):
@@ -43,7 +43,7 @@ class Slot(Struct, frozen=True):
 def slot_of(key: SlotKey, tasks: tuple[Task, ...]) -> Slot:
     """Return the slot that holds `tasks`, oldest first."""
     if len(tasks) == 1:
-        # Nearly every slot, and there are thousands.
+        # Fast path: nearly all of the thousands of slots.
         is_live = tasks[0].is_live
         return Slot(key, tasks, tasks if is_live else (), is_live and tasks[0].status.state is TaskState.RUNNING)
     live = tuple([t for t in tasks if t.is_live])
@@ -85,7 +85,7 @@ class SlotTable:
 
     @property
     def slots(self) -> Mapping[SlotKey, Slot]:
-        """The kept slots by key, in ascending order: as they are now, whatever is put in later."""
+        """A copy of the kept slots by key, in ascending order. Later changes do not affect it."""
         if self._changed:
             slots = dict(self._slots)
             for key in self._changed:
@@ -110,7 +110,7 @@ class SlotTable:
 
 
 def age_key(task: Task) -> tuple[object, ...]:
-    """Return what puts the tasks of one slot in order, oldest first."""
+    """Return the sort key that orders one slot's tasks, oldest first."""
     return (task.job_iteration, task.attempt, task.created_at, task.version, task.id)
 
 

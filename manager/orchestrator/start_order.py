@@ -48,7 +48,7 @@ def apply_start_order(snapshot: Snapshot, service: Service, plan: Plan, *, now: 
     ]
     if hold is None and any(_is_held(task) for task in tasks):
         return replace(plan, changes=tuple(changes), why="; ".join(filter(None, (plan.why, "it may start"))))
-    # Only when no task is held any more: a leader that is lost in between leaves none behind.
+    # Remove the hold only after all tasks are released, so that a leader change in between leaves none held.
     return replace(plan, changes=_with_hold(service, hold, changes))
 
 
@@ -64,7 +64,7 @@ def hold_of(snapshot: Snapshot, service: Service) -> Hold | None:
 
 
 def describe_dependencies(dependencies: Iterable[Dependency]) -> str:
-    """Return after what a service starts, "" when it starts at once."""
+    """Describe the dependencies that a service waits for; "" if it starts immediately."""
     return " and ".join(f"{each.service} {_CONDITION_TEXT[each.condition]}" for each in dependencies)
 
 
@@ -139,7 +139,7 @@ def _is_same_status(old: TaskStatus, new: TaskStatus) -> bool:
 
 
 def _with_status(change: Change, status: TaskStatus) -> Change:
-    """Return a change of a task that was never sent anywhere with its status."""
+    """Set the status in the change of a task that has not been assigned yet."""
     if not isinstance(change, Create | Update) or not isinstance(change.object, Task):
         return change
     task = change.object
@@ -150,7 +150,7 @@ def _with_status(change: Change, status: TaskStatus) -> Change:
 
 
 def _with_hold(service: Service, hold: Hold | None, changes: Sequence[Change]) -> tuple[Change, ...]:
-    """Return the changes with the service's hold in the one that is about the service, which comes first."""
+    """Return the changes with the hold set in the service's own change, which comes first."""
     if hold == service.hold:
         return tuple(changes)
     service_updates = [c.object for c in changes if isinstance(c, Update) and isinstance(c.object, Service)]

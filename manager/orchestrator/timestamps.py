@@ -1,8 +1,8 @@
 """Interpret stored timestamps after a clock was set back (pure).
 
-Timestamps are written by the leader of the time. A leader whose clock was ahead leaves timestamps that lie in the
-future once the clock is corrected or another manager leads. Waiting for them would stall a restart or an update for as
-long as the clock was off.
+Each timestamp comes from the clock of the manager that was the leader then. A leader whose clock was ahead leaves
+timestamps that lie in the future once the clock is corrected or another manager leads. Waiting for them would stall a
+restart or an update for as long as the clock was off.
 """
 
 SKEW_SECONDS = 60.0

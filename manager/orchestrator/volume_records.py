@@ -56,7 +56,7 @@ def record_volume_locations(snapshot: Snapshot, service: Service) -> tuple[Chang
     if service.spec.mode.is_per_node and len({task.node_id for task in snapshot.tasks_of_service(service.id)}) > 1:
         return ()  # all its tasks have slot 0, and a record names one node
     if not can_store(snapshot, VolumeHome.__name__):
-        return ()  # managers of an older version are still there, and could not read it
+        return ()  # older managers remain, and could not read it
     volumes = volumes_of(template)
     changes: list[Change] = []
     last_tasks = ran_last(snapshot, service.id, volumes)
@@ -64,7 +64,7 @@ def record_volume_locations(snapshot: Snapshot, service: Service) -> tuple[Chang
         known = snapshot.find(VolumeHome, volume_location_id(service.spec.name, slot))
         node = snapshot.node(node_id)
         if node is None:
-            continue  # nothing new is found out about a node that is gone
+            continue  # there is nothing new to record about a lost node
         name = node.spec.name or node.description.hostname
         location = known if known is not None else VolumeHome(id=volume_location_id(service.spec.name, slot))
         # Volumes that the slot no longer mounts are still on its node, for a rollback or for another service.

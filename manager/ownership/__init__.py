@@ -1,7 +1,7 @@
 """Who owns a secret, config, volume or network, and who depends on it (pure).
 
-The role checks (manager/access) and the guards against removing what is in use (manager/operations) ask here, and only
-decide what the answer means for them. A secret, config or network belongs to the stack in its label.
+The role checks (manager/access) and the guards against removing what is in use (manager/operations) query this package,
+and apply their own rules to the result. A secret, config or network belongs to the stack in its label.
 
     references.py       what each stored object refers to, and how much it needs it
     dependents.py       the reverse: who depends on an object

@@ -45,7 +45,7 @@ class Dependents:
         self._tasks: dict[str, dict[int, list[Task]]] = {}
 
     def of(self, subject: Payload | Network, least: Need) -> Iterator[Dependent]:
-        """Yield those who need exactly this object at least that much."""
+        """Yield the dependents of exactly this object whose need is at least the given one."""
         kind: Referent = "secret" if isinstance(subject, Secret) else "config"
         if isinstance(subject, Network):
             kind, names = "network", {name_key(subject.spec.name)}
@@ -63,14 +63,16 @@ class Dependents:
                 yield dependent
 
     def of_any_version(self, kind: Referent, name: str) -> Iterator[Dependent]:
-        """Yield all who need a version of the secret or config with this name, or would get one that is created."""
+        """Yield all dependents that need a version of the secret or config with this name, or would get one that is
+        created.
+        """
         versions = self._snapshot.secrets_named(name) if kind == "secret" else self._snapshot.configs_named(name)
         names = dict.fromkeys(map(name_key, (name, *(version.spec.name for version in versions))))
         references = self._scanned(kind, [version.id for version in versions], names)
         return (each.dependent for each in references if self._is_active(each.dependent))
 
     def of_volume(self, volume: VolumeUse) -> Iterator[tuple[Dependent, VolumeUse]]:
-        """Yield all who may need a volume of this name, each with its own mount."""
+        """Yield all dependents that may need a volume of this name, each with its own mount."""
         references = self._scanned("volume", (), (volume.name, ""))
         if "{{" in volume.name:
             references = chain.from_iterable(self._index("volume").values())

@@ -16,7 +16,7 @@ class VolumeUse(NamedTuple):
     subpath: str
     read_only: bool
     fs_group: str = ""
-    """The group that the task gives the volume to."""
+    """The group that the task sets as the volume's owner."""
 
     @property
     def prefix(self) -> str:
@@ -42,7 +42,7 @@ class VolumeUse(NamedTuple):
 
 def volumes_used(spec: ServiceSpec) -> Iterator[VolumeUse]:
     for mount in filter(is_named_volume, mounts_of(spec.task_template)):
-        # A Go template can rebind any field and trim the text around it, so nothing is known behind its start.
+        # A Go template can rebind any field and trim the text around it, so only the text before it is known.
         if is_template(mount.source):
             name = mount.source.partition("{{")[0].strip() + "{{ " + mount.source + " }}"
         else:

@@ -39,7 +39,7 @@ class _Mounter(NamedTuple):
 
 
 def recorded_owners(snapshot: Snapshot, name: str) -> list[VolumeOwner]:
-    """Return the record of exactly this name, or else those whose placeholders can make it."""
+    """Return the record of exactly this name, or else those whose placeholders can expand to it."""
     if (exact := snapshot.find(VolumeOwner, name)) is not None:
         return [exact]
     volume = _named(name)
@@ -91,7 +91,7 @@ def _named(name: str) -> VolumeUse:
 
 
 def record_owners(snapshot: Snapshot, services: Iterable[Service]) -> Plan:
-    """Bring the records of the volumes up to date that these services mount, or mounted before they changed."""
+    """Update the records of the volumes that these services mount, or mounted before they changed."""
     if not can_store(snapshot, VolumeOwner.__name__):
         return Plan()
     touched: defaultdict[str, set[str]] = defaultdict(set)
@@ -164,7 +164,10 @@ def _inherits(mounter: _Mounter, record: VolumeOwner) -> bool:
 
 
 def _pruned(snapshot: Snapshot) -> Iterator[Delete]:
-    """Forget first what a volume's name says anyway. Pruning only well above the limit keeps the scans rare."""
+    """First drop the records whose owner follows from the volume's name.
+
+    Pruning only well above the limit keeps the scans rare.
+    """
     unused = [
         record
         for record in snapshot.all(VolumeOwner)

@@ -353,7 +353,7 @@ class RaftEngine:
                 self._step.wake()
         except BadMessage:
             raise
-        except Exception as error:  # noqa: BLE001 - whatever broke in here, this member must not go on
+        except Exception as error:  # noqa: BLE001 - any error must stop this member
             self._fail(error)
 
     def link_up(self, raft_id: str) -> None:

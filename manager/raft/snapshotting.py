@@ -160,7 +160,7 @@ class Snapshotting:
             self.job.restored = header
             self._guard.installed(header, self._clock.monotonic())
             log.info("snapshot installed", index=header.index, members=len(header.members))
-        except Exception as error:  # noqa: BLE001 - half a state is none: this member must not go on
+        except Exception as error:  # noqa: BLE001 - a partly restored state is unusable: this member must stop
             self._fail(error)
             return
         self._wake()

@@ -304,7 +304,7 @@ class EngineStep:
         """The core became follower, candidate or leader."""
         self._round_to_confirm = 0
         if new == LEADER:
-            # The core writes its barrier entry next; when that is applied here, all before it is.
+            # The core writes its barrier entry next. Once that is applied here, so are all earlier entries.
             self._barrier_index = self._journal.last_index + 1
             log.info("elected", term=self._guard.term)
         else:

@@ -213,7 +213,7 @@ class TlsTransport:
             self._remove(raft_id)
 
     async def replace_links(self, is_trusted: Callable[[bytes], bool]) -> None:
-        """Dial every peer anew, and end the accepted streams whose certificate (PEM) is no longer trusted.
+        """Redial every peer, and end the accepted streams whose certificate (PEM) is no longer trusted.
 
         Returns once no link is left that was dialled before the call. `is_trusted` also checks all later links, so it
         must use the current roots.

@@ -43,7 +43,7 @@ WATCH_SECONDS: Final = 1.0
 """How often an idle or stalled stream's node and client are checked."""
 
 Invite = Callable[[str], Awaitable[pb.RelayedTask]]
-"""Has a node dial this manager for the stream with the given id, and returns its task."""
+"""Asks a node to dial this manager for the stream with the given id, and returns its task."""
 
 Authorize = Callable[[str, pb.RelayRequest], Awaitable[pb.RelayedTask]]
 

@@ -1,4 +1,4 @@
-"""Short content digests, with which an agent and the leader find out what they both have already (pure).
+"""Short content digests, which let an agent and the leader skip values that both already have (pure).
 
 A digest is the same in every process for equal values. It detects differences, and is no defence against forgery. Two
 versions of pyswarm may disagree on a digest, which only makes them send the value again.

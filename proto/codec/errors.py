@@ -86,7 +86,7 @@ def to_status(error: SwarmError) -> tuple[int, str, tuple[tuple[str, str | bytes
 
 
 def from_status(code: int, details: str, metadata: Mapping[str, str | bytes]) -> SwarmError:
-    """Return the error that a peer meant by this status; `metadata` is the trailing metadata, by key."""
+    """Convert a peer's status back to its error; `metadata` is the trailing metadata, by key."""
     known = _classes()
     cls = known.get(_text(metadata.get(CODE_KEY, "")))
     if cls is None:

@@ -33,7 +33,7 @@ class Severity(IntEnum):
     BROKEN = 2
     """The task would probably fail to start."""
     UNRESPONSIVE = 3
-    """The task would not even fail: it would hang."""
+    """The task would hang instead of failing."""
 
 
 _SEVERITIES: Final[Mapping[str, Severity]] = {

@@ -77,7 +77,7 @@ class Endpoint(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class NetworkService(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A service on a network, known by its id, also while it has no task. Without a `virtual_address` it is dnsrr.
+    """A service on a network, identified by its id, even while it has no task. Without a `virtual_address` it is dnsrr.
 
     `ready_aliases` and `task_aliases` reserve those names for the service while no endpoint has them. The latter have
     `SLOT_WILDCARD` for whatever depends on the task. Older agents ignore both.

@@ -15,14 +15,14 @@ RESTART_POLICIES: Final = ("no", "always", "unless-stopped", "on-failure")
 
 
 class StandaloneRestartPolicy(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`name` is one of RESTART_POLICIES; none is "no". `max_attempts` is for on-failure, where 0 never gives up."""
+    """`name` is one of RESTART_POLICIES; empty means "no". `max_attempts` is for on-failure, where 0 never gives up."""
 
     name: str = ""
     max_attempts: int = 0
 
 
 class PortBinding(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A port of the node that leads to one of the container. No `host_address` is every address.
+    """A host port that is mapped to a container port. An empty `host_address` means every address.
 
     A `host_port` of 0 is any free one; with `host_port_last` it is the first free one up to that. Either is chosen at
     each start.

@@ -220,7 +220,7 @@ class ControlServicer(
             check_can_be_rebalanced(service)
         # Rebalancing tries every move against all nodes, which is too slow for the event loop.
         plan, moves = await asyncio.to_thread(rebalance, snapshot, services, now=self._clock.now())
-        # A service that is named and restricted is refused. Among all services it is left alone.
+        # A restricted service is refused if the request names it, and skipped otherwise.
         changes = plan.changes if request.ids else permitted(rights, snapshot, plan.changes)
         moved = {change.object.id for change in changes if isinstance(change, Update)}
         moves = tuple(move for move in moves if move.task.id in moved)

@@ -26,7 +26,7 @@ from pyswarm.proto.v1 import audit_pb2 as pb
 from pyswarm.proto.v1 import audit_pb2_grpc
 
 FOLLOW_SECONDS: Final = 1.0
-"""The pause between two passes of a query that follows."""
+"""The pause between two passes of a query with `follow`."""
 
 _RECORD_ENGINE_REQUEST: Final = "/pyswarm.v1.Audit/RecordEngineRequest"
 

@@ -74,7 +74,7 @@ class RootRotationsServicer(root_rotation_pb2_grpc.RootRotationsServicer):
             root_ca = rotation.start(snapshot, new_ca, ticket_key_pem=ticket_key_pem, force=request.force, now=now)
             return replace(cluster, root_ca=root_ca)
 
-        # Decide once before the probe, so that a refused request has nothing signed.
+        # Decide once before the probe, so that nothing is signed for a refused request.
         decide(self._store.view)
         await self._signer.probe(new_ca)
         return await self._write(decide, why="the operator changed the root CA")

@@ -97,7 +97,7 @@ def _enrollment(
     holder = holder_of(snapshot, key.id)
     invited = None if invitation is None else holder_of(snapshot, invitation.secret_digest)
     if holder is not None and invited is None:
-        # With a used invitation too: the response to the first attempt may have been lost.
+        # Accept a used invitation too: the response to the first attempt may have been lost.
         check_not_expired(holder, now=now)
         return holder, Plan()
     if invitation is None:

@@ -27,7 +27,10 @@ if TYPE_CHECKING:
     from pyswarm.manager.volumes.target_contents import TargetVolume
 
 CALLS_MAX: Final = 4
-"""At a time, for admins and again for all others. Each runs restic, which holds a repository's index in memory."""
+"""Concurrent calls, counted separately for admins and for other users.
+
+Each runs restic, which holds a repository's index in memory.
+"""
 
 
 class TargetBackupsServicer:

@@ -19,7 +19,7 @@ from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 
 ROUTED_MAX: Final = 64
 ROUTED_PREFIX_MIN: Final = 8
-"""A wider route is a default route in disguise, and would leave no subnet to choose."""
+"""A wider route is effectively a default route, and would leave no subnet to choose."""
 
 MTU_MIN: Final = 576
 MTU_MAX: Final = 65_535

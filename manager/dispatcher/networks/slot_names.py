@@ -1,4 +1,4 @@
-"""Give a slot's names to its old task alone while the replacement waits (pure).
+"""Keep a slot's DNS names on its old task while the replacement waits (pure).
 
 This is the only part of a view that depends on two tasks. The store has no index by slot, so the contributions of tasks
 with task aliases are kept here; other tasks never get here.

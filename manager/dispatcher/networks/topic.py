@@ -108,10 +108,10 @@ class Topic:
         """
         self._read_at = 0
         self._digest = digest_of(settings)
-        """Of the content at `_read_at`."""
+        """The digest of the content at `_read_at`."""
         self._steps: list[_Step] = []
         self._dropped_steps = 0
-        """Blocks are aligned to a step's position among all steps that there ever were."""
+        """Blocks are aligned by a step's absolute position, which counts evicted steps too."""
         self._changes_in_steps = 0
         self._recent_from = 0
         """The steps before this version existed when `evict_unused` was last called."""
@@ -192,7 +192,7 @@ class Topic:
         return self.full_state()
 
     def end_step(self) -> None:
-        """Make the current content one from which a node can continue."""
+        """Record a checkpoint of the current content, from which a node can resume."""
         if not self._changed:
             return
         after = {key: self._entries.get(key) for key in self._changed}

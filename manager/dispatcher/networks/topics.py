@@ -59,12 +59,12 @@ class Topics:
         return woken
 
     def take_deferred(self) -> set[str]:
-        """Return the nodes that have had updates since the last call which may wait (wide_services.py)."""
+        """Return the nodes that have had deferrable updates since the last call (wide_services.py)."""
         deferred, self._deferred = self._deferred, set()
         return deferred
 
     def end_steps(self) -> None:
-        """Make the current content of every topic one from which a node can continue."""
+        """Record a checkpoint of every topic, from which a node can resume."""
         for topic in self._topics.values():
             topic.end_step()
 
@@ -86,7 +86,7 @@ class Topics:
             self._woken |= topic.subscribers
 
     def close(self, network_id: str) -> None:
-        """Forget a network, after all has left it."""
+        """Forget a network once all its contributions are removed."""
         del self._topics[network_id], self._peers[network_id], self._wide[network_id]
 
     def count_publishers(self, delta: int) -> None:
@@ -97,7 +97,7 @@ class Topics:
             self._woken |= self._topics[MESH].subscribers
 
     def swap_service(self, old: Mapping[str, NetworkService], new: Mapping[str, NetworkService]) -> None:
-        """Replace what a service is on its networks, by their ids."""
+        """Replace a service's entries on its networks, which are keyed by network id."""
         for network_id, service in {**old, **new}.items():
             if network_id in self._topics:
                 self._put(network_id, (service.id,), new.get(network_id))

@@ -184,7 +184,7 @@ def attached_endpoint(attachment: Attachment, node_number: int) -> Endpoint:
 
 
 def services_on(service: Service) -> dict[str, NetworkService]:
-    """Return what a service is on each of its networks, by their ids."""
+    """Return a service's entry for each of its networks, by network id."""
     virtual = {each.network_id: each.address for each in service.virtual_addresses}
     return {
         on.network_id: NetworkService(

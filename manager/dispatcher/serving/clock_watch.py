@@ -80,13 +80,13 @@ class ClockWatch:
         gets as long as after an outage.
         """
         now = self._clock.now()
-        # Of a node without a session under this leader, only so much is certain.
+        # This is all that is known about a node without a session under this leader.
         begins, ends = self._certificates.get(node_id, (now - DISRUPTIVE_SECONDS, now + DISRUPTIVE_SECONDS))
         if begins <= now <= ends and not begins <= now + self._own_skew <= ends:
             return True  # it is this machine that rejects the node's certificate
         is_skewed = self._tracker.may_fail_tls(node_id)
         if is_skewed and node_id in self._managers:
-            return True  # Raft, which goes by the cluster time, still hears the machine
+            return True  # Raft uses the cluster time, and is still in contact with the machine
         if is_skewed or not begins <= now <= ends:
             monotonic = self._clock.monotonic()
             return monotonic < self._excused_until.setdefault(node_id, monotonic + OUTAGE_RECONNECT_SECONDS)

@@ -47,7 +47,7 @@ EVENTS_PER_YIELD = 500
 """Events routed before yielding to the event loop."""
 
 FEW_NODES = 2
-"""With no more sessions than that, a node that comes or goes may decide whether another is alone."""
+"""Up to this many sessions, a node that joins or leaves may change whether another is the only node."""
 
 CONCURRENT_ASSIGNERS_MAX = 8
 """Sessions that compute their assignments concurrently. A commit may concern all nodes, and heartbeats must be answered
@@ -250,7 +250,8 @@ class Dispatcher:
         self._pressure.count_message(now=self._clock.monotonic(), sessions=len(self._by_node))
 
     async def withdraw(self, node_id: str, session_id: str) -> None:
-        """Shut a node's tasks; return once other nodes send them no new connections, or after a timeout.
+        """Take a node's tasks out of load balancing; return once other nodes send them no new connections, or after a
+        timeout.
 
         Raises SessionOver, and any error of the write.
         """
@@ -312,7 +313,7 @@ def _ticket_key(cluster: object) -> str:
 
 
 def _add(listening: dict[str, set[T]], node_id: str, listener: T) -> Callable[[], None]:
-    """Add a listener of a node; return what takes it out again."""
+    """Add a listener for a node; return a function that removes it."""
     listeners = listening.setdefault(node_id, set())
     listeners.add(listener)
 

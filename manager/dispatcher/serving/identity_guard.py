@@ -36,10 +36,10 @@ from pyswarm.proto.model.objects import Node
 log = get_logger(__name__)
 
 FORGET_SECONDS: Final = 3 * DUPLICATE_BACKOFF.cap_seconds
-"""A duplicate that has not tried again for so long is gone."""
+"""A duplicate that has not retried for this long is considered gone."""
 
 FORGET_OLDER_AGENT_SECONDS: Final = REFUSED_BACKOFF.cap_seconds + FORGET_SECONDS
-"""Older agents take the refusal for their removal, and try more rarely."""
+"""Older agents mistake the refusal for their removal, and retry less often."""
 
 DUPLICATES_MAX: Final = 64
 """Addresses that are remembered for one node."""
@@ -62,7 +62,7 @@ class IdentityGuard:
         self._clock = clock
         self._holders: dict[str, SessionHolder] = {}
         self._waiting: dict[str, dict[Machine, asyncio.Event]] = {}
-        """By node: the claims that wait, each with what wakes it."""
+        """By node: the waiting claims, each with the event that wakes it."""
         self._duplicates: dict[str, dict[str, float]] = {}
         """By node and source address: when a refused machine is forgotten, on the monotonic clock."""
         self._has_duplicates = asyncio.Event()
@@ -142,7 +142,7 @@ class IdentityGuard:
     ) -> Verdict:
         node = self._node(node_id)
         down_seconds = self._clock.now() - node.status.changed_at if is_lost(node) else 0.0
-        # While the managers suspect themselves, the holder's silence proves nothing. Its eviction releases it.
+        # While the managers may be overloaded, a silent holder may still be alive. Its eviction releases the session.
         is_overdue = is_overdue and not is_silent(node)
         return decide_claim(
             claim, self._holder(node), has_answered=has_answered, is_overdue=is_overdue, down_seconds=down_seconds
@@ -163,7 +163,7 @@ class IdentityGuard:
     # -- what happens to holders
 
     def wake(self, node_id: str) -> None:
-        """Have the claims that wait for a node decided again: its holder has changed."""
+        """Re-evaluate a node's waiting claims, because its holder has changed."""
         if node_id in self._waiting:
             for woken in self._waiting[node_id].values():
                 woken.set()

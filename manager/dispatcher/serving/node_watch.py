@@ -1,7 +1,6 @@
 """Track node sessions on the leader, and mark nodes DOWN when their heartbeats time out.
 
-The I/O side of `liveness.py` and `eviction.py` in the parent package: it reads the clock and has what they decide
-written.
+The I/O side of `liveness.py` and `eviction.py` in the parent package: it reads the clock and writes their decisions.
 """
 
 import asyncio
@@ -50,7 +49,7 @@ leader that started thousands at once would finish none before the agents time o
 
 
 class SessionOver(FailedPrecondition):
-    """The session was replaced, or this manager has not led since before it was opened."""
+    """The session was replaced, or this manager lost leadership after it was opened."""
 
     remedy = "The agent opens a new session automatically."
 
@@ -279,7 +278,7 @@ class NodeWatch:
 
     @asynccontextmanager
     async def _while_leading(self) -> AsyncIterator[None]:
-        """Give a write up when this manager leads no longer. Raises Unavailable then.
+        """Abandon a write, and raise Unavailable, when this manager loses leadership.
 
         The writer would propose it again in a later term, when another leader may have given the node's number away.
         """
@@ -296,7 +295,7 @@ class NodeWatch:
             raise Unavailable("leadership was lost") from error
 
     def admitted(self, node: Node) -> None:
-        """Expect a node's first session, so that one that never comes is DOWN in the end and can be removed."""
+        """Expect a node's first session, so that a node that never connects becomes DOWN and can be removed."""
         present = self._store.view.node(node.id)
         if present is not None and present.status.state is NodeState.UNKNOWN:
             self._liveness.admit(node.id, now=self._now())
@@ -373,7 +372,7 @@ class NodeWatch:
         return Plan((Update(restarting),), why="the node announced a restart")
 
     def close(self) -> None:
-        """End every session's streams: this manager leads no longer."""
+        """End all sessions, because this manager is no longer the leader."""
         self.is_closed = True
         while self._writes:
             self._writes.pop().reschedule(0.0)

@@ -86,7 +86,7 @@ class NodeWriter:
         self.mark_dirty(node_id)
 
     def mark_dirty(self, node_id: str) -> None:
-        """Have the stored node compared with what is known here."""
+        """Mark the node to be compared with its stored record."""
         self._dirty[node_id] = None
         self._is_due.set()
 
@@ -121,7 +121,7 @@ class NodeWriter:
                 await asyncio.sleep(WRITE_INTERVAL_SECONDS if changes else 0)
 
     def _next_changes(self, snapshot: Snapshot) -> list[Change]:
-        """Return the updates for one batch. A node stays dirty until the store is seen to agree."""
+        """Return the updates for one batch. A node stays dirty until the store matches."""
         changes: list[Change] = []
         for node_id in tuple(islice(self._dirty, BATCH_SIZE)):
             del self._dirty[node_id]

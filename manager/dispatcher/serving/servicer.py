@@ -46,7 +46,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         if first is None or not first.HasField("open"):
             raise InvalidArgument("the first message on the stream must open the session")
         opening = _PendingSession(dispatcher, caller, first.open)
-        del first  # it lists all that the node holds, and thousands of sessions last
+        del first  # free it: it lists all that the node holds, and there are thousands of long-lived sessions
         try:
             async with aclosing(opening.messages()) as messages:
                 async for message in messages:
@@ -92,7 +92,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
 
 
 class _PendingSession:
-    """A request for a session, until the session is open: it is admitted by the identity guard, then written down."""
+    """A request for a session, until the session is open: it is admitted by the identity guard, then stored."""
 
     def __init__(self, dispatcher: Dispatcher, caller: Caller, request: pb.OpenSessionRequest) -> None:
         self._dispatcher = dispatcher
@@ -124,7 +124,7 @@ class _PendingSession:
                     nodes.note_waiting(node_id)
                 yield pb.SessionResponse(session=pb.SessionMessage())
         finally:
-            opening.cancel()  # nothing happens to one that is done
+            opening.cancel()  # no effect on a finished task
         if isinstance(opening.exception(), DuplicateIdentity):
             # In a message: an older manager that forwards the stream does not pass on the kind of an error.
             yield pb.SessionResponse(session=pb.SessionMessage(is_duplicate=True))

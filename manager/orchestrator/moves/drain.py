@@ -109,7 +109,7 @@ def starts_first(service: Service) -> bool:
 
 
 def disruption_budget(service: Service, slots: int) -> int:
-    """Return how many slots may be disturbed at once."""
+    """Return how many slots may be disrupted at once."""
     return service.spec.move_config.parallelism or max(1, -(-slots // 4))
 
 
@@ -138,7 +138,7 @@ def _is_late(snapshot: Snapshot, task: Task, now: float) -> bool:
 
 
 def _ends_at(snapshot: Snapshot, task: Task) -> float | None:
-    """Return when a move is given up, or for a drained node must be over; None when the task is not to be moved."""
+    """Return the deadline of a task's move (on a drained node, the drain's); None if it is not being moved."""
     node = snapshot.node(task.node_id)
     if node is not None and is_drained(node):
         return drained_by(node)

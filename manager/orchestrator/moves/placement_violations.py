@@ -53,7 +53,7 @@ def _count_violations(snapshot: Snapshot, service: Service, running: list[Task],
 
 
 def _topology_value(snapshot: Snapshot, task: Task, affinity: Affinity) -> str:
-    """Return what two tasks share that are near each other, "" for a node without the label."""
+    """Return a node's topology domain for an affinity; "" if the node lacks the label."""
     node = snapshot.node(task.node_id)
     if not affinity.domain or node is None:
         return task.node_id

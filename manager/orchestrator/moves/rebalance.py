@@ -75,7 +75,7 @@ def should_rebalance(snapshot: Snapshot, service: Service, *, now: float) -> tup
 
 
 def can_be_rebalanced(service: Service) -> bool:
-    """Whether a service is one that spreads, has no data to leave behind, and is not in the middle of an update."""
+    """Whether a service uses the spread strategy, has no local data, and has no update in progress."""
     return (
         service.spec.mode.replicated is not None
         and service.spec.task_template.placement.strategy is not PlacementStrategy.BINPACK
@@ -154,7 +154,7 @@ def _movable(slot: Slot) -> Task | None:
 
 
 def _better_node(task: Task, revision: Revision, table: NodeTable, loads: "_Loads", placer: "_TrialPlacer") -> str:
-    """Move the task in the table and return where to, or leave it there and return ""."""
+    """Move the task in the table and return its new node, or leave it and return ""."""
     here = table.infos[task.node_id]
     before = loads.of(here)
     table.lift(task, revision)
@@ -242,11 +242,11 @@ class _Loads:
         return (*branches, info.active_of_service(self._service_id), info.active_total)
 
     def path_of(self, info: NodeInfo) -> Path:
-        """Return the labels that a node is found by, outermost first, and its id."""
+        """Return a node's path in the spread tree: its label values, outermost first, then its id."""
         return (*[label_value(info.node, key) for key in self._preferences], info.node.id)
 
     def rank_of(self, path: Path) -> tuple[int, ...]:
-        """Return a rank that is lowest where there is most to move away, for a label branch or for a node under it."""
+        """Return a sort key that puts the most loaded label branch or node first."""
         if len(path) <= len(self._preferences):
             return (-self._branches[path],)
         info = self._infos[path[-1]]

@@ -86,7 +86,7 @@ def _exchanged(references: tuple[R, ...], fresh: Mapping[str, R]) -> tuple[R, ..
 
 
 def _newer(held: R, fresh: R | None) -> R:
-    # Another owner, mode or signal is no new version: that takes another task.
+    # A different owner, mode or signal cannot be applied in place, and needs a new task.
     return fresh if fresh is not None and _file_options(held) == _file_options(fresh) else held
 
 

@@ -3,7 +3,7 @@
 Placement is not part of what a task runs: a running task stays where it is when placement changes, and no update is
 needed. But a pending task would keep waiting for a constraint, affinity or per-node limit that has already been
 corrected. Since it was never sent to a node, it adopts the current version in place, however that version came about
-and even if the service's update is held up. Changes that also affect the container are handled by update.py.
+and even if the service's update is held up. Changes that also affect the container are handled by rolling_update.py.
 """
 
 from msgspec.structs import replace
@@ -30,7 +30,7 @@ def with_current_version(snapshot: Snapshot, service: Service, task: Task) -> Ta
 def differs_only_in_placement(revision: Revision, service: Service) -> bool:
     """Whether a revision's tasks differ from those of the present one in nothing but where they may run.
 
-    Files that are replaced in place, and the options of cluster volumes, are no difference either.
+    Files that are replaced in place, and the options of cluster volumes, are ignored too.
     """
     if revision.ports != service.ports:
         return False

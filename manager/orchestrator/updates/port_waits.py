@@ -49,7 +49,7 @@ def port_deadline(service: Service, task: Task) -> PortDeadline | None:
     wait, listeners = task.port_wait, task.status.listeners
     if wait is None or listeners is None or not (lost := lost_ports(service, task)):
         return None
-    # A waiting task is written when its listeners change. A resumed update gives it its time again.
+    # A waiting task is written when its listeners change. Resuming an update restarts its wait.
     unchanged_since = max(task.updated_at, service.update_status.started_at)
     if not lost.isdisjoint(listeners.loopback_ports):
         return PortDeadline(unchanged_since + LOOPBACK_SECONDS, fails=True)
@@ -114,7 +114,7 @@ class PortWaits:
 
     @cached_property
     def _any_outdated_task(self) -> Task | None:
-        """Stands in where a slot is added during an update, or has lost its old task."""
+        """The fallback for a slot that was added during an update, or has lost its old task."""
         live = (task for slot in self._slots.values() for task in slot.live)
         return next(filter(self._is_outdated_and_running, live), None)
 
@@ -122,7 +122,7 @@ class PortWaits:
         return task.spec_version < self._service.spec_version and task.state is TaskState.RUNNING
 
     def _expected_after(self, task: Task) -> tuple[tuple[int, ...], tuple[int, ...]]:
-        """Return `ports` and `other_ports` for a successor. What a task still owes is passed on to that."""
+        """Return `ports` and `other_ports` for a successor. Ports that the task itself still lacks are passed on."""
         listening = set(task.status.listeners.ports if task.status.listeners else ())
         others = listening
         if (wait := task.port_wait) is not None and not wait.is_over and not listening.issuperset(wait.ports):
@@ -131,9 +131,9 @@ class PortWaits:
         return tuple(sorted(ports)), tuple(sorted(fixed_ports(others) - ports - former_targets))
 
     def _served_targets(self, task: Task, listening: Collection[int]) -> tuple[set[int], set[int]]:
-        """Return the service's present targets that stand for what a task listens on, and the task's own targets.
+        """Return the service's current targets that correspond to a task's open ports, and the task's own targets.
 
-        They differ if the update leads a published port to another target port.
+        They differ if the update maps a published port to another target port.
         """
         revision = self._snapshot.revision_of(task)
         own = [p for p in (revision.ports if revision else ()) if p.protocol == "tcp" and p.target_port in listening]

@@ -11,7 +11,7 @@ a whole has made no progress for the progress deadline. A global task that waits
 
 A slot whose new task lacks a port of its predecessor is unsettled, and in the end may be broken (port_waits.py).
 
-With the failure action `retry` (update_retry.py), a slot is settled only once it is proven, and broken only once the
+With the failure action `retry` (retry.py), a slot is settled only once it is proven, and broken only once the
 restart policy has given it up.
 """
 
@@ -37,9 +37,9 @@ class UpdateProgress(Struct, frozen=True):
     taken: int
     settled: int
     idle: int
-    """Settled slots that do not run: broken, given up, or ended for good."""
+    """Settled slots that do not run: broken, given up, or completed without a restart."""
     lapsed: int
-    """Settled slots that lost their new task, with its node, before it had shown anything: they prove nothing."""
+    """Settled slots whose new task was lost with its node before it had succeeded or failed. They prove nothing."""
     proven: int
     broken: tuple[Task, ...]
     recheck_times: tuple[float, ...]
@@ -52,7 +52,7 @@ class UpdateProgress(Struct, frozen=True):
 
     @property
     def is_over(self) -> bool:
-        """Whether every slot that the update touches has a new task that was watched to the end."""
+        """Whether every slot that the update touches has a new task whose monitor period is over."""
         return self.proven + self.lapsed + len(self.broken) >= self.touched
 
 
@@ -124,7 +124,7 @@ def _awaits_next_task(service: Service, slot: Slot, *, retries: bool) -> bool:
 
 
 def _broken_task(service: Service, slot: Slot, config: UpdateConfig, now: float) -> Task | None:
-    """Return the task for whose sake the slot counts as broken; each slot counts once."""
+    """Return the task that makes the slot count as broken; each slot counts once."""
     for task in slot.tasks:
         if task.spec_version != service.spec_version or is_node_fault(task) or was_stopped_for_volume(task):
             continue
@@ -156,7 +156,7 @@ def _stalled_slots(service: Service, taken: Sequence[Slot], config: UpdateConfig
 
 
 def is_overdue(service: Service, task: Task, config: UpdateConfig, now: float) -> bool:
-    """Whether a task does not run though it was given its time (swarm mistake 36)."""
+    """Whether a task has missed its progress deadline (swarm mistake 36)."""
     is_excused = _waits_for_node_recovery(task) or waits_for_volume_operation(task)
     is_bounded = bool(config.progress_deadline_seconds) and not is_excused
     return is_bounded and task.state < TaskState.RUNNING and _due_at(service, task, config) <= now
@@ -182,7 +182,7 @@ def allowed_by_canary(progress: UpdateProgress, config: UpdateConfig) -> int:
 
 
 def slots_of_step(step: str, slots: int) -> int:
-    """Return how many of `slots` a canary step means: a number, or a share of them rounded up."""
+    """Return the number of slots in a canary step: a count, or a percentage of `slots` rounded up."""
     if step.endswith("%"):
         return min(slots, -(-slots * int(step[:-1]) // 100))
     return min(slots, int(step))

@@ -205,7 +205,7 @@ class SnapshotReader:
         self._is_ended = False
 
     def next_frame(self) -> bytes | None:
-        """Return the next frame, None behind the end. Raises RaftSnapshotDamaged."""
+        """Return the next frame, or None at the end. Raises RaftSnapshotDamaged."""
         if self._is_ended:
             return None
         start = self._offset - len(self._buffer) + self._position

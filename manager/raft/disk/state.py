@@ -120,7 +120,7 @@ class DiskState:
         self.snapshots = snapshots
         self.members = Members(journal, rules)
         self.header: SnapshotHeader | None = None
-        """Of the newest snapshot; None until this member was given its first one."""
+        """The header of the newest snapshot; None until this member was given its first one."""
         self.marker = directory / "snapshots" / _MARKER
         self.bytes_at_snapshot = 0
         self._machine = machine
@@ -203,7 +203,7 @@ class DiskState:
 
 
 def has_state(directory: Path) -> bool:
-    """Whether a group's state is there: a member that was never given a snapshot has none."""
+    """Whether a group's state exists. A member that never received a snapshot has none."""
     snapshots = list_matching(directory / "snapshots", "snapshot-*")
     return any(path.name.removeprefix("snapshot-").isdecimal() for path in snapshots)
 

@@ -30,7 +30,7 @@ else:
 
 DoneCallback = Callable[[BaseException | None], None]
 CallSoon = Callable[..., object]
-"""Have a function called on the loop, from any thread: its `call_soon_threadsafe`."""
+"""The loop's `call_soon_threadsafe`, which schedules a function from any thread."""
 
 Job = Callable[[], Callable[[], object]]
 """A unit of work. It returns a function that notifies the waiter."""

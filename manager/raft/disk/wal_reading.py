@@ -78,7 +78,7 @@ def open_frame(
 ) -> tuple[bytes, int] | None:
     """Return the content of frame `sequence` at `offset` and where it ends, None when it is not valid.
 
-    `link` is what it must continue; None accepts any that it was sealed with.
+    `link` is the expected tag of the previous frame; None accepts any.
     """
     if offset + FRAME.size > len(data):
         return None
@@ -108,7 +108,7 @@ def check_torn_tail(data: bytes, offset: int, sequence: int, keys: FileSealer, p
         while at >= 0:
             start = offset + at - _SEQUENCE_OFFSET
             later = int.from_bytes(rest[at : at + 8], "big")
-            # The frame's own place is left out: were it valid but for its link, it would not be a later one.
+            # Skip the frame's own offset: a frame there with only a wrong link is not a later frame.
             if start >= offset and later > sequence and open_frame(data, start, later, None, keys) is not None:
                 raise JournalDamaged(
                     f"{path}, byte {offset}: frame {sequence} is damaged, and the valid frame {later} "
@@ -120,14 +120,14 @@ def check_torn_tail(data: bytes, offset: int, sequence: int, keys: FileSealer, p
 
 
 def _is_torn(data: bytes, offset: int) -> bool:
-    """Whether a write that a crash interrupted may have left this: some sector of it still holds zeros."""
+    """Whether this looks like a torn write: one of its sectors still holds zeros."""
     sectors_end = -(-(offset + 1) // _SECTOR_BYTES) * _SECTOR_BYTES
     if sectors_end - offset < FRAME.size or len(data) - offset < FRAME.size:
         return True
     length, inverse, _, _ = FRAME.unpack_from(data, offset)
     end = offset + FRAME.size + length
     if length ^ inverse != 0xFFFFFFFF:
-        # Both lie in one sector, which was written or was not.
+        # Both are in one sector, which is written atomically.
         return not data[offset : offset + FRAME.size].strip(b"\0")
     if end > len(data) or data[end - len(_TORN_ZEROS) : end] == _TORN_ZEROS:
         return True

@@ -26,7 +26,7 @@ class Log(Protocol):
 
 
 class LogDiverged(Internal):
-    """Two members disagree about a committed entry. Going on would spread it."""
+    """Two members disagree about a committed entry. Continuing would spread the divergence."""
 
     remedy = f"Copy this manager's files for a report: this is a fault in pyswarm. {RESET_MANAGER_REMEDY}"
 

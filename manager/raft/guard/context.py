@@ -36,7 +36,7 @@ class Host(Protocol):
     """What the guard needs from the engine."""
 
     def is_voter(self) -> bool:
-        """Whether this member is in its own group, as its log has it."""
+        """Whether this member is in the group according to its own log."""
 
     def was_removed(self, raft_id: str) -> bool:
         """Whether that member was permanently removed. It may not know yet; its messages are ignored."""

@@ -68,7 +68,7 @@ Callback = Callable[[Any, int], None]
 
 
 class RaftNode(str, Node):  # type: ignore[misc]
-    """A member as the core sees it: compared by raft id, carrying the rest along.
+    """A member as the core sees it: it compares by raft id, and carries the member's other fields.
 
     A string, because the core looks its nodes up dozens of times for each write: `Node` does that in Python. For the
     same reason `id`, a property there, is a plain attribute here.
@@ -127,7 +127,7 @@ class _Commands:
 
 class _NoPoller:
     def poll(self, timeout: float) -> None:
-        """Nothing to wait for: messages are brought by the guard."""
+        """Nothing to poll: the guard delivers the messages."""
 
     def subscribe(self, *arguments: Any) -> None:
         """Never called: the core has no descriptors."""
@@ -197,7 +197,7 @@ class Core(SyncObj):  # type: ignore[misc]
         self._applyCommand(encode_move(member), callback, REGULAR)
 
     def take_commands(self) -> None:
-        """Let what was submitted enter the log and be sent, without all else that a tick does."""
+        """Append and send the submitted commands, without the rest of a tick."""
         self._checkCommandsToApply()
 
     def _checkCommandsToApply(self) -> None:

@@ -138,7 +138,7 @@ class Guard(Transport):  # type: ignore[misc]
         return self._leader.hears_majority(seconds, now)
 
     def heard_within(self, seconds: float, now: float) -> frozenset[str]:
-        """Return whom this leader heard within the last `seconds`, itself included."""
+        """Return the members that this leader heard from within the last `seconds`, including itself."""
         self._context.now = now
         return self._context.heard_within(seconds)
 
@@ -151,7 +151,7 @@ class Guard(Transport):  # type: ignore[misc]
         return self._context.peers()
 
     def match(self, raft_id: str) -> int | None:
-        """Return up to where `raft_id` holds this leader's log; None when this member does not lead it."""
+        """Return the match index of `raft_id`; None unless it is a follower of this member."""
         progress = self._context.progress.get(raft_id)
         return progress.match if progress is not None else None
 
@@ -247,7 +247,7 @@ class Guard(Transport):  # type: ignore[misc]
         """Take a message from `member`, whose certificate was checked; return whether the core must be ticked for it.
 
         Raises:
-            BadMessage: no member of ours can have sent this.
+            BadMessage: no valid member would send this.
             LogDiverged, Internal: this member must stop.
         """
         context = self._context
@@ -266,7 +266,7 @@ class Guard(Transport):  # type: ignore[misc]
         elif isinstance(message, PreVoteRequest):
             self._election_handler.on_pre_vote_request(node, message)
         elif isinstance(message, PreVote):
-            # Its term is the one that was asked about, not the voter's.
+            # The reply carries the term of the request, not the voter's own.
             self._election_handler.on_pre_vote(node, message)
         elif message.term > context.term:
             terms.adopt(context, node, message.term)

@@ -108,7 +108,7 @@ class SnapshotSender:
         return self._frames.header
 
     def next_chunks(self, term: int, now: float) -> list[SnapshotChunk]:
-        """Return what may be sent now, as far as it was read. Raises OSError, RaftSnapshotDamaged."""
+        """Return the chunks that have been read and may be sent now. Raises OSError, RaftSnapshotDamaged."""
         chunks: list[SnapshotChunk] = []
         while not self.is_disconnected and not self._is_sent and self._number - self._received < INFLIGHT_CHUNKS_MAX:
             data = self._frames.next()

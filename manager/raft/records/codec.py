@@ -48,7 +48,7 @@ class ClockSample(Struct, frozen=True, array_like=True, tag="clock"):
 
 
 class Hello(Struct, frozen=True, array_like=True, tag="hello"):
-    """First on every stream: who dials, and which raft id it expects to find."""
+    """The first frame of every stream: the dialling member, and the raft id that it expects to reach."""
 
     protocol: int
     sender: Member

@@ -13,7 +13,7 @@ from pyswarm.manager.raft.records.commands import MemberChange
 def after(
     base: Mapping[str, Member], changes: Iterable[tuple[int, MemberChange]], *, beyond: int, up_to: int | None = None
 ) -> dict[str, Member]:
-    """Return the members once the changes with indexes above `beyond` (and not above `up_to`) are made to `base`."""
+    """Apply the changes with indexes above `beyond` and up to `up_to` to `base`, and return the members."""
     members = dict(base)
     for index, change in changes:
         if index <= beyond or (up_to is not None and index > up_to):
@@ -49,5 +49,5 @@ def removed_after(
 
 
 def majority(count: int) -> int:
-    """Return how many of `count` voters are needed."""
+    """Return the quorum size for `count` voters."""
     return count // 2 + 1
