@@ -14,15 +14,14 @@ from pyswarm.cli.client.routes import RoutesClient
 from pyswarm.cli.client.runtime import runtime_channel
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.doctor.conditions import list_nodes, other_nodes_conditions, probe_node
-from pyswarm.cli.doctor.facts import Facts, Node, Pool, Problem, StoredNodeStatus
-from pyswarm.cli.doctor.probe_apparmor import probe_apparmor
+from pyswarm.cli.doctor.facts import AppArmorFacts, Facts, Node, Pool, Problem, StoredNodeStatus
 from pyswarm.cli.doctor.probe_machine import probe_machine
 from pyswarm.cli.doctor.probe_manager import RESPONSE_TIMEOUT_SECONDS, probe_manager
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.services.routes import RouteOverview
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
-from pyswarm.common.node.apparmor import HostAppArmor
+from pyswarm.common.node.apparmor import HostAppArmor, find_obstacle
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.tls import channel_credentials
@@ -33,10 +32,12 @@ from pyswarm.common.rules.silent_nodes import describe_silent_nodes
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.model.conditions import NodeCondition
+from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE, UNCONFINED
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.paths import API_PORT, LAYERS_PORT, RAFT_PORT, NodePaths
 from pyswarm.proto.v1 import dispatcher_pb2, dispatcher_pb2_grpc, metrics_pb2, volume_jobs_pb2
+from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 async def gather_facts(settings: Settings, remotes: Sequence[str], *, data_path_port: int | None) -> Facts:
@@ -190,3 +191,38 @@ async def _stored_status(paths: NodePaths, manager: str) -> StoredNodeStatus | P
 
 def _problem(error: SwarmError) -> Problem:
     return Problem(error.message, error.remedy or "")
+
+
+async def probe_apparmor(settings: Settings, host: HostAppArmor) -> AppArmorFacts | None:
+    """Return None if AppArmor is off. Needs root."""
+    if not host.is_enabled():
+        return None
+    loaded = host.loaded_profiles()
+    has_host_profiles = bool((loaded or frozenset()) - {DEFAULT_APPARMOR_PROFILE})
+    try:
+        async with runtime_channel(settings) as channel:
+            stub = service_stub(channel, pb, "Runtime")
+            version = await stub.GetVersion(pb.GetVersionRequest(), timeout=RESPONSE_TIMEOUT_SECONDS)
+            listing = await stub.ListContainers(pb.ListContainersRequest(), timeout=RESPONSE_TIMEOUT_SECONDS)
+    except SwarmError:
+        # The machine is no node yet, or the check of its daemons reports why the runtime does not answer.
+        obstacle = find_obstacle(loaded=loaded, has_parser=host.parser() is not None, daemon_profile="")
+        return AppArmorFacts(None if obstacle is None else Problem(*obstacle), has_host_profiles)
+    if not version.HasField("apparmor"):
+        problem = Problem("the runtime is of an earlier release", "Restart pyswarmd to complete the upgrade.")
+        return AppArmorFacts(problem, has_host_profiles)
+    if not version.apparmor.default_profile:
+        return AppArmorFacts(Problem(version.apparmor.reason, version.apparmor.remedy), has_host_profiles)
+    names = (each.config.name or each.id for each in listing.containers if _lacks_profile(each, host))
+    return AppArmorFacts(None, has_host_profiles, tuple(sorted(names)))
+
+
+def _lacks_profile(container: pb.Container, host: HostAppArmor) -> bool:
+    confinement = container.config.confinement
+    if not container.pid or confinement.privileged or confinement.apparmor == UNCONFINED:
+        return False
+    if (label := host.label_of(container.pid)) is None:
+        return False
+    # A named profile may pass the process on to another one; the default profile never does.
+    is_default = confinement.apparmor in ("", DEFAULT_APPARMOR_PROFILE)
+    return DEFAULT_APPARMOR_PROFILE not in label if is_default else label == UNCONFINED

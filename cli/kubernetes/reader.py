@@ -12,7 +12,6 @@ from fractions import Fraction
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table
 from pyswarm.cli.compose.reader import FALSE, TRUE, describe
 from pyswarm.cli.kubernetes.fields import Fields
-from pyswarm.cli.kubernetes.quantity import parse_quantity
 from pyswarm.cli.kubernetes.report import Report
 from pyswarm.proto.errors import InvalidArgument
 
@@ -20,6 +19,13 @@ INT32_MAX = 2**31 - 1
 
 _INTEGER = re.compile(r"([+-]?)(0[xX][0-9a-fA-F]{1,16}|0[oO]?[0-7]{1,22}|[0-9]{1,19})(\.0{1,9}|)")
 _LISTED_MAX = 12
+
+_QUANTITY = re.compile(r"\+?([0-9]{0,30})\.?([0-9]{0,30})([KMGTPE]i|[eE][+-]?[0-9]{1,2}|[numkMGTPE]|)")
+_FACTORS = {
+    **{f"{prefix}i": Fraction(1024**power) for power, prefix in enumerate("KMGTPE", start=1)},
+    **{prefix: Fraction(1000) ** power for power, prefix in enumerate(("n", "u", "m", "", *"kMGTPE"), start=-3)},
+}
+_QUANTITY_MAX = 2**63 - 1
 
 
 class Reader:
@@ -242,3 +248,14 @@ def _is_default(node: Node, defaults: tuple[str, ...]) -> bool:
         return isinstance(node, Sequence) and bool(defaults) and all(_is_default(item, defaults) for item in node.items)
     lower = node.text.lower()
     return node.text in defaults or ("true" if lower in TRUE else "false" if lower in FALSE else None) in defaults
+
+
+def parse_quantity(text: str) -> Fraction | None:
+    """Return the exact value in the base unit (CPUs, bytes); None if `text` is malformed, negative or too large."""
+    match = _QUANTITY.fullmatch(text.strip())
+    if match is None or not (match[1] or match[2]) or (match[2] and "." not in text):
+        return None
+    whole, decimals, suffix = match.groups()
+    factor = _FACTORS[suffix] if suffix in _FACTORS else Fraction(10) ** int(suffix[1:])
+    value = Fraction(int(whole + decimals), 10 ** len(decimals)) * factor
+    return value if value <= _QUANTITY_MAX else None

@@ -28,7 +28,7 @@ ALLOWED = {
         manager/orchestrator/updates/connection_draining.py manager/orchestrator/reconcile.py""",
     "Engine nodes, which run no companions": "common/rules/engine_features.py",
     "keys that earlier releases ignored in the main container": """
-        cli/commands/stacks/privileges.py manager/api/needs.py manager/explain/privileges.py""",
+        cli/commands/stacks/request.py manager/api/needs.py manager/explain/privileges.py""",
     "fast paths that first test for companions": """
         common/specs/privileges.py manager/dispatcher/assignments.py manager/scheduler/least_loaded.py""",
     "modules that go through the companions themselves": """

@@ -16,12 +16,12 @@ from msgspec.structs import replace
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, VOLUME_JOBS
 from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.manager.dispatcher.volume_jobs import nodes_with_changed_jobs
+from pyswarm.manager.explain.events import cluster_events
 from pyswarm.manager.operations.nodes import remove_node
 from pyswarm.manager.scheduler.cluster_users import ClusterUsers
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.automatic_moves import plan_automatic_moves
-from pyswarm.manager.volumes.cluster.events import cluster_events
 from pyswarm.manager.volumes.cluster.housekeeping import maintain_volume
 from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.manager.volumes.cluster.reconcile import apply_report

@@ -3,15 +3,24 @@
 import json
 from typing import Final
 
-from pyswarm.common.docker_api.container_body.confinement import confinement_of
+from msgspec.structs import replace
+
 from pyswarm.common.docker_api.container_body.endpoints import endpoints_of, exposed_ports, port_bindings
 from pyswarm.common.docker_api.container_body.limits import limit_warnings, limits_of, restart_of, tuning_of
 from pyswarm.common.docker_api.container_body.mounts import mounts_of
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.common.specs.security_options import parse_security_options
+from pyswarm.common.specs.security_options import SecurityOptions, parse_security_options
 from pyswarm.common.validation.host_settings import parse_host
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model.confinement import OF_THE_NODE, Tuning
+from pyswarm.proto.model.confinement import (
+    MASKED_PATHS,
+    OF_THE_NODE,
+    READONLY_PATHS,
+    Confinement,
+    Device,
+    DeviceRequest,
+    Tuning,
+)
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, LogDriver, Ulimit
 from pyswarm.proto.model.standalone import StandaloneSpec
 
@@ -172,3 +181,48 @@ def _console_size(host: JsonObject) -> tuple[int, ...]:
     if size and (len(size) != 2 or not all(0 <= count <= 0xFFFF for count in size)):
         raise InvalidArgument("invalid HostConfig.ConsoleSize", remedy="Write [rows, columns].")
     return size if any(size) else ()
+
+
+def confinement_of(host: JsonObject, security: SecurityOptions) -> Confinement | None:
+    confinement = security.apply_to(
+        Confinement(
+            privileged=host.flag("Privileged"),
+            devices=tuple(map(_device, host.each("Devices"))),
+            device_rules=host.texts("DeviceCgroupRules"),
+            device_requests=tuple(map(_device_request, host.each("DeviceRequests"))),
+            shm_size_bytes=host.integer("ShmSize"),
+            pid_namespace=host.text("PidMode"),
+            ipc_namespace=host.text("IpcMode"),
+            uts_namespace=host.text("UTSMode"),
+            cgroup_namespace=host.text("CgroupnsMode"),
+        )
+    )
+    if "MaskedPaths" in host or "ReadonlyPaths" in host:
+        confinement = replace(
+            confinement,
+            own_paths=True,
+            masked_paths=host.texts("MaskedPaths") if "MaskedPaths" in host else MASKED_PATHS,
+            read_only_paths=host.texts("ReadonlyPaths") if "ReadonlyPaths" in host else READONLY_PATHS,
+        )
+    return None if confinement == Confinement() else confinement
+
+
+def _device(device: JsonObject) -> Device:
+    return Device(device.text("PathOnHost"), device.text("PathInContainer"), device.text("CgroupPermissions"))
+
+
+def _device_request(request: JsonObject) -> DeviceRequest:
+    """`Capabilities` lists alternative sets of required capabilities. Only the first is used."""
+    alternatives = request.value("Capabilities") or []
+    if not isinstance(alternatives, list):
+        raise InvalidArgument(f"invalid JSON: {request.path_of('Capabilities')} has a value that is not an array")
+    lists = [
+        JsonObject({"Capabilities": each}, "HostConfig.DeviceRequests").texts("Capabilities") for each in alternatives
+    ]
+    return DeviceRequest(
+        driver=request.text("Driver"),
+        count=request.integer("Count"),
+        ids=request.texts("DeviceIDs"),
+        capabilities=lists[0] if lists else (),
+        options=request.text_map("Options"),
+    )

@@ -19,8 +19,7 @@ from lib.manifests import parse_manifests
 
 from pyswarm.cli.compose.loader import parse_documents
 from pyswarm.cli.kubernetes import is_manifest
-from pyswarm.cli.kubernetes.quantity import parse_quantity
-from pyswarm.cli.kubernetes.reader import parse_integer
+from pyswarm.cli.kubernetes.reader import parse_integer, parse_quantity
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 
 WEB = a_workload()

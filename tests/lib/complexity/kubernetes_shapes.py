@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from pyswarm.cli.compose.document import FilePosition, Table
-from pyswarm.cli.kubernetes import quantity, reader
+from pyswarm.cli.kubernetes import reader
 from pyswarm.cli.kubernetes.pod import projections
 from pyswarm.cli.kubernetes.report import Report
 
@@ -15,7 +15,7 @@ def _relative_path(text: str) -> object:
 
 
 PARSERS: Final[Mapping[str, Callable[[str], object]]] = {
-    "cli/kubernetes/quantity.py:parse_quantity": quantity.parse_quantity,
+    "cli/kubernetes/reader.py:parse_quantity": reader.parse_quantity,
     "cli/kubernetes/reader.py:parse_integer": reader.parse_integer,
     "cli/kubernetes/pod/projections.py:relative_path": _relative_path,
 }

@@ -10,7 +10,7 @@ from lib.fakes.control import serving
 from msgspec.structs import replace
 
 from pyswarm.cli.commands.containers import pending
-from pyswarm.cli.commands.containers.accepted_tasks import journal_file, read_accepted_tasks
+from pyswarm.cli.commands.containers.pending import journal_file, read_accepted_tasks
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.spec import TaskSpec

@@ -12,7 +12,7 @@ from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.standalone import StandaloneEndpoint, StandaloneSpec
 from pyswarm.worker.network.kernel import namespaces
-from pyswarm.worker.network.standalone.sandbox_files import SandboxFiles
+from pyswarm.worker.network.standalone.containers import SandboxFiles
 
 pytestmark = pytest.mark.kernel
 
