@@ -147,7 +147,7 @@ def reconnect_backoff(period: float) -> Backoff:
 
 
 REFUSED_BACKOFF: Final = Backoff(first_seconds=0.5, cap_seconds=600.0)
-"""Between attempts of a node that the managers refuse, because it was removed."""
+"""The delay between attempts of a node that the managers refuse, because it was removed."""
 
 DUPLICATE_BACKOFF: Final = Backoff(first_seconds=5.0, cap_seconds=10.0)
 """Between attempts of a machine that runs a clone of another node's disk. They show the leader that it still exists."""

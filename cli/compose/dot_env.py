@@ -24,7 +24,7 @@ _LINE = re.compile(r"[^\n]*")
 _COMMENT = re.compile(r"(?:^|\s)#")
 _ESCAPE = re.compile(r"\\(0[0-7]{1,3}|.)", re.DOTALL)
 _ESCAPED_DOLLAR = "\0"
-"""Stands for `\\$` until variables are replaced: no variable can hold one."""
+"""A placeholder for an escaped dollar sign during interpolation. No variable can contain this character."""
 _ESCAPE_VALUES = dict(zip("abfnrtv\"'\\", "\a\b\f\n\r\t\v\"'\\", strict=True))
 
 

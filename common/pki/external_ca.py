@@ -20,7 +20,7 @@ from pyswarm.proto.model.objects import ExternalCA
 PROTOCOL: Final = "cfssl"
 SIGN_PATH: Final = "/api/v1/cfssl/sign"
 EXTERNAL_CAS_MAX: Final = 5
-"""Each may take 5 s to fail, and a joining node does not wait much longer than all of them."""
+"""The most external CAs. Each may take 5 s to fail, and a joining node waits little more than their total."""
 
 _HOST_CHARACTERS_MAX: Final = 253
 _FIELDS: Final = ("protocol", "url", "cacert", "cert", "key")

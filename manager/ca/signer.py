@@ -21,7 +21,7 @@ from pyswarm.proto.model.states import Role
 log = get_logger(__name__)
 
 SIGN_TIMEOUT_SECONDS: Final = 5.0
-"""For each external CA."""
+"""The timeout for each external CA."""
 
 CHECK_TIMEOUT_SECONDS: Final = 2.0
 

@@ -18,7 +18,10 @@ log = get_logger(__name__)
 RETRY_SECONDS = 0.5
 
 PAUSE_SECONDS = 0.1
-"""Between two passes. Each walks over the tasks of the networks being removed, which may end by the thousands."""
+"""The interval between two passes.
+
+Each walks over the tasks of the networks being removed, which may end by the thousands.
+"""
 
 
 async def clean_up_networks(store: Store, writer: Writer) -> None:

@@ -16,7 +16,7 @@ from pyswarm.proto.errors import NotLeader, Unavailable
 log = get_logger(__name__)
 
 POLL_SECONDS = 0.25
-"""During a rotation. Every node reports in every phase, so checking all nodes after each report would be quadratic."""
+"""The polling interval during a rotation. Checking all nodes after each node's report would be quadratic."""
 
 
 async def drive_root_rotation(store: Store, writer: Writer, entropy: Entropy) -> None:

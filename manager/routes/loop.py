@@ -24,10 +24,13 @@ from pyswarm.proto.model.routes import PROXY_NAME, Proxy
 log = get_logger(__name__)
 
 RELOAD_SECONDS: Final = 2.0
-"""Between two updates of the proxy. Each starts a new HAProxy process, and old ones stay for their connections."""
+"""The minimum interval between proxy updates.
+
+Each starts a new HAProxy process, and old ones stay for their connections.
+"""
 
 PAUSE_SECONDS: Final = 0.25
-"""Between two decisions: nodes may change thousands of times a second."""
+"""The minimum interval between two decisions: nodes may change thousands of times a second."""
 
 
 async def drive_routes(store: Store, writer: Writer, clock: Clock, entropy: Entropy) -> None:

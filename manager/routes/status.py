@@ -24,7 +24,7 @@ _REMEDY: Final = f"See `pyswarm why {PROXY_NAME}`; `pyswarm proxy update` change
 
 
 def proxy_problem(snapshot: Snapshot) -> str:
-    """Return why the proxy does not serve the routes as it is set to, with any remedy on a second line, or ""."""
+    """Return why the proxy does not serve the routes as configured, with any remedy on a second line, or ""."""
     if not has_routes(snapshot):
         return ""
     service = proxy_service(snapshot)

@@ -20,13 +20,13 @@ from pyswarm.proto.model.states import PublishMode, TaskState
 
 FAILURES_MAX = 5
 FAILURE_WINDOW_SECONDS = 300.0
-"""A node where this version of a service failed so often lately is tried last (SwarmKit scheduler.go)."""
+"""A node where this version of a service recently failed this many times is tried last (SwarmKit scheduler.go)."""
 
 _ASSIGNED, _RUNNING = TaskState.ASSIGNED, TaskState.RUNNING
 """Looked up once, because every task event is compared with them."""
 
 Rank = tuple[bool, int, int, str]
-"""Whether it fails lately, active tasks of the service, active tasks in all, node id."""
+"""(has recent failures, active tasks of the service, all active tasks, node id)."""
 
 
 @dataclass(slots=True)
@@ -50,7 +50,7 @@ class NodeInfo:
     cluster_images: Container[str] = field(default=(), compare=False)
     """Ids of the images that the cluster stores, which Engine nodes cannot fetch: one set for all nodes."""
     tolerated: Callable[[Revision], Severity] = field(default=lambda _: Severity.NONE, compare=False, repr=False)
-    """The severity of node conditions that tasks of a revision must put up with; it depends on the other nodes."""
+    """The severity of node conditions that a revision's tasks must tolerate; it depends on the other nodes."""
     penalties: Penalties = field(default_factory=Penalties, compare=False)
     """One object for all nodes."""
     alone: frozenset[str] = field(init=False, compare=False, repr=False)
@@ -108,7 +108,7 @@ class NodeInfo:
         return revision_id in self.penalties.revisions and self.penalties.has_failed(self.node.id, revision_id, now)
 
     def active_of_service(self, service_id: str) -> int:
-        """Return how many tasks of a service are here to stay."""
+        """Return how many tasks of a service are on this node and not stopping."""
         return self.tasks_of_service.get(service_id, 0) - self.leaving_of_service.get(service_id, 0)
 
     def rank(self, service_id: str, revision_id: str, now: float) -> Rank:

@@ -83,12 +83,12 @@ class NodeTable:
         """Ids of the nodes on which tasks were booked since this was last cleared (refusals.py)."""
         self._index: NodeIndex | None = None
         self._booked: dict[str, Booking] = {}
-        """What was decided and has not come back from the store, by task id."""
+        """Bookings that the store has not confirmed yet, by task id."""
         self._pools: dict[object, Pool] = {}
         self._branches: dict[object, PreferenceTree] = {}
         self._packed: dict[object, list[Packed]] = {}
         self._admits: dict[object, Callable[[NodeInfo], bool]] = {}
-        """Which nodes belong into the heap of a condition."""
+        """The predicate that selects the nodes of a heap."""
         self.penalties.replay(snapshot, [task for node in snapshot.nodes() for task in self._read_node(node, snapshot)])
         self.read_cluster_images(snapshot)
 
@@ -115,7 +115,7 @@ class NodeTable:
             self._cluster_images.update(cluster_image_ids(snapshot))
 
     def tolerated(self, revision: Revision) -> Severity:
-        """Return the severity of node conditions that tasks of a revision must put up with."""
+        """Return the severity of node conditions that a revision's tasks must tolerate."""
         placement = revision.task_template.placement
         key = (placement.constraints, placement.platforms, self.need_of(revision))
         severity = self._tolerated.get(key)
@@ -265,7 +265,7 @@ class NodeTable:
     def branches(
         self, key: object, admits: Callable[[NodeInfo], bool], branch_of: Callable[[NodeInfo], tuple[str, ...]]
     ) -> PreferenceTree:
-        """Return the nodes that `admits` lets in, in a pool for each branch that they are on; kept as `pool` is."""
+        """Return the nodes that `admits` accepts, in one pool per label branch. Cached like `pool`."""
         cached = self._branches.get(key)
         if cached is None:
             branches: defaultdict[tuple[str, ...], list[str]] = defaultdict(list)
@@ -349,7 +349,7 @@ class NodeTable:
             self.anti_affinities.remove(info.node, affinity)
 
     def _enter_packed(self, info: NodeInfo) -> None:
-        """Add an entry for a node to every heap of `packed` that it belongs into."""
+        """Add an entry for a node to every heap of `packed` that accepts it."""
         for key, heap in self._packed.items():
             if self._admits[key](info):
                 heapq.heappush(heap, _packed(info))
@@ -434,12 +434,12 @@ class NodeTable:
 
 
 def _counts_as(task: Task) -> tuple[str, bool]:
-    """Return where a task that holds resources counts, and whether as one that is to stay."""
+    """Return the node on which a task holds resources, and whether the task is meant to keep running."""
     return task.node_id, task.is_wanted
 
 
 def _tasks_for(service_id: str, info: NodeInfo) -> int:
-    """Return how full a node is to a service: by its own tasks there, and among equals by all."""
+    """Return a node's load for a service: the service's tasks there, with all tasks as the tie-break."""
     return info.active_of_service(service_id) << 32 | info.active_total
 
 

@@ -125,7 +125,7 @@ class Penalties:
 
 
 def _failed_to_start(task: Task) -> bool:
-    """Return whether the task's program never ran. One that exits at once is not the node's fault as a rule."""
+    """Return whether the task's program never ran. An immediate exit is usually not the node's fault."""
     status = task.status
     if status.state is TaskState.REJECTED or (status.node_condition and status.state.is_failure):
         return True

@@ -43,7 +43,7 @@ class Pool:
         return self._count(self._infos[index]) << _INDEX_BITS | index
 
     def emptiest(self) -> NodeInfo | None:
-        """Return the node with the smallest count, of equals the first by id; None when none is left."""
+        """Return the node with the smallest count, with ties broken by id; None when none is left."""
         heap, infos, count_of = self._heap, self._infos, self._count
         while heap:
             entry = heap[0]
@@ -56,11 +56,11 @@ class Pool:
         return None
 
     def emptiest_took_task(self) -> None:
-        """Count one more task for the node that `emptiest` returned, which saves the next call from finding out."""
+        """Count one more task for the node that `emptiest` returned, which saves the next call a correction."""
         heapq.heapreplace(self._heap, self._heap[0] + _ONE_TASK)
 
     def skip(self) -> int:
-        """Leave the emptiest node out until it is `put_back` by the number that this returns."""
+        """Remove the emptiest node from the pool. Return a number with which `put_back` restores it."""
         return heapq.heappop(self._heap) & _INDEX_MASK
 
     def put_back(self, indexes: Iterable[int]) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 Path = tuple[str, ...]
-"""The names on the way to a leaf or an inner node; () is the root."""
+"""The path to a leaf or an inner node; () is the root."""
 
 Key = tuple[Any, ...]
 
@@ -45,7 +45,7 @@ class Ranking:
         return path if path in self._leaves else None
 
     def add(self, leaf: Path) -> None:
-        """Take a leaf back that was removed, or has less load than before."""
+        """Reinsert a leaf that was removed, or whose load has decreased."""
         self._leaves.add(leaf)
         self.load_decreased(leaf)
 

@@ -1,7 +1,7 @@
 """Follow volumes that a move or a restore has put on another node (pure).
 
-Tasks and `VolumeHome` records keep naming the node on which a slot ran. Whoever reads them as the location of data asks
-here where that data is now.
+Tasks and `VolumeHome` records keep naming the node on which a slot ran. Code that treats them as the location of data
+calls this module to find where that data is now.
 """
 
 from pyswarm.manager.store.snapshot import Snapshot
@@ -44,7 +44,7 @@ def is_relocation(old: object, new: ManagedVolume) -> bool:
 def placed_at(task: Task) -> float:
     """Return when a task with volumes got its node; the scheduler raises `start_after` to that time.
 
-    The time at which it was first seen running would not do: a lost node may report that after a restore elsewhere.
+    The time at which it was first seen running is unreliable: a lost node may report that after a restore elsewhere.
     """
     return max(task.created_at, task.start_after)
 

@@ -234,7 +234,7 @@ class ExclusiveFilter:
 
 
 def exclusive_mount_remedy(refusal: str, node_name: str) -> str:
-    """Return what helps against a refusal of `ExclusiveFilter`."""
+    """Return the remedy for a refusal by `ExclusiveFilter`."""
     if refusal == AGENT_TOO_OLD:
         return f"Upgrade node {node_name}: it takes tasks with exclusive mounts once its pyswarmd has been restarted."
     return f"Only one task at a time may write there ({refusal}). Stop the other task, or mount it read-only."

@@ -206,7 +206,7 @@ def create_key_file(
 
 
 def open_key_file(directory: Path, *, unlock_keys: Sequence[bytes] = (), entropy: Entropy = SYSTEM_ENTROPY) -> KeyFile:
-    """Return the keys of the manager whose `sealing/` this is; makes a data key when there is none.
+    """Load a manager's keys from its `sealing/` directory. Creates a data key if there is none.
 
     Raises:
         Locked: the stored keys are wrapped and none of `unlock_keys`, 32 bytes each, opens them.
@@ -219,7 +219,7 @@ def open_key_file(directory: Path, *, unlock_keys: Sequence[bytes] = (), entropy
 
 
 def open_sealer(directory: Path, *, unlock_keys: Sequence[bytes] = (), entropy: Entropy = SYSTEM_ENTROPY) -> Sealer:
-    """Return the sealer alone, of a manager that is not running; raises as `open_key_file`."""
+    """Return only the sealer of a manager that is not running; raises as `open_key_file`."""
     return open_key_file(directory, unlock_keys=unlock_keys, entropy=entropy).sealer
 
 
@@ -235,7 +235,7 @@ def wrap(key: bytes, plain: bytes, aad: bytes, entropy: Entropy) -> bytes:
 
 
 def unwrap(keys: Sequence[bytes], wrapped: bytes, aad: bytes) -> tuple[bytes, bytes]:
-    """Return which of `keys` opens it, and what is in it. Raises Locked when none does."""
+    """Return the key in `keys` that decrypts it, and the plaintext. Raises Locked if none does."""
     if not keys:
         raise Locked("this manager's state is locked")
     nonce, sealed = wrapped[:_NONCE_BYTES], wrapped[_NONCE_BYTES:]
@@ -268,7 +268,7 @@ def _sealed(keys: _Keys, entropy: Entropy) -> _KeyFile:
 
 
 def _opened(stored: _KeyFile, unlock_keys: Sequence[bytes]) -> _Keys:
-    """Return what is in the file; its KEK has an empty key when there is none."""
+    """Return the file's content. Without autolock, its KEK has an empty key."""
     key, joined, own = b"", stored.key, stored.own
     if stored.wrapped:
         key, joined = unwrap(unlock_keys, stored.key, _aad(stored.kek_version, stored.needs_rotation))

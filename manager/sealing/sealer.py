@@ -40,7 +40,7 @@ class FileSealer:
     def __init__(self, key: bytes, fingerprint: bytes) -> None:
         self._aead = AESGCM(key)
         self.fingerprint = fingerprint
-        """Of the data key that `key` was derived from."""
+        """The fingerprint of the data key that `key` was derived from."""
 
     def seal(self, number: int, plain: bytes, header: bytes) -> bytes:
         """Return `plain` sealed as frame `number`: 16 bytes longer. `header` is authenticated, not contained."""
@@ -78,7 +78,7 @@ class Sealer:
 
     @property
     def fingerprint(self) -> bytes:
-        """Of the data key that new files are sealed under."""
+        """The fingerprint of the data key that new files are sealed under."""
         return _fingerprint(self._keys[-1])
 
     @property
@@ -112,7 +112,7 @@ class Sealer:
     def forget_unused(self, salts: Callable[[], Iterable[bytes]]) -> None:
         """Forget the older keys that no file needs: none of those that `salts` finds, and none being written or read.
 
-        Blocking. An older key that is on the disk still is harmless; one that is needed and gone is not.
+        Blocking. Keeping an old key too long is harmless, but dropping one that is still needed loses data.
         """
         # Check open files first, then the disk: a file that is finished in between is found on disk.
         with self._lock:

@@ -74,7 +74,7 @@ class Applied(Struct, frozen=True, tag="applied"):
 
 
 class Refused(Struct, frozen=True, tag="conflict"):
-    """An object was not where the entry expected it: the fields of `Conflict`."""
+    """An object was not at the version that the entry expected. Has the fields of `Conflict`."""
 
     kind: Kind
     id: str
@@ -131,7 +131,7 @@ def encode_entry(entry: Entry) -> bytes:
 def encode_entry_of(
     client_id: str, sequence: int, settled_below: int, changes: msgspec.Raw, audit: AuditPayload | None = None
 ) -> bytes:
-    """Return what `encode_entry` returns, of changes that are encoded already."""
+    """Like `encode_entry`, for changes that are already encoded."""
     elements = (client_id, sequence, settled_below, changes, schema_hash())
     return _entry_encoder.encode(elements if audit is None else (*elements, audit))
 
@@ -231,7 +231,7 @@ def _settled(known: WriterRecord, settled_below: int) -> Iterable[int]:
 
 
 def _at(view: Snapshot, index: int) -> Snapshot:
-    """Return the same objects at a later index, which an entry without effect has passed."""
+    """Return the same objects at a later index, after an entry that had no effect."""
     return Snapshot(view.tables, index)
 
 

@@ -18,10 +18,10 @@ CHANGES_PER_PART: Final = 200
 """The most objects changed by one part (as in SwarmKit's batches): applying a part blocks everything else."""
 
 PART_BYTES: Final = 512 * 1024
-"""Encoded changes in one part at most, one large change excepted: far below what an entry may hold."""
+"""The most encoded bytes in one part, unless it is a single large change. Far below an entry's limit."""
 
 ENTRY_BYTES_MAX: Final = 1_572_864
-"""Largest entry, and so the largest list of changes that can take effect together. What consensus accepts."""
+"""The largest entry that Raft accepts, and so the largest list of changes that can be atomic."""
 
 ATOMIC_PART_BYTES: Final = ENTRY_BYTES_MAX - 16 * 1024
 """The most encoded bytes in a part whose changes must be atomic. Leaves space for what the writer adds (timestamps,

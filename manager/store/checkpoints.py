@@ -31,7 +31,7 @@ class Checkpoints:
         self._checkpoints: deque[Checkpoint] = deque(maxlen=CHECKPOINTS_MAX)
 
     def is_due(self, before: int, now: int) -> bool:
-        """Whether the step from one version to the next is one after which every manager takes a checkpoint."""
+        """Whether every manager takes a checkpoint after the step from one version to the next."""
         return before // CHECKPOINT_VERSIONS != now // CHECKPOINT_VERSIONS
 
     def add(self, checkpoint: Checkpoint) -> None:
@@ -47,9 +47,9 @@ class Checkpoints:
 class Disagreement(Struct, frozen=True):
     version: int
     differing: tuple[str, ...]
-    """Node ids of the managers whose state at `version` is another than ours."""
+    """Node ids of the managers whose state at `version` differs from ours."""
     is_outvoted: bool
-    """Whether a majority of all managers agrees on another state than ours: then ours is the wrong one."""
+    """Whether a majority of all managers agrees on a different state, which means that ours is wrong."""
 
 
 def find_disagreement(

@@ -11,8 +11,8 @@ from pyswarm.proto.errors import Internal, OutOfSequence
 class Conflict(OutOfSequence):
     """An object is not at the version a change was decided on; nothing of the write took effect.
 
-    `expected` and `found` are versions; 0 stands for "does not exist". When a service's name is what
-    clashes, `found` is the version of the service `id` that holds it and `expected` is 0.
+    `expected` and `found` are versions; 0 stands for "does not exist". If a service's name conflicts, `found` is the
+    version of the service `id` that holds it and `expected` is 0.
     """
 
     def __init__(self, kind: Kind, id: str, *, expected: int, found: int, why: str = "") -> None:

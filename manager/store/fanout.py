@@ -34,7 +34,7 @@ class Selector(Struct, frozen=True):
 
 
 Subscribers = dict[Subscription, None]
-"""Subscriptions in the order in which they came."""
+"""Subscriptions in insertion order."""
 
 
 class Fanout:

@@ -97,10 +97,10 @@ class CountsDraft:
                 self._add(to_group, 1)
 
     def reorder(self, group: str) -> None:
-        """Numbers have no order."""
+        """Does nothing, because counts have no order."""
 
     def finish(self) -> Map[str, int]:
-        """Return the numbers as they are now, those above 0; ends the draft."""
+        """Return the current counts that are above 0; ends the draft."""
         return self._counts.finish()
 
     def _add(self, group: str, more: int) -> None:

@@ -128,7 +128,7 @@ class StoredKind(NamedTuple):
     """Returns the object with its common parts deduplicated (interning.py)."""
     claims: Claims | None = None
     is_single: bool = False
-    """There is one object of it at most."""
+    """Whether at most one object of this kind exists."""
     since: int = 1
     """The format version that introduced this kind (formats.py)."""
 
@@ -142,7 +142,7 @@ _NO_KEYS: Final[frozenset[str]] = frozenset()
 
 
 def name_key(name: str) -> str:
-    """Return what names are compared by: `Web` and `web` are one."""
+    """Return the key by which names are compared: `Web` and `web` are equal."""
     return name.casefold()
 
 
@@ -152,7 +152,7 @@ def _spec_name(object: Any) -> str:
 
 
 def _base(object: Secret | Config) -> str:
-    """Return the name key of what this is a version of, "" for what is no version of anything."""
+    """Return the name key of a versioned secret's or config's base name; "" if it is not a version."""
     base = object.spec.labels.get(VERSION_OF_LABEL)
     return name_key(base) if base else ""
 

@@ -52,7 +52,7 @@ class Snapshot:
 
     @classmethod
     def of(cls, *objects: Object, version: int = 0) -> "Snapshot":
-        """Return a view of exactly these objects, each at the version it carries (of two with one id, the last)."""
+        """Return a view of exactly these objects, each at its own version. For a duplicate id, the last wins."""
         draft = Draft(EMPTY)
         by_kind: defaultdict[type[Object], dict[str, Object]] = defaultdict(dict)
         for object in objects:
@@ -75,7 +75,7 @@ class Snapshot:
         return len(self.tables.of(kind))
 
     def all(self, record: type[Stored]) -> Iterator[Stored]:
-        """Return every object of a kind, by id. (Sorting costs n log n: this is for the few who need all.)"""
+        """Return every object of a kind, by id. Sorting costs n log n, so use this only if all are needed."""
         objects = self.tables.of(KIND_OF[record].name)
         return (objects[id] for id in _in_order(objects))
 
@@ -84,7 +84,7 @@ class Snapshot:
         return result
 
     def named(self, record: type[Stored], name: str) -> Stored | None:
-        """Return the object of exactly this name, of a kind whose names are unique; case does not count."""
+        """Return the object of exactly this name, of a kind whose names are unique. Case is ignored."""
         id = self.tables.ids_of(KIND_OF[record].name).get(name_key(name))
         return self.find(record, id) if id is not None else None
 
@@ -150,7 +150,7 @@ class Snapshot:
         return self.all(Task)
 
     def tasks_unordered(self) -> Iterable[Task]:
-        """Every task, in an order that differs between processes: for those who only make a set of them, or count."""
+        """Every task, in an order that differs between processes. Use it only to build a set or to count."""
         tasks: Iterable[Task] = self.tables[_TASKS].values()
         return tasks
 
@@ -177,11 +177,11 @@ class Snapshot:
         return self.named(Config, name)
 
     def secrets_named(self, name: str) -> tuple[Secret, ...]:
-        """Return the secret with this name and the versions of what has (or had) that name, by id."""
+        """Return the secret with this name and all its later versions, even if it was removed, by id."""
         return self._with_versions(Secret, name)
 
     def configs_named(self, name: str) -> tuple[Config, ...]:
-        """Return the config with this name and the versions of what has (or had) that name, by id."""
+        """Return the config with this name and all its later versions, even if it was removed, by id."""
         return self._with_versions(Config, name)
 
     # -- tasks and revisions of a service or a node

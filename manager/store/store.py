@@ -151,7 +151,7 @@ class Store:
             return tuple(self._history.after(self._history.floor))
 
     def outcome_of(self, client_id: str, sequence: int) -> Outcome | None:
-        """Return what became of a writer's entry, None when it has not been applied here (or is forgotten)."""
+        """Return the outcome of a writer's entry; None if it has not been applied here, or was evicted."""
         known = self._state.writers.get(client_id)
         return known.outcomes.get(sequence) if known is not None else None
 
@@ -264,7 +264,7 @@ class History:
         self._events = 0
 
     def append(self, commit: Commit) -> None:
-        """Keep `commit`, and drop the oldest as far as there are too many."""
+        """Append `commit`, and drop the oldest commits beyond the limit."""
         self._commits.append(commit)
         self._events += len(commit.events)
         while self._events > self._events_max:

@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class _Layout(NamedTuple):
-    """Which of the maps in `Tables` hold what of a kind."""
+    """The positions of one kind's maps in `Tables`."""
 
     kind: StoredKind
     objects: int
@@ -51,18 +51,18 @@ HOLDERS: Final = sum(2 + len(kind.indexes) + len(kind.many_indexes) for kind in 
 
 
 def position_of(kind: Kind) -> int:
-    """Return where in `Tables` the objects of a kind are."""
+    """Return the position in `Tables` of a kind's objects."""
     return _LAYOUT_NAMED[kind].objects
 
 
 def positions_of(kind: Kind) -> range:
-    """Return where in `Tables` all maps of a kind are: its objects, its names and its indexes."""
+    """Return the positions in `Tables` of a kind's objects, names and indexes."""
     layout = _LAYOUT_NAMED[kind]
     return range(layout.objects, layout.objects + 2 + len(layout.indexes) + len(layout.many_indexes))
 
 
 def position_of_index(kind: Kind, by: By) -> int:
-    """Return where in `Tables` an index is: groups of ids, or numbers, by the text it is for."""
+    """Return the position in `Tables` of an index, which maps each key to a group of ids or a count."""
     layout = _LAYOUT_NAMED[kind]
     positions: dict[By, int] = {index.by: position for index, position in layout.indexes}
     return (positions | {index.by: position for index, position in layout.many_indexes})[by]

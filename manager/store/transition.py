@@ -40,7 +40,7 @@ def transition(before: Tables, changes: Sequence[Change], version: int) -> tuple
     """Return the tables after `changes`, whose objects get `version`, and what happened, in their order.
 
     Raises:
-        Conflict: an object is not at the version its change names, or a name or an address is another's; nothing
+        Conflict: an object is not at the version its change names, or another object has the name or address; nothing
             has been changed.
         InvalidChanges: an object is written twice or has no id.
     """

@@ -65,7 +65,7 @@ class Subscription:
 
     @property
     def waiting(self) -> int:
-        """How many commits have come and were not taken yet."""
+        """How many commits are queued."""
         return len(self._queue)
 
     def __aiter__(self) -> "Subscription":
@@ -80,7 +80,7 @@ class Subscription:
         return commit
 
     async def next_batch(self) -> tuple[Commit, ...]:
-        """Wait for a commit and return all that have come (none only when closed); raise as iterating does."""
+        """Wait for a commit and return all queued ones (none only when closed). Raises as iterating does."""
         batch: list[Commit] = []
         while not batch and not self._is_closed:
             await self._wait()

@@ -80,7 +80,7 @@ class WriteAuditor(Protocol):
 
 
 class Writer:
-    """The one writer of a manager process: make one and share it."""
+    """A manager process has exactly one writer, which all callers share."""
 
     def __init__(
         self,
@@ -99,7 +99,7 @@ class Writer:
         self._store = store
         self._clock = clock
         self._entropy = entropy
-        # Random, so that no two processes are ever taken for one writer.
+        # Random, so that two processes never share a writer id.
         self._client_id = entropy.new_id()
         self._sequence = 0
         # Ordered by number, because numbers only grow: the first is the lowest not settled.
@@ -119,7 +119,7 @@ class Writer:
             NotUpgradedYet: not all managers could read them; nothing was written.
             NotLeader: this manager does not lead; nothing was written.
             Unavailable: no quorum in reach; nothing was written.
-            OutcomeUnknown: leadership was lost or the time was up while the write was under way.
+            OutcomeUnknown: leadership was lost or the deadline passed while the write was in flight.
         """
         self._check(changes)
         return await self._write(encoded(self._stamped(changes)), timeout_seconds)
@@ -312,7 +312,7 @@ class Writer:
                 may_be_committed = True
                 failure: Unavailable | NotLeader = unknown
             except (NotLeader, Unavailable) as refused:
-                # Only the first refusal proves that nothing was written: an earlier proposal may be.
+                # Only a refusal of the first proposal proves that nothing was written: an earlier one may be committed.
                 if not may_be_committed:
                     raise
                 failure = refused
@@ -337,7 +337,7 @@ class Writer:
                 remedy="The managers are overloaded or have lost their quorum: try again later.",
             ) from error
         try:
-            # Made afresh each time: writes before this one may have been settled meanwhile.
+            # Encode it again each time: earlier writes may have been settled meanwhile.
             payload = encode_entry_of(self._client_id, sequence, next(iter(self._in_flight)), part.encoded, audit)
             if len(payload) > ENTRY_BYTES_MAX:
                 raise EntryTooLarge(changes=len(part.changes), size=len(payload))

@@ -20,7 +20,7 @@ LACKS_CHARACTERS_MAX: Final = 160
 
 
 class NetworkRequirement(IntEnum):
-    """Each includes those before it."""
+    """Each level includes the lower ones."""
 
     NOTHING = 0
     VERSION = 1

@@ -20,7 +20,7 @@ _DRAIN: Final = Availability.DRAIN
 
 
 def is_lost(node: Node | None) -> bool:
-    """Whether what ran on the node must be taken for dead: it is gone, or the dispatcher declared it down."""
+    """Whether the node's tasks must be presumed dead: it was removed, or the dispatcher marked it down."""
     return node is None or node.status.state in _LOST
 
 
@@ -56,7 +56,7 @@ def is_eligible(node: Node, constraints: Sequence[str]) -> bool:
 def reason_to_leave(task: Task, node: Node | None, placement: Placement) -> str:
     """Return why a live task must not stay where it is, or "" when it may.
 
-    A paused node keeps its tasks. A node that is UNKNOWN (after a change of leader) is given the benefit of the doubt.
+    A paused node keeps its tasks. A node that is UNKNOWN (after a change of leader) keeps its tasks too.
     """
     if task.state < TaskState.ASSIGNED and not task.node_id:
         return ""

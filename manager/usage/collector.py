@@ -59,7 +59,7 @@ class UsageCollector:
             period_seconds = sample_period_seconds(self._heartbeat_period_seconds())
             reuse_seconds = min(snapshot.count("task") * REUSE_SECONDS_PER_TASK, period_seconds)
             if self._summary is None or now - self._summary.moment.monotonic >= reuse_seconds:
-                self._summary = None  # or two would be in memory
+                self._summary = None  # free the old summary first, or two would be in memory
                 moment = Moment(self._clock.now(), now, now - self._started_at, period_seconds)
                 summary = await run_sliced(summarize(snapshot, self._samples, moment), self._clock)
                 await run_sliced(self.oom_kills.count(snapshot, summary), self._clock)

@@ -11,7 +11,7 @@ from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import usage_pb2 as pb
 
 RECENT_PERIODS: Final = 3
-"""A sample that is older than so many periods counts as missing."""
+"""A sample that is older than this many periods counts as missing."""
 
 _DOWN: Final = (NodeState.DOWN, NodeState.DISCONNECTED)
 
@@ -24,7 +24,7 @@ class Received(NamedTuple):
 
 
 class Moment(NamedTuple):
-    """When samples are judged. `leading_seconds`: for how long this leader has collected them."""
+    """The time at which samples are evaluated. `leading_seconds`: for how long this leader has collected them."""
 
     wall: float
     monotonic: float

@@ -30,7 +30,7 @@ CATCH_UP_SECONDS: Final = 3.0
 """How long one renewal may take, and how long a call waits for one: several elections of the default length."""
 
 _PAUSE_SECONDS: Final = 0.02
-"""Between renewals. Every refused call asks for one, and all that ask meanwhile share the next."""
+"""The minimum interval between renewals. Every refused call asks for one, and all that ask meanwhile share the next."""
 
 _RETRY_SECONDS: Final = 0.2
 _APPLY_POLL_SECONDS: Final = 0.01

@@ -56,7 +56,7 @@ class ClusterNodes:
         return list(filter(None, (find_cluster_volume(self._snapshot, each) for each in self.users.set_of(name))))
 
     def active_users(self, volumes: Sequence[ManagedVolume]) -> list[VolumeUser]:
-        """Return the slots that have a say in the volumes' node: all but those of jobs that have ended for good."""
+        """Return the slots that constrain the volumes' node: all but those of jobs that will not run again."""
         users = self.users.of(*(volume.name for volume in volumes))
         return [user for user in users if user.tasks or user.service.spec.schedule or not user.service.spec.mode.is_job]
 

@@ -229,7 +229,7 @@ def _copies(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[DataSource]:
 
 
 def _reaching(snapshot: Snapshot, volume: ManagedVolume, copy: VolumeCopy, node: Node) -> str:
-    """Return how to get at a copy whose node is down."""
+    """Return how to recover a copy whose node is down."""
     name, made = node_name(node), utc_time(copy.created_at)
     twin = _lookups(snapshot).ready_nodes.get(name)
     if twin is None or twin.created_at <= node.created_at:
@@ -260,7 +260,7 @@ def _node_of(volume: ManagedVolume) -> str:
 
 
 class _Lookups:
-    """What would otherwise be searched for once for each volume of a list."""
+    """Lookups that are computed once, rather than for each volume of a list."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot

@@ -123,7 +123,7 @@ class _VolumeLoop:
         try:
             return await self._decide_and_write(decide)
         except Exception:
-            # The same records would end every successor too, and with it all scheduling. Other volumes carry on.
+            # Raising would stop all scheduling, on every later leader too. Continue with the other volumes.
             if self._clock.monotonic() >= self._next_log_at:
                 self._next_log_at = self._clock.monotonic() + LOG_INTERVAL_SECONDS
                 log.exception("failed to make or write a decision about volumes; retrying", decision=decide)

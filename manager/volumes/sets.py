@@ -150,7 +150,7 @@ def choose_destination(snapshot: Snapshot, names: Collection[str], source_node_i
 
 def relocated(snapshot: Snapshot, volume: ManagedVolume, node_id: str, *, now: float) -> ManagedVolume:
     """Return the record after the commit of a move or a restore that puts the volume on a node, perhaps the same."""
-    # Data that an earlier node has got under this name since then is its own, and must not follow.
+    # Data that a former node has since stored under this name is unrelated, and must not be relocated.
     former = [
         id
         for id in volume.former_node_ids

@@ -39,7 +39,7 @@ class TargetVolume(NamedTuple):
 
     @property
     def reference(self) -> str:
-        """What selects it among the volumes of its name."""
+        """The reference that distinguishes it from other volumes of the same name."""
         return f"{self.name}-{self.id}" if self.id else self.name
 
     @property
@@ -51,7 +51,7 @@ CLUSTER_STATE: Final = TargetVolume(CLUSTER_REFERENCE, "")
 
 
 def volumes_in(directories: Iterable[str]) -> list[TargetVolume]:
-    """Return the volumes of a target's directories, without what others have put there."""
+    """Return the volumes for a target's directories, ignoring unrelated ones."""
     parts = (directory.rpartition("-") for directory in directories)
     return sorted(TargetVolume(name, id) for name, _, id in parts if is_volume_name(name) and _is_id(id))
 
@@ -116,7 +116,7 @@ def made_together(snapshot: Snapshot, target: str, operation_id: str) -> dict[Ta
 
 
 def check_protectable(snapshot: Snapshot, target: str, volumes: Iterable[TargetVolume]) -> None:
-    """Raise unless a marker that is written now will be seen by whatever lets backups expire."""
+    """Raise if an operation in progress could expire backups without seeing a marker that is written now."""
     if not can_store(snapshot, "Backup.is_protected"):
         raise NotUpgradedYet("backups cannot be protected until all managers are upgraded")
     lookup.writable_target(snapshot, target)

@@ -37,10 +37,13 @@ REVERT_SECONDS_MAX: Final = 60.0
 RETRY_SECONDS_MAX: Final = 300.0
 FINISHED_SECONDS: Final = 3600.0
 FINISHED_MAX: Final = 1000
-"""Finished operations are kept for that long, so that clients can read the outcome, and at most that many."""
+"""How long, and how many, finished operations are kept so that clients can read the outcome."""
 
 TASK_POLL_SECONDS: Final = 0.1
-"""While tasks stop. Polling one node's tasks costs less than following the changes of all tasks."""
+"""The polling interval while tasks stop.
+
+Polling one node's tasks costs less than following the changes of all tasks.
+"""
 
 HANDOVER_POLL_SECONDS: Final = 0.02
 HANDOVER_SECONDS: Final = 3.0
@@ -233,7 +236,7 @@ def _finish_stopping(snapshot: Snapshot, operation: VolumeOperation, leading_sin
         return enter(operation, OperationPhase.COPYING, now=now)
     if operation.kind is not OperationKind.MOVE:
         return commit(snapshot, operation, now=now)
-    # A record names one seal. If this move failed before its own SEAL job ran, an earlier seal would stay for good.
+    # A record names one seal. If this move failed before its own SEAL job ran, an earlier seal would never be lifted.
     sealed = next((record for _, record in records_of(snapshot, operation) if record.sealed_by), None)
     if sealed is None:
         return enter(operation, OperationPhase.SEALING, now=now)

@@ -9,7 +9,7 @@ from pyswarm.proto.errors import InvalidStackFile
 CHARACTERS_MAX = 64 * 1024**2
 DEPTH_MAX = 64
 VALUES_MAX = 1_500_000
-"""Of one file, once every alias is expanded."""
+"""The limit for one file, once every alias is expanded."""
 ALIASED_VALUES_MAX = 100_000
 """What aliases may add to one document."""
 

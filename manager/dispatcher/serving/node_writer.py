@@ -30,7 +30,7 @@ log = get_logger(__name__)
 BATCH_SIZE = 200
 
 WRITE_INTERVAL_SECONDS = 0.1
-"""Between two writes, also after a failed one: a flapping node must not fill the journal."""
+"""The minimum interval between writes, also after a failed one: a flapping node must not fill the journal."""
 
 
 class NodeWriter:

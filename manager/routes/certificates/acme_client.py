@@ -1,7 +1,7 @@
 """Talk to an ACME server (RFC 8555) with Certbot's `acme` library. Blocks, so the manager never imports this.
 
 The proxy answers HTTP-01 challenges from the account's thumbprint alone, so nothing is installed for a challenge.
-problems.py words the failures.
+problems.py turns failures into messages.
 """
 
 import os
@@ -311,7 +311,7 @@ def _ari_certificate_id(certificate_pem: str) -> str | None:
 
 
 def _retry_after_seconds(header: str) -> float:
-    """Parse seconds or a date; 0 if it is neither. The library's parser takes a date for local time."""
+    """Parse seconds or a date; 0 if it is neither. The library's parser reads a date as local time."""
     try:
         date = parsedate_tz(header)
         return max(0.0, mktime_tz(date) - time.time() if date else float(int(header)))

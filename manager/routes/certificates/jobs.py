@@ -21,7 +21,7 @@ class AcmeAccount(Struct, frozen=True):
 
     @property
     def contact(self) -> tuple[str, ...]:
-        """Let's Encrypt keeps no address with an account, but refuses the account if it dislikes the address."""
+        """Let's Encrypt keeps no address with an account, but refuses the account if the address is invalid."""
         return (f"mailto:{self.email}",) if self.email and not is_lets_encrypt(self.directory) else ()
 
     def __repr__(self) -> str:

@@ -15,7 +15,7 @@ ORDER_GONE: Final = AcmeFailed("refused", "the order is no longer valid", RETRY_
 
 _TYPE_PREFIX: Final = "urn:ietf:params:acme:error:"
 _EXPLANATION_BYTES_MAX: Final = 2048
-"""It is stored with each failure. The longest of Let's Encrypt, with the link that unpauses a name, has about 1,000."""
+"""Stored with each failure. Let's Encrypt's longest, with the link that unpauses a name, has about 1,000 bytes."""
 
 _DNS_REMEDY: Final = "Point all of the name's public A records at nodes, and remove its AAAA records."
 _EMAIL_REMEDY: Final = "Set another address: `pyswarm proxy update --acme-email ADDRESS`."
@@ -60,7 +60,7 @@ class AcmeProblem(Struct, frozen=True):
 
 
 def parse_problem(document: object) -> AcmeProblem | None:
-    """Return None for anything else, so that the response of a server that is no CA is never shown."""
+    """Return None for anything else, so that a response from a server other than a CA is never shown."""
     try:
         problem = msgspec.convert(document, AcmeProblem)
     except msgspec.ValidationError:

@@ -23,7 +23,7 @@ from pyswarm.proto.model.routes import (
 )
 
 _Offer = tuple[str, str, str]
-"""A stack, one of its services or "" for all, and a name in a certificate that they may use."""
+"""A stack, one of its services ("" for all), and a name in a certificate that those services may use."""
 
 
 def is_signed_locally(snapshot: Snapshot, host: str) -> bool:
@@ -69,7 +69,7 @@ def _lacks_certificate(snapshot: Snapshot, route: Route) -> bool:
 
 
 def _offers(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> Iterator[tuple[_Offer, str]]:
-    """Yield who may use each secret for which names.
+    """Yield which services may use each secret, and for which names.
 
     A user who is limited to a stack can change only those services whose own specs name no secret from outside it.
     """

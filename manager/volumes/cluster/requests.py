@@ -188,7 +188,7 @@ def _fail_over(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, no
 
 
 def _check_no_newer_copy(snapshot: Snapshot, volume: ManagedVolume, age_seconds: float | None, now: float) -> None:
-    """A newer backup is no obstacle, because its target may be out of reach. The command names it before it asks."""
+    """A newer backup does not block a failover, because its target may be unreachable. The prompt mentions it."""
     if age_seconds is None:
         return
     sources = data_sources(snapshot, volume, standby_at=now - age_seconds)

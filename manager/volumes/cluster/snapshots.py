@@ -23,7 +23,7 @@ from pyswarm.proto.model.spec import CronSchedule
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation, VolumeSnapshot
 
 SNAPSHOTS_PER_NODE_MAX: Final = 4
-"""At a time. They wait for each other's commits, which lengthens the freezes."""
+"""The most concurrent scheduled snapshots. They wait for each other's commits, which lengthens the freezes."""
 
 RETRY_SECONDS: Final = 300.0
 

@@ -69,7 +69,7 @@ def cluster_set(snapshot: Snapshot, volume: ManagedVolume, users: ClusterUsers |
 
 
 def is_spread(snapshot: Snapshot, volume: ManagedVolume, node_id: str) -> bool:
-    """Whether a node satisfies `standby-spread`. Nothing is known to differ if a node lacks the label."""
+    """Whether a node satisfies `standby-spread`. If a node lacks the label, the two do not count as different."""
     label = cluster_options(cluster_of(volume).options).standby_spread.removeprefix("node.labels.")
     nodes = filter(None, map(snapshot.node, (volume.node_id, node_id)))
     return not label or len({node.spec.labels[label] for node in nodes if label in node.spec.labels}) == 2
@@ -121,7 +121,7 @@ class _StandbyChooser:
         return self._is_suitable(volumes, node)
 
     def _is_suitable(self, volumes: Sequence[ManagedVolume], node: Node) -> bool:
-        """The lasting conditions. A standby is not replaced because its node is busy or paused for a while."""
+        """Check only permanent conditions. A standby is not replaced because its node is busy or paused for a while."""
         specs = (user.service.spec for user in self._nodes.active_users(volumes))
         primary_id, pool = volumes[0].node_id, self._pools.by_node.get(node.id)
         return (

@@ -19,7 +19,7 @@ from pyswarm.proto.model.volumes import (
 )
 
 SNAPSHOTS_MAX: Final = 16
-"""That users have taken. Scheduled ones have a limit of their own."""
+"""The most manual snapshots of a volume. Scheduled ones have a separate limit."""
 
 SCHEDULE_REASON: Final = "schedule"
 """The `reason` of the operation that takes a scheduled snapshot."""

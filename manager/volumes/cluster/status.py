@@ -30,7 +30,7 @@ OVERDUE_SECONDS_MIN: Final = 60.0
 SNAPSHOT_OVERDUE_SECONDS: Final = 3600.0
 LIMIT_WARNING_PERCENT: Final = 80
 SPACE_CLEARED_PERCENT: Final = 75
-"""A low pool stays a problem down to here, because its use swings with each snapshot."""
+"""Hysteresis: a low pool stays a problem down to this level, because usage varies with each snapshot."""
 
 _ACTIVITIES: Final = {
     OperationKind.CREATE: "creating",
