@@ -8,6 +8,8 @@ requested.
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from pyswarm.proto.model.spec import SWITCHES
+
 
 @dataclass(frozen=True)
 class KnownKeys:
@@ -42,13 +44,13 @@ _CLUSTER = "it has no effect in a cluster"
 _COMPOSE_ONLY = "it applies only to docker compose"
 
 _OF_A_CONTAINER = frozenset(
-    {"image", "command", "entrypoint", "environment", "env_file", "expand_variables", "labels", "working_dir"}
-    | {"user", "group_add", "run_as_non_root", "volumes", "tmpfs", "secrets", "configs", "read_only"}
+    {"image", "command", "entrypoint", "environment", "env_file", "labels", "working_dir"}
+    | {"user", "group_add", "volumes", "tmpfs", "secrets", "configs", "read_only"}
     | {"healthcheck", "readiness", "pre_stop", "stop_signal", "init", "tty", "stdin_open", "ulimits", "oom_score_adj"}
     | {"cap_add", "cap_drop", "security_opt", "privileged", "devices", "device_cgroup_rules", "gpus"}
     | {"ipc", "pid", "uts", "cgroup", "cgroup_parent", "cpu_shares", "cpuset", "cpu_quota", "cpu_period"}
     | {"cpu_rt_runtime", "cpu_rt_period", "mem_reservation", "mem_swappiness", "oom_kill_disable", "blkio_config"}
-    | {"cpus", "mem_limit", "memswap_limit", "pids_limit"}
+    | {"cpus", "mem_limit", "memswap_limit", "pids_limit", *SWITCHES}
 )
 _OF_A_TASK = frozenset(
     {"hostname", "domainname", "dns", "dns_opt", "dns_search", "extra_hosts", "sysctls", "shm_size", "logging"}

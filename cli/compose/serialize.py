@@ -15,6 +15,7 @@ from pyswarm.cli.compose.reader import FALSE, TRUE, is_boolean
 from pyswarm.cli.compose.secrets_configs import is_octal_text
 from pyswarm.common.values.units import parse_bytes
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.spec import SWITCHES
 
 _MAP, _LIST, _TEXT = (f"tag:yaml.org,2002:{name}" for name in ("map", "seq", "str"))
 _RESOLVER = yaml.resolver.Resolver()
@@ -42,7 +43,7 @@ _NUMBERS_AND_FLAGS = frozenset(
         for key in ("replicas", "max_concurrent", "restart_policy.max_attempts", "placement.max_replicas_per_node")
     }
     | {f"{_SERVICE}.{key}" for key in ("pids_limit", "scale")}
-    | {f"{_SERVICE}.{key}" for key in ("fs_group", "expand_variables", "run_as_non_root", "networks.*.port_map.*")}
+    | {f"{_SERVICE}.{key}" for key in ("fs_group", *SWITCHES, "networks.*.port_map.*")}
     | {f"{_SERVICE}.{key}" for key in ("per_replica", "inherit", "sidecar")}
     | {f"{_SERVICE}.volumes.*.{key}" for key in ("volume.create_subpath", "task.memory")}
     | {f"{_SERVICE}.readiness.{key}" for key in ("disable", "retries")}

@@ -1,6 +1,7 @@
 """The entries of `NodeDescription.features` that a task needs, because older agents would run it wrongly (pure).
 
-Exclusive mounts have their own filter; see mount_claims.py.
+A feature that a task needs because a field is set is declared with that field (proto/model/fields.py). This module
+adds those that depend on a value. Exclusive mounts have their own filter; see mount_claims.py.
 """
 
 from collections.abc import Sequence
@@ -14,10 +15,10 @@ from pyswarm.common.template.actions import actions_in
 from pyswarm.common.template.placeholders import has_placeholder, is_template
 from pyswarm.common.template.spec_texts import container_texts
 from pyswarm.common.values.ports import is_chosen_by_node
+from pyswarm.proto.model.fields import name_finder
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Node, Revision
-from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, TaskSpec, containers_of
-from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, TaskSpec, containers_of, spec_fields
 
 SPEC_TEMPLATES: Final = "spec-templates"
 """The agent evaluates Go templates in the environment, the hostname and mounts."""
@@ -25,17 +26,8 @@ SPEC_TEMPLATES: Final = "spec-templates"
 FREE_HOST_PORTS: Final = "free-host-ports"
 """The agent chooses a port for a host-mode port without a published number."""
 
-COMPANIONS: Final = "companions"
-"""The agent runs init containers and sidecars."""
-
 TASK_VOLUMES: Final = "task-volumes"
 """The agent supports task volumes, `fs_group`, `create_subpath`, and mounts inside an in-place directory."""
-
-CONTAINER_VARIABLES: Final = "container-variables"
-"""The agent supports secrets in variables and `expand_variables`."""
-
-RUN_AS_NON_ROOT: Final = "run-as-non-root"
-"""The agent enforces `run_as_non_root`."""
 
 EXTENDED_PROBES: Final = "extended-probes"
 """The agent runs HTTPS and gRPC probes, and sends headers with probes."""
@@ -49,28 +41,25 @@ TASK_NAMES: Final = "task-names"
 ROUTES: Final = "routes"
 """The agent isolates tasks on the proxy's network, and adds and removes files in an in-place directory."""
 
-TASK_FEATURES: Final = (
-    COMPANIONS,
-    CONTAINER_VARIABLES,
+WINDOWS_PATHS: Final = "windows-paths"
+"""Mounts, configs and the working directory may have drive letters, and named pipes may be mounted."""
+
+WINDOWS_FEATURES: Final = frozenset({"credential-spec", "isolation", WINDOWS_PATHS})
+
+_FEATURE_OF: Final = {name: field.agent for name, field in spec_fields().items() if field.agent}
+_fields_with_features: Final = name_finder(TaskSpec, frozenset(_FEATURE_OF))
+_OF_VALUES: Final = (
     EXTENDED_PROBES,
     FREE_HOST_PORTS,
     ROUTES,
-    RUN_AS_NON_ROOT,
     SPEC_TEMPLATES,
     TASK_NAMES,
     TASK_PLACEHOLDERS,
     TASK_VOLUMES,
 )
+
+TASK_FEATURES: Final = tuple(sorted({*_FEATURE_OF.values(), *_OF_VALUES} - WINDOWS_FEATURES))
 """What `required_features` may return, except WINDOWS_FEATURES and CLUSTER_VOLUMES. Native agents announce these."""
-
-ISOLATION: Final = "isolation"
-CREDENTIAL_SPEC: Final = "credential-spec"
-"""The node passes these options of Windows containers to its Engine."""
-
-WINDOWS_PATHS: Final = "windows-paths"
-"""Mounts, configs and the working directory may have drive letters, and named pipes may be mounted."""
-
-WINDOWS_FEATURES: Final = frozenset({CREDENTIAL_SPEC, ISOLATION, WINDOWS_PATHS})
 
 ROOT_ROTATION: Final = "root-rotation"
 """The agent follows a rotation of the root CA. No task needs this; a rotation needs it of every node."""
@@ -92,7 +81,6 @@ CLUSTER_VOLUMES: Final = "cluster-volumes"
 
 _KERNEL_DOMAIN_LENGTH_MAX: Final = 64
 _NEW_PROBES: Final = frozenset({"HTTPS", "GRPC"})
-_TASK_VOLUME: Final = MountType.TASK
 
 
 def older_agents(nodes: Sequence[Node]) -> tuple[str, ...]:
@@ -117,18 +105,13 @@ def required_features(revision: Revision) -> tuple[str, ...]:
 
 def template_features(task: TaskSpec) -> tuple[str, ...]:
     """Return the features that a task template needs. The scheduler calls this for each task, hence the plain loops."""
-    features: list[str] = []
+    used = _fields_with_features(task)
+    features = [_FEATURE_OF[name] for name in used] if used else []
     for container in containers_of(task):
         _add_container_features(container, features)
-    if task.companions or task.main_container:
-        features.append(COMPANIONS)
-    if task.fs_group:
-        features.append(TASK_VOLUMES)
     if len(task.container_spec.domainname) > _KERNEL_DOMAIN_LENGTH_MAX:
         features.append(TASK_NAMES)
     for network in task.networks:
-        if network.ready_aliases or network.task_aliases or network.port_map:
-            features.append(TASK_NAMES)
         if network.network_id == PROXY_NETWORK_ID:
             features.append(ROUTES)
     return tuple(sorted(set(features))) if features else ()
@@ -140,27 +123,17 @@ def _add_container_features(spec: ContainerSpec, features: list[str]) -> None:
             features += [SPEC_TEMPLATES] * any(map(is_template, texts))
             features += [TASK_PLACEHOLDERS] * any(map(_has_ordinal_or_address, texts))
         for mount in spec.mounts:
-            if mount.type is _TASK_VOLUME or mount.create_subpath:
-                features.append(TASK_VOLUMES)
             features += [CLUSTER_VOLUMES] * is_cluster_mount(mount)
             if mount.subpath and has_placeholder(mount.subpath):
                 features.append(TASK_PLACEHOLDERS)
-    if spec.expand_variables or (spec.secrets and any(secret.variable for secret in spec.secrets)):
-        features.append(CONTAINER_VARIABLES)
     if (spec.secrets or spec.configs) and has_mounts_in_place(spec):
         features.append(TASK_VOLUMES)
     if spec.labels and dynamic_directory(spec):
         features.append(ROUTES)
-    if spec.run_as_non_root:
-        features.append(RUN_AS_NON_ROOT)
     if _is_extended(spec.healthcheck) or _is_extended(spec.readiness):
         features.append(EXTENDED_PROBES)
     if (spec.dir or spec.mounts or spec.configs) and has_windows_paths(spec):
         features.append(WINDOWS_PATHS)
-    if spec.isolation:
-        features.append(ISOLATION)
-    if spec.credential_spec:
-        features.append(CREDENTIAL_SPEC)
 
 
 def _has_ordinal_or_address(text: str) -> bool:
@@ -171,4 +144,4 @@ def _has_ordinal_or_address(text: str) -> bool:
 
 
 def _is_extended(probe: HealthConfig) -> bool:
-    return bool(probe.headers or (probe.test and probe.test[0] in _NEW_PROBES))
+    return bool(probe.test and probe.test[0] in _NEW_PROBES)

@@ -8,29 +8,16 @@ from collections.abc import Sequence
 from typing import Final
 
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.spec import spec_fields
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-RUNTIME_FEATURES: Final = (
-    "secret_variables",
-    "expand_variables",
-    "run_as_non_root",
-    "fs_group",
-    "task_directory",
-    "create_subpath",
-)
+RUNTIME_FEATURES: Final = tuple(field.runtime for field in spec_fields().values() if field.runtime)
 """What this version's runtime can do, each named after the field that asks for it."""
 
 
 def required_runtime_features(config: pb.ContainerConfig) -> list[str]:
-    uses = (
-        config.secret_variables,
-        config.expand_variables,
-        config.run_as_non_root,
-        config.fs_group,
-        config.task_directory,
-        any(mount.create_subpath for mount in config.mounts),
-    )
-    return [feature for feature, is_used in zip(RUNTIME_FEATURES, uses, strict=True) if is_used]
+    messages = (config, *config.mounts)
+    return [feature for feature in RUNTIME_FEATURES if any(getattr(each, feature, None) for each in messages)]
 
 
 def check_runtime_features(required: Sequence[str], runtime: pb.RuntimeVersion) -> None:

@@ -5,9 +5,20 @@ drops unknown fields on the way: the service would lose its sidecars, and a secr
 Such an update has none of these fields left. A client that means to remove the last of them says so in the request.
 """
 
+from typing import Final
+
+from msgspec.structs import replace
+
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.model.states import FailureAction, MountType
+from pyswarm.proto.model.fields import names_used
+from pyswarm.proto.model.spec import Companion, ServiceSpec, spec_fields
+from pyswarm.proto.model.states import MountType
+
+_LABELS: Final = {
+    name: field.label or name.partition(".")[2]
+    for name, field in spec_fields().items()
+    if field.since >= 3 and field.guarded
+}
 
 
 def removes_newer_fields(stored: ServiceSpec, written: ServiceSpec) -> bool:
@@ -30,26 +41,7 @@ def has_stripped_task_volume(written: ServiceSpec) -> bool:
 
 
 def _newer_fields(spec: ServiceSpec) -> list[str]:
-    """The main container is enough: a task with other containers has `companions`."""
-    template, container = spec.task_template, spec.task_template.container_spec
-    failure_actions = (spec.update_config.failure_action, spec.rollback_config.failure_action)
-    fields = {
-        "sidecars or init containers": template.companions,
-        "main_container": template.main_container,
-        "fs_group": template.fs_group,
-        "routes": spec.endpoint_spec.routes,
-        "stable_slots": spec.stable_slots,
-        "failure action retry": FailureAction.RETRY in failure_actions,
-        "task volumes": any(mount.type is MountType.TASK for mount in container.mounts),
-        "create_subpath": any(mount.create_subpath for mount in container.mounts),
-        "secrets in variables": any(secret.variable for secret in container.secrets),
-        "expand_variables": container.expand_variables,
-        "run_as_non_root": container.run_as_non_root,
-        "isolation": container.isolation,
-        "credential_spec": container.credential_spec,
-        "probe headers": container.healthcheck.headers or container.readiness.headers,
-        "ready_aliases": any(network.ready_aliases for network in template.networks),
-        "task_aliases": any(network.task_aliases for network in template.networks),
-        "port_map": any(network.port_map for network in template.networks),
-    }
-    return [name for name, value in fields.items() if value]
+    """The settings of companions are not listed: the field `companions` stands for all of them."""
+    template = replace(spec.task_template, companions=(Companion(),) if spec.task_template.companions else ())
+    used = names_used(replace(spec, task_template=template), frozenset(_LABELS))
+    return [label for name, label in _LABELS.items() if name in used]

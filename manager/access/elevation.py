@@ -1,8 +1,9 @@
 """Which settings of a service give access to the node, and so need an admin (pure).
 
-`FIELDS` classifies every field of every record in a `ServiceSpec`: it is either ordinary with any value, or has a rule
-that finds its elevated values. A field that is not listed is elevated unless it has its default, and fails the build
-(tests/manager/access/test_elevation.py). Node policies (common/specs/privileges.py) apply in addition, to everybody.
+Every field of every record in a `ServiceSpec` declares who may set it (proto/model/fields.py). This module has the
+rules of the fields where that depends on the value. A field without a declaration is elevated unless it has its
+default, and fails tests/manager/access/test_elevation.py. Node policies (common/specs/privileges.py) apply in addition,
+to everybody.
 """
 
 import re
@@ -17,9 +18,9 @@ from pyswarm.common.specs.refusals import Refusal
 from pyswarm.common.specs.volume_options import CLUSTER, LOCAL
 from pyswarm.common.validation.host_settings import is_namespaced_sysctl
 from pyswarm.common.values.capability_names import DEFAULT_CAPABILITIES
-from pyswarm.proto.model import confinement, resources, spec
-from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT, HOST, NetworkReference, PortMapping
-from pyswarm.proto.model.routes import Route
+from pyswarm.proto.model import confinement, spec
+from pyswarm.proto.model.fields import OPERATOR, AdminOnly, SpecField, declarations, nested_types
+from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT, HOST
 from pyswarm.proto.model.states import MountType
 
 NODE_PORTS: Final = frozenset(
@@ -92,10 +93,6 @@ def _findings(record: Struct, path: str) -> Iterator[tuple[str, str, str]]:
             # One finding for each item is enough: a bind mount's options add nothing to its being one.
             firsts = (next(_findings(item, ""), None) for item in value)
             yield from ((path + name, first[1], first[2]) for first in firsts if first is not None)
-
-
-def _if_set(clause: str, remedy: str = REMOVE_REMEDY) -> Rule:
-    return Rule(lambda _, value: [clause] if value else [], remedy)
 
 
 def _mount_type(mount: spec.Mount, kind: MountType) -> Iterator[str]:
@@ -185,131 +182,51 @@ def _published_port(port: spec.PortConfig, number: int) -> Iterator[str]:
         yield node_port_clause(port)
 
 
-def _fields(ordinary: str = "", **rules: Rule) -> Mapping[str, Rule | None]:
-    return {**dict.fromkeys(ordinary.split()), **rules}
-
-
 _LABELS: Final = Rule(_labels, f"Use a label that does not start with `{_RESERVED_LABEL_PREFIX}`.")
-_BIND_OPTION: Final = _if_set("an option of bind mounts gives access to the node")
-_SYSTEM_PATHS: Final = _if_set("changing the masked and read-only paths gives access to the node")
-_REALTIME: Final = _if_set("real-time scheduling can starve the node's daemons")
 _NETWORK: Final = Rule(_network, "Publish ports instead of using the network host.")
 
-FIELDS: Final[Mapping[type, Mapping[str, Rule | None]]] = {
-    spec.ServiceSpec: _fields(
-        "name task_template mode update_config rollback_config endpoint_spec move_config schedule volume_policy "
-        "depends_on autoscale stable_slots",
-        labels=_LABELS,
+VALUE_RULES: Final[Mapping[str, Rule]] = {
+    "Confinement.cgroup_namespace": _namespace("cgroup"),
+    "Confinement.ipc_namespace": _namespace("IPC"),
+    "Confinement.pid_namespace": _namespace("PID"),
+    "Confinement.uts_namespace": _namespace("UTS"),
+    "ContainerSpec.capability_add": Rule(_capabilities),
+    "ContainerSpec.labels": _LABELS,
+    "ContainerSpec.oom_score_adj": Rule(_oom_score),
+    "ContainerSpec.sysctls": Rule(_sysctls),
+    "Device.source": Rule(_device),
+    "DeviceRequest.ids": Rule(_device_ids),
+    "LogDriver.name": Rule(_log_driver),
+    "LogDriver.options": Rule(
+        _log_options, "Remove the log option: an admin can set it for all tasks in the nodes' config.toml."
     ),
-    spec.TaskSpec: _fields(
-        "container_spec resources restart_policy placement force_update log_driver networks companions main_container "
-        "fs_group"
-    ),
-    spec.Companion: _fields("name kind container_spec resources blocks_start"),
-    spec.ContainerSpec: _fields(
-        # `new_privileges` leads at most to root in the container, which `user` gives anyway.
-        "image command args env dir user hostname mounts stop_signal stop_grace_period_seconds capability_drop "
-        "read_only init tty secrets configs healthcheck readiness pre_stop drain_delay_seconds dns_servers dns_search "
-        "dns_options extra_hosts ulimits open_stdin groups new_privileges domainname confinement tuning "
-        "expand_variables run_as_non_root isolation",
-        credential_spec=_if_set("a credential spec gives access to a domain account that the node may use"),
-        labels=_LABELS,
-        capability_add=Rule(_capabilities),
-        sysctls=Rule(_sysctls),
-        oom_score_adj=Rule(_oom_score),
-    ),
-    spec.Mount: _fields(
-        # The runtime validates `source` and `target` again after templates, and resolves `subpath` inside the volume.
-        "source target read_only tmpfs_size_bytes no_copy volume subpath exclusive create_subpath in_memory",
-        type=Rule(_mount_type, "Use a named volume, or a config for a single file."),
-        rslave=_BIND_OPTION,
-        propagation=_BIND_OPTION,
-        non_recursive=_BIND_OPTION,
-        read_only_non_recursive=_BIND_OPTION,
-        create_source=_BIND_OPTION,
-        tmpfs_options=Rule(_tmpfs_options),
-    ),
-    spec.VolumeSpec: _fields(
-        driver=Rule(_volume_driver, _VOLUME_REMEDY),
-        options=Rule(_volume_options, "Remove the option; an admin can create or update the volume with it."),
-        labels=_LABELS,
-    ),
-    spec.Ulimit: _fields("soft hard", name=Rule(_ulimit)),
-    confinement.Confinement: _fields(
-        "devices device_requests shm_size_bytes",
-        privileged=_if_set("a privileged container gives access to the node"),
-        device_rules=_if_set("a device rule gives access to the node"),
-        pid_namespace=_namespace("PID"),
-        ipc_namespace=_namespace("IPC"),
-        uts_namespace=_namespace("UTS"),
-        cgroup_namespace=_namespace("cgroup"),
-        seccomp=_if_set("another seccomp profile weakens the container's isolation"),
-        apparmor=_if_set("another AppArmor profile weakens the container's isolation"),
-        own_paths=_SYSTEM_PATHS,
-        masked_paths=_SYSTEM_PATHS,
-        read_only_paths=_SYSTEM_PATHS,
-    ),
-    confinement.Device: _fields("target permissions", source=Rule(_device)),
-    confinement.DeviceRequest: _fields(
-        "driver count capabilities",
-        ids=Rule(_device_ids),
-        options=_if_set("a device option is passed to a driver on the node"),
-    ),
-    confinement.Tuning: _fields(
-        "cpu_shares cpu_quota_us cpu_period_us cpuset_cpus cpuset_mems memory_reservation_bytes swappiness "
-        "blkio_weight device_limits",
-        cpu_realtime_runtime_us=_REALTIME,
-        cpu_realtime_period_us=_REALTIME,
-        oom_kill_disable=_if_set("disabling the OOM killer can hang the node"),
-        cgroup_parent=_if_set("another parent cgroup escapes the node's limits"),
-    ),
-    confinement.DeviceLimits: _fields("path weight read_bytes written_bytes reads writes"),
-    spec.LogDriver: _fields(
-        name=Rule(_log_driver),
-        options=Rule(
-            _log_options, "Remove the log option: an admin can set it for all tasks in the nodes' config.toml."
-        ),
-    ),
-    # Nodes ignore the options of a service's network reference.
-    NetworkReference: _fields(
-        "aliases options ready_aliases task_aliases port_map", network_id=_NETWORK, network_name=_NETWORK
-    ),
-    PortMapping: _fields("port target_port protocol"),
-    spec.PortConfig: _fields(
-        "name protocol target_port publish_mode", published_port=Rule(_published_port, "Publish another port.")
-    ),
-    spec.EndpointSpec: _fields("mode ports routes"),
-    Route: _fields("host path target_port protocol certificate is_exact_path"),
-    spec.SecretReference: _fields("secret_id secret_name file variable"),
-    spec.ConfigReference: _fields("config_id config_name file"),
-    # The files are on a tmpfs with nosuid and nodev, whatever their mode.
-    spec.FileTarget: _fields("name uid gid mode in_place signal"),
-    spec.HealthConfig: _fields(
-        "test interval_seconds timeout_seconds retries start_period_seconds start_interval_seconds headers"
-    ),
-    resources.ResourceRequirements: _fields("limits reservations"),
-    resources.Resources: _fields("nano_cpus memory_bytes pids generic swap_bytes"),
-    resources.GenericResource: _fields("kind count name"),
-    resources.Platform: _fields("architecture os"),
-    spec.RestartPolicy: _fields("condition delay_seconds max_attempts window_seconds max_delay_seconds"),
-    spec.Placement: _fields("constraints preferences max_replicas platforms affinities strategy priority"),
-    spec.ServiceMode: _fields("replicated global_mode replicated_job global_job"),
-    spec.ReplicatedMode: _fields("replicas"),
-    spec.Autoscale: _fields(
-        "min_replicas max_replicas nano_cpus cpu_percent memory_bytes memory_percent cpu_pressure_percent "
-        "scale_down_after_seconds"
-    ),
-    spec.GlobalMode: _fields(),
-    spec.ReplicatedJob: _fields("max_concurrent total_completions"),
-    spec.GlobalJob: _fields(),
-    spec.UpdateConfig: _fields(
-        "parallelism delay_seconds failure_action monitor_seconds max_failure_ratio order progress_deadline_seconds "
-        "canary"
-    ),
-    spec.MoveConfig: _fields("parallelism order rebalances"),
-    spec.CronSchedule: _fields(
-        "expression time_zone concurrency missed_run_window_seconds keep_completed keep_failed suspended"
-    ),
-    spec.Dependency: _fields("service condition is_optional"),
+    "Mount.tmpfs_options": Rule(_tmpfs_options),
+    "Mount.type": Rule(_mount_type, "Use a named volume, or a config for a single file."),
+    "NetworkReference.network_id": _NETWORK,
+    "NetworkReference.network_name": _NETWORK,
+    "PortConfig.published_port": Rule(_published_port, "Publish another port."),
+    "ServiceSpec.labels": _LABELS,
+    "Ulimit.name": Rule(_ulimit),
+    "VolumeSpec.driver": Rule(_volume_driver, _VOLUME_REMEDY),
+    "VolumeSpec.labels": _LABELS,
+    "VolumeSpec.options": Rule(_volume_options, "Remove the option; an admin can create or update the volume with it."),
 }
-"""By record and field: a rule, or None for an ordinary field. The records in an ordinary field are examined in turn."""
+"""The rule of each field that is declared BY_VALUE."""
+
+
+def rules_of(record: type[Struct]) -> Mapping[str, Rule | None]:
+    """Return the rule of each declared field, or None for an ordinary one. Raises KeyError if a rule is missing."""
+    return {name: _rule(f"{record.__name__}.{name}", field) for name, field in declarations(record).items()}
+
+
+def _rule(name: str, field: SpecField) -> Rule | None:
+    if isinstance(field.access, AdminOnly):
+        reason = field.access.reason
+        return Rule(lambda _, value: [reason] if value else [])
+    return VALUE_RULES.get(name) if field.access == OPERATOR else VALUE_RULES[name]
+
+
+FIELDS: Final[Mapping[type, Mapping[str, Rule | None]]] = {
+    record: rules_of(record) for record in nested_types(spec.ServiceSpec) if issubclass(record, Struct)
+}
+"""The records in an ordinary field are examined in turn."""

@@ -20,13 +20,13 @@ from operator import attrgetter
 from types import NoneType, UnionType
 from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin
 
-import msgspec
 from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo
 
 from pyswarm.proto.errors import InvalidArgument, Reason
+from pyswarm.proto.model.fields import plain_fields
 from pyswarm.proto.model.objects import Cluster, ExternalCA, Node, NodeStatus, RootCA, RootRotation, Service, Task
 from pyswarm.proto.model.spec import Mount, SecretSpec, UpdateConfig
 from pyswarm.proto.model.states import FailureAction, MountType
@@ -148,7 +148,7 @@ def sent_values(enum: type[IntEnum]) -> list[IntEnum]:
 @cache
 def _sent_fields(record_class: type[Struct]) -> tuple[FieldInfo, ...]:
     hidden = NOT_SENT.get(record_class, frozenset())
-    return tuple(f for f in msgspec.structs.fields(record_class) if f.name not in hidden)
+    return tuple(f for f in plain_fields(record_class) if f.name not in hidden)
 
 
 # --- checking a pair

@@ -4,8 +4,9 @@ Tasks and standalone containers use the same records. Each field's default gives
 """
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Annotated, Final
 
+from pyswarm.proto.model.fields import AdminOnly, ByValue, Ordinary, SpecField
 from pyswarm.proto.model.strict import Struct
 
 OF_THE_NODE: Final = "host"
@@ -30,23 +31,28 @@ MASKED_PATHS: Final = (
 READONLY_PATHS: Final = ("/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger")
 """Docker's default masked and read-only paths, which apply unless a container sets `own_paths`."""
 
+_SYSTEM_PATHS: Final = AdminOnly("changing the masked and read-only paths gives access to the node")
+_REALTIME: Final = AdminOnly("real-time scheduling can starve the node's daemons")
+
 
 class Device(Struct, frozen=True, omit_defaults=True, gc=False):
     """A host device, or a directory of devices. `target` defaults to `source`, and `permissions` to "rwm"."""
 
-    source: str = ""
-    target: str = ""
-    permissions: str = ""
+    source: ByValue[str] = ""
+    target: Ordinary[str] = ""
+    permissions: Ordinary[str] = ""
 
 
 class DeviceRequest(Struct, frozen=True, omit_defaults=True, gc=False):
     """Devices that the node picks, as for `--gpus`: `count` of them (-1: all), or those with these `ids`."""
 
-    driver: str = ""
-    count: int = 0
-    ids: tuple[str, ...] = ()
-    capabilities: tuple[str, ...] = ()
-    options: Mapping[str, str] = {}
+    driver: Ordinary[str] = ""
+    count: Ordinary[int] = 0
+    ids: ByValue[tuple[str, ...]] = ()
+    capabilities: Ordinary[tuple[str, ...]] = ()
+    options: Annotated[
+        Mapping[str, str], SpecField(AdminOnly("a device option is passed to a driver on the node"))
+    ] = {}
 
 
 class Confinement(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -57,49 +63,49 @@ class Confinement(Struct, frozen=True, omit_defaults=True, gc=False):
     are empty.
     """
 
-    privileged: bool = False
-    devices: tuple[Device, ...] = ()
-    device_rules: tuple[str, ...] = ()
-    device_requests: tuple[DeviceRequest, ...] = ()
-    shm_size_bytes: int = 0
-    pid_namespace: str = ""
-    ipc_namespace: str = ""
-    uts_namespace: str = ""
-    cgroup_namespace: str = ""
-    seccomp: str = ""
-    apparmor: str = ""
-    own_paths: bool = False
-    masked_paths: tuple[str, ...] = ()
-    read_only_paths: tuple[str, ...] = ()
+    privileged: Annotated[bool, SpecField(AdminOnly("a privileged container gives access to the node"))] = False
+    devices: Ordinary[tuple[Device, ...]] = ()
+    device_rules: Annotated[tuple[str, ...], SpecField(AdminOnly("a device rule gives access to the node"))] = ()
+    device_requests: Ordinary[tuple[DeviceRequest, ...]] = ()
+    shm_size_bytes: Ordinary[int] = 0
+    pid_namespace: ByValue[str] = ""
+    ipc_namespace: ByValue[str] = ""
+    uts_namespace: ByValue[str] = ""
+    cgroup_namespace: ByValue[str] = ""
+    seccomp: Annotated[str, SpecField(AdminOnly("another seccomp profile weakens the container's isolation"))] = ""
+    apparmor: Annotated[str, SpecField(AdminOnly("another AppArmor profile weakens the container's isolation"))] = ""
+    own_paths: Annotated[bool, SpecField(_SYSTEM_PATHS)] = False
+    masked_paths: Annotated[tuple[str, ...], SpecField(_SYSTEM_PATHS)] = ()
+    read_only_paths: Annotated[tuple[str, ...], SpecField(_SYSTEM_PATHS)] = ()
 
 
 class DeviceLimits(Struct, frozen=True, omit_defaults=True, gc=False):
     """A container's limits on one block device. Rates are per second."""
 
-    path: str = ""
-    weight: int = 0
-    read_bytes: int = 0
-    written_bytes: int = 0
-    reads: int = 0
-    writes: int = 0
+    path: Ordinary[str] = ""
+    weight: Ordinary[int] = 0
+    read_bytes: Ordinary[int] = 0
+    written_bytes: Ordinary[int] = 0
+    reads: Ordinary[int] = 0
+    writes: Ordinary[int] = 0
 
 
 class Tuning(Struct, frozen=True, omit_defaults=True, gc=False):
     """Settings of a container's cgroup besides `Resources`. `swappiness` is text, since 0 is a value."""
 
-    cpu_shares: int = 0
-    cpu_quota_us: int = 0
-    cpu_period_us: int = 0
-    cpu_realtime_runtime_us: int = 0
-    cpu_realtime_period_us: int = 0
-    cpuset_cpus: str = ""
-    cpuset_mems: str = ""
-    memory_reservation_bytes: int = 0
-    swappiness: str = ""
-    oom_kill_disable: bool = False
-    blkio_weight: int = 0
-    device_limits: tuple[DeviceLimits, ...] = ()
-    cgroup_parent: str = ""
+    cpu_shares: Ordinary[int] = 0
+    cpu_quota_us: Ordinary[int] = 0
+    cpu_period_us: Ordinary[int] = 0
+    cpu_realtime_runtime_us: Annotated[int, SpecField(_REALTIME)] = 0
+    cpu_realtime_period_us: Annotated[int, SpecField(_REALTIME)] = 0
+    cpuset_cpus: Ordinary[str] = ""
+    cpuset_mems: Ordinary[str] = ""
+    memory_reservation_bytes: Ordinary[int] = 0
+    swappiness: Ordinary[str] = ""
+    oom_kill_disable: Annotated[bool, SpecField(AdminOnly("disabling the OOM killer can hang the node"))] = False
+    blkio_weight: Ordinary[int] = 0
+    device_limits: Ordinary[tuple[DeviceLimits, ...]] = ()
+    cgroup_parent: Annotated[str, SpecField(AdminOnly("another parent cgroup escapes the node's limits"))] = ""
 
 
 class Allowance(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -4,9 +4,12 @@ The stored `Network` is in objects.py, and the updates that nodes receive are in
 are text in their standard short form ("10.0.16.5", "10.0.16.0/20", "fd3a:1::/64").
 """
 
-from collections.abc import Mapping
-from typing import Final
+# ruff: noqa: RUF012 (msgspec gives each record its own copy of an empty default)
 
+from collections.abc import Mapping
+from typing import Annotated, Final
+
+from pyswarm.proto.model.fields import OPERATOR, ByValue, Ordinary, SpecField
 from pyswarm.proto.model.strict import Struct
 
 OVERLAY: Final = "overlay"
@@ -69,9 +72,9 @@ class NetworkSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 class PortMapping(Struct, frozen=True, omit_defaults=True, gc=False):
     """Traffic to `port` of a task on one network reaches its `target_port`. An empty protocol is TCP and UDP."""
 
-    port: int = 0
-    target_port: int = 0
-    protocol: str = ""
+    port: Ordinary[int] = 0
+    target_port: Ordinary[int] = 0
+    protocol: Ordinary[str] = ""
 
     def __str__(self) -> str:
         return f"{self.port}->{self.target_port}" + (f"/{self.protocol}" if self.protocol else "")
@@ -80,15 +83,16 @@ class PortMapping(Struct, frozen=True, omit_defaults=True, gc=False):
 class NetworkReference(Struct, frozen=True, omit_defaults=True, gc=False):
     """A network that tasks are on. `network_id` is filled in from the name when the service is written."""
 
-    network_id: str = ""
-    network_name: str = ""
-    aliases: tuple[str, ...] = ()
-    options: Mapping[str, str] = {}
-    ready_aliases: tuple[str, ...] = ()
+    network_id: ByValue[str] = ""
+    network_name: ByValue[str] = ""
+    aliases: Ordinary[tuple[str, ...]] = ()
+    options: Ordinary[Mapping[str, str]] = {}
+    """Nodes ignore them, so an operator may set any."""
+    ready_aliases: Annotated[tuple[str, ...], SpecField(OPERATOR, since=3, agent="task-names")] = ()
     """Names that resolve to the ready tasks, also if the service has a virtual IP."""
-    task_aliases: tuple[str, ...] = ()
+    task_aliases: Annotated[tuple[str, ...], SpecField(OPERATOR, since=3, agent="task-names")] = ()
     """Names of each placed task, ready or not, with their placeholders filled in."""
-    port_map: tuple[PortMapping, ...] = ()
+    port_map: Annotated[tuple[PortMapping, ...], SpecField(OPERATOR, since=3, agent="task-names")] = ()
 
 
 class VirtualAddress(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
+from pyswarm.proto.model.fields import Ordinary
 from pyswarm.proto.model.strict import Struct
 
 PIDS_MAX: Final = 4_194_304
@@ -25,8 +26,8 @@ _ARCHITECTURES: Final = {
 
 
 class Platform(Struct, frozen=True, omit_defaults=True, gc=False):
-    architecture: str = ""
-    os: str = ""
+    architecture: Ordinary[str] = ""
+    os: Ordinary[str] = ""
 
 
 def oci_architecture(name: str) -> str:
@@ -41,19 +42,19 @@ def platform_text(platform: Platform) -> str:
 class GenericResource(Struct, frozen=True, omit_defaults=True, gc=False):
     """`count` units of a kind, or with a `name` one specific unit. A reservation only has a count."""
 
-    kind: str
-    count: int = 0
-    name: str = ""
+    kind: Ordinary[str]
+    count: Ordinary[int] = 0
+    name: Ordinary[str] = ""
 
 
 class Resources(Struct, frozen=True, omit_defaults=True, gc=False):
-    nano_cpus: int = 0
-    memory_bytes: int = 0
-    pids: int = 0
+    nano_cpus: Ordinary[int] = 0
+    memory_bytes: Ordinary[int] = 0
+    pids: Ordinary[int] = 0
     """A container with a limit of 0 has the runtime's own; see PIDS_MAX."""
-    generic: tuple[GenericResource, ...] = ()
+    generic: Ordinary[tuple[GenericResource, ...]] = ()
     """Left out of the arithmetic: assigned units are tracked per task (scheduler/generic_resources.py)."""
-    swap_bytes: int = 0
+    swap_bytes: Ordinary[int] = 0
     """For limits only: swap in addition to memory; -1 for unlimited."""
 
     def __add__(self, other: "Resources") -> "Resources":
@@ -96,5 +97,5 @@ def combine(one: Resources, other: Resources, operation: Callable[[int, int], in
 
 
 class ResourceRequirements(Struct, frozen=True, omit_defaults=True, gc=False):
-    limits: Resources = Resources()
-    reservations: Resources = Resources()
+    limits: Ordinary[Resources] = Resources()
+    reservations: Ordinary[Resources] = Resources()

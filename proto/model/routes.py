@@ -6,6 +6,7 @@ Times are seconds since the epoch.
 import re
 from typing import Final
 
+from pyswarm.proto.model.fields import Ordinary
 from pyswarm.proto.model.strict import Struct
 
 PROXY_NAME: Final = "pyswarm-proxy"
@@ -55,12 +56,12 @@ class Route(Struct, frozen=True, omit_defaults=True, gc=False):
     chain in PEM; without one, the managers obtain a certificate.
     """
 
-    host: str = ""
-    path: str = ""
-    target_port: int = 0
-    protocol: str = "https"
-    certificate: str = ""
-    is_exact_path: bool = False
+    host: Ordinary[str] = ""
+    path: Ordinary[str] = ""
+    target_port: Ordinary[int] = 0
+    protocol: Ordinary[str] = "https"
+    certificate: Ordinary[str] = ""
+    is_exact_path: Ordinary[bool] = False
 
 
 class ProxySpec(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -2,15 +2,30 @@
 
 Defaults are Docker Swarm's (docker/cli cli/command/service/opts.go). A time is in seconds.
 Tuples, not lists, and frozen mappings by convention: a spec is shared by every snapshot that holds it.
+Every field of a service's spec has a declaration in its annotation; see fields.py.
 """
+
+# ruff: noqa: RUF012 (msgspec gives each record its own copy of an empty default)
 
 import posixpath
 from collections.abc import Callable, Mapping
+from functools import cache
 from operator import add
+from typing import Annotated, Any, Final
 
 from msgspec.structs import replace
 
 from pyswarm.proto.model.confinement import Confinement, Tuning
+from pyswarm.proto.model.fields import (
+    BY_VALUE,
+    OPERATOR,
+    AdminOnly,
+    ByValue,
+    Ordinary,
+    SpecField,
+    declarations,
+    nested_types,
+)
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.resources import NO_RESOURCES, Platform, ResourceRequirements, Resources, combine
 from pyswarm.proto.model.routes import Route
@@ -31,6 +46,8 @@ from pyswarm.proto.model.states import (
 )
 from pyswarm.proto.model.strict import Struct
 
+_BIND_OPTION: Final = AdminOnly("an option of bind mounts gives access to the node")
+
 
 class VolumeSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     """How to create a volume on a node that lacks it.
@@ -38,9 +55,9 @@ class VolumeSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     `options` select the file system, as in Docker (`specs/volume_options.py`); without any, it is a local directory.
     """
 
-    driver: str = ""
-    options: Mapping[str, str] = {}
-    labels: Mapping[str, str] = {}
+    driver: ByValue[str] = ""
+    options: ByValue[Mapping[str, str]] = {}
+    labels: ByValue[Mapping[str, str]] = {}
 
 
 class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -49,32 +66,37 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
 
     A new volume is populated with what the image has at `target`, unless `no_copy` is set. What the node mounts below a
     directory later is visible in the container if the mount is `rslave`.
+
+    An operator may set any `source`, `target` and `subpath`: the runtime validates the first two again after
+    templates, and resolves `subpath` inside the volume.
     """
 
-    type: MountType = MountType.BIND
-    source: str = ""
-    target: str = ""
-    read_only: bool = False
-    tmpfs_size_bytes: int = 0
-    no_copy: bool = False
-    rslave: bool = False
-    volume: VolumeSpec | None = None
-    propagation: str = ""
+    type: ByValue[MountType] = MountType.BIND
+    source: Ordinary[str] = ""
+    target: Ordinary[str] = ""
+    read_only: Ordinary[bool] = False
+    tmpfs_size_bytes: Ordinary[int] = 0
+    no_copy: Ordinary[bool] = False
+    rslave: Annotated[bool, SpecField(_BIND_OPTION)] = False
+    volume: Annotated[VolumeSpec | None, SpecField(OPERATOR, since=2)] = None
+    propagation: Annotated[str, SpecField(_BIND_OPTION, since=2)] = ""
     """For a bind mount, modes other than `rslave` and the default rprivate: private, slave, shared or rshared."""
-    non_recursive: bool = False
-    read_only_non_recursive: bool = False
+    non_recursive: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
+    read_only_non_recursive: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
     """What is mounted below the directory is left out; or it stays writable in a mount that is not."""
-    create_source: bool = False
+    create_source: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
     """The directory is made where the node lacks it, as `-v` does."""
-    subpath: str = ""
+    subpath: Annotated[str, SpecField(OPERATOR, since=2)] = ""
     """The directory in a volume that is mounted in the place of all of it."""
-    tmpfs_options: tuple[str, ...] = ()
+    tmpfs_options: Annotated[tuple[str, ...], SpecField(BY_VALUE, since=2)] = ()
     """As mount(8) has them: "mode=1777", "exec"."""
-    exclusive: bool = False
+    exclusive: Annotated[bool, SpecField(OPERATOR, since=3, guarded=False)] = False
     """At most one task at a time has the source mounted for writing, whatever the update order."""
-    create_subpath: bool = False
+    create_subpath: Annotated[bool, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="create_subpath")] = (
+        False
+    )
     """`subpath` is created if the volume lacks it."""
-    in_memory: bool = False
+    in_memory: Annotated[bool, SpecField(OPERATOR, since=3, guarded=False)] = False
     """A task volume is a tmpfs, of `tmpfs_size_bytes` if that is set."""
 
 
@@ -91,15 +113,15 @@ class FileTarget(Struct, frozen=True, omit_defaults=True, gc=False):
 
     A new version reaches tasks by a rolling update or, with `in_place`, by atomically replacing the file in running
     tasks, which are then sent `signal` if it is set. The directory of such a file holds only secrets and configs: the
-    image's content there is hidden.
+    image's content there is hidden. The files are on a tmpfs with nosuid and nodev, so any `mode` is safe.
     """
 
-    name: str = ""
-    uid: str = "0"
-    gid: str = "0"
-    mode: int = 0o444
-    in_place: bool = False
-    signal: str = ""
+    name: Ordinary[str] = ""
+    uid: Ordinary[str] = "0"
+    gid: Ordinary[str] = "0"
+    mode: Ordinary[int] = 0o444
+    in_place: Ordinary[bool] = False
+    signal: Ordinary[str] = ""
 
 
 class SecretReference(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -108,10 +130,15 @@ class SecretReference(Struct, frozen=True, omit_defaults=True, gc=False):
     With a `variable`, the container gets the secret as that environment variable, and no file.
     """
 
-    secret_id: str = ""
-    secret_name: str = ""
-    file: FileTarget = FileTarget()
-    variable: str = ""
+    secret_id: Ordinary[str] = ""
+    secret_name: Ordinary[str] = ""
+    file: Ordinary[FileTarget] = FileTarget()
+    variable: Annotated[
+        str,
+        SpecField(
+            OPERATOR, since=3, agent="container-variables", runtime="secret_variables", label="secrets in variables"
+        ),
+    ] = ""
 
     @property
     def path(self) -> str:
@@ -122,9 +149,9 @@ class SecretReference(Struct, frozen=True, omit_defaults=True, gc=False):
 class ConfigReference(Struct, frozen=True, omit_defaults=True, gc=False):
     """`config_id` is filled in from the name when the service is written."""
 
-    config_id: str = ""
-    config_name: str = ""
-    file: FileTarget = FileTarget()
+    config_id: Ordinary[str] = ""
+    config_name: Ordinary[str] = ""
+    file: Ordinary[FileTarget] = FileTarget()
 
     @property
     def path(self) -> str:
@@ -141,13 +168,15 @@ class HealthConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     `headers` are sent with HTTP and HTTPS requests, each as "Name: value".
     """
 
-    test: tuple[str, ...] = ()
-    interval_seconds: float = 0.0
-    timeout_seconds: float = 0.0
-    retries: int = 0
-    start_period_seconds: float = 0.0
-    start_interval_seconds: float = 0.0
-    headers: tuple[str, ...] = ()
+    test: Ordinary[tuple[str, ...]] = ()
+    interval_seconds: Ordinary[float] = 0.0
+    timeout_seconds: Ordinary[float] = 0.0
+    retries: Ordinary[int] = 0
+    start_period_seconds: Ordinary[float] = 0.0
+    start_interval_seconds: Ordinary[float] = 0.0
+    headers: Annotated[
+        tuple[str, ...], SpecField(OPERATOR, since=3, agent="extended-probes", label="probe headers")
+    ] = ()
 
 
 def without_unused_headers(probe: HealthConfig) -> HealthConfig:
@@ -158,9 +187,9 @@ def without_unused_headers(probe: HealthConfig) -> HealthConfig:
 class Ulimit(Struct, frozen=True, omit_defaults=True, gc=False):
     """A limit of each process, by its name without RLIMIT_, in small letters; -1 is no limit."""
 
-    name: str = ""
-    soft: int = 0
-    hard: int = 0
+    name: ByValue[str] = ""
+    soft: Ordinary[int] = 0
+    hard: Ordinary[int] = 0
 
 
 HOST_GATEWAY = "host-gateway"
@@ -170,51 +199,76 @@ ISOLATION_MODES = ("process", "hyperv")
 
 
 class ContainerSpec(Struct, frozen=True, omit_defaults=True, gc=False):
-    image: str = ""
-    command: tuple[str, ...] = ()
-    args: tuple[str, ...] = ()
-    env: tuple[str, ...] = ()
-    dir: str = ""
-    user: str = ""
-    hostname: str = ""
-    labels: Mapping[str, str] = {}
-    mounts: tuple[Mount, ...] = ()
-    stop_signal: str = ""
-    stop_grace_period_seconds: float = 10.0
-    capability_add: tuple[str, ...] = ()
-    capability_drop: tuple[str, ...] = ()
-    read_only: bool = False
-    init: bool = False
-    tty: bool = False
-    secrets: tuple[SecretReference, ...] = ()
-    configs: tuple[ConfigReference, ...] = ()
-    healthcheck: HealthConfig = HealthConfig()
-    readiness: HealthConfig = HealthConfig()
-    pre_stop: tuple[str, ...] = ()
-    drain_delay_seconds: float = 0.0
-    dns_servers: tuple[str, ...] = ()
-    dns_search: tuple[str, ...] = ()
-    dns_options: tuple[str, ...] = ()
-    extra_hosts: tuple[str, ...] = ()
-    sysctls: Mapping[str, str] = {}
-    ulimits: tuple[Ulimit, ...] = ()
-    open_stdin: bool = False
-    groups: tuple[str, ...] = ()
-    oom_score_adj: int = 0
-    new_privileges: bool = False
-    """Whether programs may gain rights that their user does not have, as sudo does."""
-    domainname: str = ""
-    confinement: Confinement | None = None
-    tuning: Tuning | None = None
+    image: Ordinary[str] = ""
+    command: Ordinary[tuple[str, ...]] = ()
+    args: Ordinary[tuple[str, ...]] = ()
+    env: Ordinary[tuple[str, ...]] = ()
+    dir: Ordinary[str] = ""
+    user: Ordinary[str] = ""
+    hostname: Ordinary[str] = ""
+    labels: ByValue[Mapping[str, str]] = {}
+    mounts: Ordinary[tuple[Mount, ...]] = ()
+    stop_signal: Ordinary[str] = ""
+    stop_grace_period_seconds: Ordinary[float] = 10.0
+    capability_add: ByValue[tuple[str, ...]] = ()
+    capability_drop: Ordinary[tuple[str, ...]] = ()
+    read_only: Ordinary[bool] = False
+    init: Ordinary[bool] = False
+    tty: Ordinary[bool] = False
+    secrets: Ordinary[tuple[SecretReference, ...]] = ()
+    configs: Ordinary[tuple[ConfigReference, ...]] = ()
+    healthcheck: Ordinary[HealthConfig] = HealthConfig()
+    readiness: Ordinary[HealthConfig] = HealthConfig()
+    pre_stop: Ordinary[tuple[str, ...]] = ()
+    drain_delay_seconds: Ordinary[float] = 0.0
+    dns_servers: Ordinary[tuple[str, ...]] = ()
+    dns_search: Ordinary[tuple[str, ...]] = ()
+    dns_options: Ordinary[tuple[str, ...]] = ()
+    extra_hosts: Ordinary[tuple[str, ...]] = ()
+    sysctls: ByValue[Mapping[str, str]] = {}
+    ulimits: Ordinary[tuple[Ulimit, ...]] = ()
+    open_stdin: Ordinary[bool] = False
+    groups: Ordinary[tuple[str, ...]] = ()
+    oom_score_adj: ByValue[int] = 0
+    new_privileges: Annotated[bool, SpecField(OPERATOR, since=2)] = False
+    """Whether programs may gain rights that their user does not have, as sudo does.
+
+    An operator may set it: it leads at most to root in the container, which `user` gives anyway.
+    """
+    domainname: Annotated[str, SpecField(OPERATOR, since=2)] = ""
+    confinement: Annotated[Confinement | None, SpecField(OPERATOR, since=2)] = None
+    tuning: Annotated[Tuning | None, SpecField(OPERATOR, since=2)] = None
     """Both are None, never empty, where nothing is asked: agents that do not know them would refuse the task."""
-    expand_variables: bool = False
+    expand_variables: Annotated[
+        bool,
+        SpecField(
+            OPERATOR, since=3, agent="container-variables", runtime="expand_variables", switch="Expand Variables"
+        ),
+    ] = False
     """`$(NAME)` in variables, command and arguments is replaced by that variable's value, as in Kubernetes."""
-    run_as_non_root: bool = False
+    run_as_non_root: Annotated[
+        bool, SpecField(OPERATOR, since=3, agent="run-as-non-root", runtime="run_as_non_root", switch="Run As Non-Root")
+    ] = False
     """The container does not start if its user, or else the image's, is root."""
-    isolation: str = ""
+    isolation: Annotated[str, SpecField(OPERATOR, since=3, agent="isolation")] = ""
     """For Windows containers: one of ISOLATION_MODES. Empty is the Engine's default."""
-    credential_spec: str = ""
+    credential_spec: Annotated[
+        str,
+        SpecField(
+            AdminOnly("a credential spec gives access to a domain account that the node may use"),
+            since=3,
+            agent="credential-spec",
+        ),
+    ] = ""
     """For Windows containers: where the node has the managed service account, "file:NAME" or "registry:NAME"."""
+
+
+SWITCHES: Final = {name: field.switch for name, field in declarations(ContainerSpec).items() if field.switch}
+"""The headings of a container's switches, by field name."""
+
+
+def switches_of(container: ContainerSpec) -> dict[str, Any]:
+    return {name: getattr(container, name) for name in SWITCHES}
 
 
 def payload_id(reference: SecretReference | ConfigReference) -> str:
@@ -238,11 +292,11 @@ class RestartPolicy(Struct, frozen=True, omit_defaults=True, gc=False):
     In a crash loop the delay doubles up to `max_delay_seconds`; 0 always waits the same.
     """
 
-    condition: RestartCondition = RestartCondition.ANY
-    delay_seconds: float = 5.0
-    max_attempts: int = 0
-    window_seconds: float = 0.0
-    max_delay_seconds: float = 60.0
+    condition: Ordinary[RestartCondition] = RestartCondition.ANY
+    delay_seconds: Ordinary[float] = 5.0
+    max_attempts: Ordinary[int] = 0
+    window_seconds: Ordinary[float] = 0.0
+    max_delay_seconds: Ordinary[float] = 60.0
 
 
 PRIORITY_MAX = 1000
@@ -256,20 +310,20 @@ class Placement(Struct, frozen=True, omit_defaults=True, gc=False):
     is preempted.
     """
 
-    constraints: tuple[str, ...] = ()
-    preferences: tuple[str, ...] = ()
-    max_replicas: int = 0
-    platforms: tuple[Platform, ...] = ()
-    affinities: tuple[str, ...] = ()
-    strategy: PlacementStrategy = PlacementStrategy.SPREAD
-    priority: int = 0
+    constraints: Ordinary[tuple[str, ...]] = ()
+    preferences: Ordinary[tuple[str, ...]] = ()
+    max_replicas: Ordinary[int] = 0
+    platforms: Ordinary[tuple[Platform, ...]] = ()
+    affinities: Ordinary[tuple[str, ...]] = ()
+    strategy: Ordinary[PlacementStrategy] = PlacementStrategy.SPREAD
+    priority: Ordinary[int] = 0
 
 
 class LogDriver(Struct, frozen=True, omit_defaults=True, gc=False):
     """Where the output of tasks goes (common/specs/log_settings.py); no name is json-file."""
 
-    name: str = ""
-    options: Mapping[str, str] = {}
+    name: ByValue[str] = ""
+    options: ByValue[Mapping[str, str]] = {}
 
 
 COMPANIONS_MAX = 16
@@ -281,28 +335,30 @@ MAIN_CONTAINER = "main"
 class Companion(Struct, frozen=True, omit_defaults=True, gc=False):
     """An init container or sidecar. It shares the main container's networks, host name, DNS settings and /dev/shm."""
 
-    name: str = ""
-    kind: CompanionKind = CompanionKind.UNSET
-    container_spec: ContainerSpec = ContainerSpec()
-    resources: ResourceRequirements = ResourceRequirements()
-    blocks_start: bool = False
+    name: Ordinary[str] = ""
+    kind: Ordinary[CompanionKind] = CompanionKind.UNSET
+    container_spec: Ordinary[ContainerSpec] = ContainerSpec()
+    resources: Ordinary[ResourceRequirements] = ResourceRequirements()
+    blocks_start: Ordinary[bool] = False
     """The next container waits for this sidecar's health check."""
 
 
 class TaskSpec(Struct, frozen=True, omit_defaults=True, gc=False):
-    container_spec: ContainerSpec = ContainerSpec()
-    resources: ResourceRequirements = ResourceRequirements()
-    restart_policy: RestartPolicy = RestartPolicy()
-    placement: Placement = Placement()
-    force_update: int = 0
-    log_driver: LogDriver = LogDriver()
-    networks: tuple[NetworkReference, ...] = ()
+    container_spec: Ordinary[ContainerSpec] = ContainerSpec()
+    resources: Ordinary[ResourceRequirements] = ResourceRequirements()
+    restart_policy: Ordinary[RestartPolicy] = RestartPolicy()
+    placement: Ordinary[Placement] = Placement()
+    force_update: Ordinary[int] = 0
+    log_driver: Ordinary[LogDriver] = LogDriver()
+    networks: Annotated[tuple[NetworkReference, ...], SpecField(OPERATOR, since=2)] = ()
     """Sorted by name: the first is the container's eth0."""
-    companions: tuple[Companion, ...] = ()
+    companions: Annotated[
+        tuple[Companion, ...], SpecField(OPERATOR, since=3, agent="companions", label="sidecars or init containers")
+    ] = ()
     """In the order in which they start, all before the main container. `resources` is the main container's alone."""
-    main_container: str = ""
+    main_container: Annotated[str, SpecField(OPERATOR, since=3, agent="companions")] = ""
     """A name for the main container among its companions."""
-    fs_group: str = ""
+    fs_group: Annotated[str, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="fs_group")] = ""
     """A numeric group that every container is in, and that may write to the volumes. It is text, since 0 is a value."""
 
 
@@ -383,7 +439,7 @@ def reservations_of(task: TaskSpec) -> Resources:
 
 
 class ReplicatedMode(Struct, frozen=True, omit_defaults=True, gc=False):
-    replicas: int = 1
+    replicas: Ordinary[int] = 1
 
 
 class Autoscale(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -393,14 +449,14 @@ class Autoscale(Struct, frozen=True, omit_defaults=True, gc=False):
     else of the limit. `cpu_pressure_percent` is the share of time that tasks wait for a CPU.
     """
 
-    min_replicas: int = 1
-    max_replicas: int = 0
-    nano_cpus: int = 0
-    cpu_percent: float = 0.0
-    memory_bytes: int = 0
-    memory_percent: float = 0.0
-    cpu_pressure_percent: float = 0.0
-    scale_down_after_seconds: float = 300.0
+    min_replicas: Ordinary[int] = 1
+    max_replicas: Ordinary[int] = 0
+    nano_cpus: Ordinary[int] = 0
+    cpu_percent: Ordinary[float] = 0.0
+    memory_bytes: Ordinary[int] = 0
+    memory_percent: Ordinary[float] = 0.0
+    cpu_pressure_percent: Ordinary[float] = 0.0
+    scale_down_after_seconds: Ordinary[float] = 300.0
 
     def clamp(self, replicas: int) -> int:
         return max(self.min_replicas, min(replicas, self.max_replicas))
@@ -413,8 +469,8 @@ class GlobalMode(Struct, frozen=True, omit_defaults=True, gc=False):
 class ReplicatedJob(Struct, frozen=True, omit_defaults=True, gc=False):
     """Tasks that run to completion: `total_completions` of them, at most `max_concurrent` (0: all) at once."""
 
-    max_concurrent: int = 1
-    total_completions: int = 1
+    max_concurrent: Ordinary[int] = 1
+    total_completions: Ordinary[int] = 1
 
 
 class GlobalJob(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -424,10 +480,10 @@ class GlobalJob(Struct, frozen=True, omit_defaults=True, gc=False):
 class ServiceMode(Struct, frozen=True, omit_defaults=True, gc=False):
     """Exactly one is set. (`global` is a keyword of Python, hence the suffix.)"""
 
-    replicated: ReplicatedMode | None = None
-    global_mode: GlobalMode | None = None
-    replicated_job: ReplicatedJob | None = None
-    global_job: GlobalJob | None = None
+    replicated: Ordinary[ReplicatedMode | None] = None
+    global_mode: Ordinary[GlobalMode | None] = None
+    replicated_job: Ordinary[ReplicatedJob | None] = None
+    global_job: Ordinary[GlobalJob | None] = None
 
     @property
     def name(self) -> str:
@@ -465,13 +521,13 @@ class CronSchedule(Struct, frozen=True, omit_defaults=True, gc=False):
     run: `keep_completed` and `keep_failed` of them.
     """
 
-    expression: str = ""
-    time_zone: str = "UTC"
-    concurrency: Concurrency = Concurrency.FORBID
-    missed_run_window_seconds: float = 300.0
-    keep_completed: int = 3
-    keep_failed: int = 1
-    suspended: bool = False
+    expression: Ordinary[str] = ""
+    time_zone: Ordinary[str] = "UTC"
+    concurrency: Ordinary[Concurrency] = Concurrency.FORBID
+    missed_run_window_seconds: Ordinary[float] = 300.0
+    keep_completed: Ordinary[int] = 3
+    keep_failed: Ordinary[int] = 1
+    suspended: Ordinary[bool] = False
 
 
 class UpdateConfig(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -481,14 +537,14 @@ class UpdateConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     many slots are updated before those are proven in their monitor time.
     """
 
-    parallelism: int = 1
-    delay_seconds: float = 0.0
-    failure_action: FailureAction = FailureAction.PAUSE
-    monitor_seconds: float = 5.0
-    max_failure_ratio: float = 0.0
-    order: UpdateOrder = UpdateOrder.STOP_FIRST
-    progress_deadline_seconds: float = 600.0
-    canary: tuple[str, ...] = ()
+    parallelism: Ordinary[int] = 1
+    delay_seconds: Ordinary[float] = 0.0
+    failure_action: Ordinary[FailureAction] = FailureAction.PAUSE
+    monitor_seconds: Ordinary[float] = 5.0
+    max_failure_ratio: Ordinary[float] = 0.0
+    order: Ordinary[UpdateOrder] = UpdateOrder.STOP_FIRST
+    progress_deadline_seconds: Ordinary[float] = 600.0
+    canary: Ordinary[tuple[str, ...]] = ()
 
 
 class MoveConfig(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -499,25 +555,25 @@ class MoveConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     `rebalances`: spread it again by itself when a node joins or comes back.
     """
 
-    parallelism: int = 0
-    order: UpdateOrder = UpdateOrder.UNSET
-    rebalances: bool = False
+    parallelism: Ordinary[int] = 0
+    order: Ordinary[UpdateOrder] = UpdateOrder.UNSET
+    rebalances: Ordinary[bool] = False
 
 
 class PortConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     """`published_port` 0 asks the allocator for one."""
 
-    name: str = ""
-    protocol: str = "tcp"
-    target_port: int = 0
-    published_port: int = 0
-    publish_mode: PublishMode = PublishMode.INGRESS
+    name: Ordinary[str] = ""
+    protocol: Ordinary[str] = "tcp"
+    target_port: Ordinary[int] = 0
+    published_port: ByValue[int] = 0
+    publish_mode: Ordinary[PublishMode] = PublishMode.INGRESS
 
 
 class EndpointSpec(Struct, frozen=True, omit_defaults=True, gc=False):
-    mode: str = "vip"
-    ports: tuple[PortConfig, ...] = ()
-    routes: tuple[Route, ...] = ()
+    mode: Ordinary[str] = "vip"
+    ports: Ordinary[tuple[PortConfig, ...]] = ()
+    routes: Annotated[tuple[Route, ...], SpecField(OPERATOR, since=3)] = ()
 
 
 class Dependency(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -526,26 +582,26 @@ class Dependency(Struct, frozen=True, omit_defaults=True, gc=False):
     An optional one is done without when it cannot come.
     """
 
-    service: str = ""
-    condition: StartCondition = StartCondition.UNSET
-    is_optional: bool = False
+    service: Ordinary[str] = ""
+    condition: Ordinary[StartCondition] = StartCondition.UNSET
+    is_optional: Ordinary[bool] = False
 
 
 class ServiceSpec(Struct, frozen=True, omit_defaults=True, gc=False):
-    name: str = ""
-    labels: Mapping[str, str] = {}
-    task_template: TaskSpec = TaskSpec()
-    mode: ServiceMode = ServiceMode()
-    update_config: UpdateConfig = UpdateConfig()
-    rollback_config: UpdateConfig = UpdateConfig()
-    endpoint_spec: EndpointSpec = EndpointSpec()
-    move_config: MoveConfig = MoveConfig()
-    schedule: CronSchedule | None = None
-    volume_policy: VolumePolicy = VolumePolicy.UNSET
-    depends_on: tuple[Dependency, ...] = ()
-    autoscale: Autoscale | None = None
+    name: Ordinary[str] = ""
+    labels: ByValue[Mapping[str, str]] = {}
+    task_template: Ordinary[TaskSpec] = TaskSpec()
+    mode: Ordinary[ServiceMode] = ServiceMode()
+    update_config: Ordinary[UpdateConfig] = UpdateConfig()
+    rollback_config: Ordinary[UpdateConfig] = UpdateConfig()
+    endpoint_spec: Ordinary[EndpointSpec] = EndpointSpec()
+    move_config: Ordinary[MoveConfig] = MoveConfig()
+    schedule: Ordinary[CronSchedule | None] = None
+    volume_policy: Annotated[VolumePolicy, SpecField(OPERATOR, since=2)] = VolumePolicy.UNSET
+    depends_on: Annotated[tuple[Dependency, ...], SpecField(OPERATOR, since=2)] = ()
+    autoscale: Annotated[Autoscale | None, SpecField(OPERATOR, since=3, guarded=False)] = None
     """With it, the mode's `replicas` is only the initial count."""
-    stable_slots: StableSlots = StableSlots.UNSET
+    stable_slots: Annotated[StableSlots, SpecField(OPERATOR, since=3)] = StableSlots.UNSET
 
     @property
     def replicas_max(self) -> int | None:
@@ -553,6 +609,23 @@ class ServiceSpec(Struct, frozen=True, omit_defaults=True, gc=False):
         if self.mode.replicated is None:
             return None
         return self.mode.replicated.replicas if self.autoscale is None else self.autoscale.max_replicas
+
+
+_NEWER_VALUES: Final = {
+    "FailureAction.RETRY": SpecField(OPERATOR, since=3, label="failure action retry"),
+    "MountType.TASK": SpecField(
+        OPERATOR, since=3, agent="task-volumes", runtime="task_directory", label="task volumes"
+    ),
+}
+"""Enum values that are newer than their field. The field's own declaration decides who may set them."""
+
+
+@cache
+def spec_fields() -> Mapping[str, SpecField]:
+    """Return all declarations in a service's spec by full name, such as "TaskSpec.fs_group"."""
+    records = (each for each in nested_types(ServiceSpec) if issubclass(each, Struct))
+    fields = {f"{each.__name__}.{name}": field for each in records for name, field in declarations(each).items()}
+    return fields | _NEWER_VALUES
 
 
 class SecretSpec(Struct, frozen=True, omit_defaults=True, gc=False):

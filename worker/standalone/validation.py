@@ -15,7 +15,7 @@ from pyswarm.common.validation.container import container_problems
 from pyswarm.common.validation.problems import Problem, raise_if_any
 from pyswarm.proto.model.confinement import Tuning
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, Resources
-from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, Mount
+from pyswarm.proto.model.spec import SWITCHES, ContainerSpec, HealthConfig, Mount
 from pyswarm.proto.model.standalone import RESTART_POLICIES, StandaloneSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.worker.standalone.lifecycle import has_policy
@@ -47,12 +47,13 @@ def _problems(spec: StandaloneSpec) -> Iterator[Problem]:
         ("generic resources", spec.limits.generic),
         ("task volumes", any(mount.type is MountType.TASK for mount in container.mounts)),
         ("subpaths that are created", any(mount.create_subpath for mount in container.mounts)),
-        ("expanded variables", container.expand_variables),
-        ("checks for a non-root user", container.run_as_non_root),
         ("Windows paths and options", has_windows_paths(container) or container.isolation or container.credential_spec),
     ):
         if is_requested:
             yield Problem(f"{what} are only supported for services", "Remove them, or create a service.")
+    for name in SWITCHES:
+        if getattr(container, name):
+            yield Problem(f"{name} is only supported for services", "Remove it, or create a service.")
     if len(container.domainname) > _DOMAIN_MAX:
         yield Problem(
             f"invalid domain name {container.domainname!r}", "Use at most 64 letters, digits, dashes and dots."

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from pyswarm.cli.compose.containers.health import check_of, pre_stop_of
 from pyswarm.cli.compose.containers.host_settings import ulimits_of
@@ -16,7 +17,7 @@ from pyswarm.cli.compose.networks import texts_by_name
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import DeclaredPayloads, configs_used, secrets_used
 from pyswarm.proto.model.objects import STACK_LABEL
-from pyswarm.proto.model.spec import ContainerSpec
+from pyswarm.proto.model.spec import SWITCHES, ContainerSpec
 
 
 class ContainerContext(Struct, frozen=True):
@@ -44,11 +45,9 @@ def container_of(section: Section, resources: Section, context: ContainerContext
         command=command,
         args=args,
         env=variables_of(section, context.environment, context.unread, context.read_text, warnings),
-        expand_variables=section.flag("expand_variables"),
         dir=section.text("working_dir"),
         user=section.text("user"),
         groups=section.texts("group_add"),
-        run_as_non_root=section.flag("run_as_non_root"),
         labels=labels_of(section, context.stack),
         mounts=mounts_of(section, context.sources, warnings),
         stop_signal=section.text("stop_signal"),
@@ -69,6 +68,7 @@ def container_of(section: Section, resources: Section, context: ContainerContext
         pre_stop=pre_stop_of(section, warnings),
         ulimits=ulimits_of(section, warnings),
     )
+    container = replace(container, **{name: section.flag(name) for name in SWITCHES})
     return with_privileges(container, section, resources, context.read_text, warnings)
 
 

@@ -20,7 +20,7 @@ from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import JobStatus, Service
 from pyswarm.proto.model.resources import PIDS_MAX, ResourceRequirements, Resources
 from pyswarm.proto.model.routes import Route
-from pyswarm.proto.model.spec import Companion, ContainerSpec, Mount, UpdateConfig, container_names
+from pyswarm.proto.model.spec import SWITCHES, Companion, ContainerSpec, Mount, UpdateConfig, container_names
 from pyswarm.proto.model.states import CompanionKind, MountType, PlacementStrategy, UpdateState, VolumePolicy
 
 
@@ -123,10 +123,9 @@ def _container_fields(container: ContainerSpec) -> dict[str, str]:
         "Entrypoint": " ".join(container.command),
         "Args": " ".join(container.args),
         "Env": " ".join(container.env),
-        "Expand Variables": "true" if container.expand_variables else "",
         "Dir": container.dir,
         "User": container.user,
-        "Run As Non-Root": "true" if container.run_as_non_root else "",
+        **{heading: "true" if getattr(container, name) else "" for name, heading in SWITCHES.items()},
         "Isolation": container.isolation,
         "Credential Spec": container.credential_spec,
         "Hostname": container.hostname,

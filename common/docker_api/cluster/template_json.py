@@ -20,6 +20,7 @@ from pyswarm.proto.model.spec import (
     TaskSpec,
     VolumeSpec,
     is_named_pipe,
+    switches_of,
 )
 from pyswarm.proto.model.states import PlacementStrategy
 
@@ -153,8 +154,7 @@ def _container(container: ContainerSpec) -> Json:
             "Domainname": container.domainname,
             "Confinement": _named(container.confinement),
             "Tuning": _named(container.tuning),
-            "ExpandVariables": container.expand_variables,
-            "RunAsNonRoot": container.run_as_non_root,
+            **{json_name(name): is_set for name, is_set in switches_of(container).items()},
         }
     )
 
@@ -174,10 +174,14 @@ def _privileges(container: ContainerSpec) -> Json:
     return privileges
 
 
+def json_name(field_name: str) -> str:
+    return field_name.title().replace("_", "")
+
+
 def _named(value: Any) -> Any:
     """Convert a pyswarm-only record, with its fields named in Docker's style."""
     if isinstance(value, Struct):
-        return without_empty({name.title().replace("_", ""): _named(each) for name, each in asdict(value).items()})
+        return without_empty({json_name(name): _named(each) for name, each in asdict(value).items()})
     return [_named(each) for each in value] if isinstance(value, tuple) else value
 
 

@@ -9,12 +9,22 @@ from lib.elevated import ELEVATED, INVALID_AND_ELEVATED, container, port, templa
 from msgspec import Struct
 
 from pyswarm.manager.access import elevation
-from pyswarm.manager.access.elevation import FIELDS, elevations
+from pyswarm.manager.access.elevation import FIELDS, VALUE_RULES, elevations, rules_of
 from pyswarm.manager.access.networks import NETWORK_FIELDS
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.confinement import CDI, Confinement, DeviceRequest, Tuning
+from pyswarm.proto.model.fields import BY_VALUE, ByValue, Ordinary
 from pyswarm.proto.model.networks import NetworkSpec
-from pyswarm.proto.model.spec import ConfigSpec, ContainerSpec, LogDriver, Mount, SecretSpec, ServiceSpec, Ulimit
+from pyswarm.proto.model.spec import (
+    ConfigSpec,
+    ContainerSpec,
+    LogDriver,
+    Mount,
+    SecretSpec,
+    ServiceSpec,
+    Ulimit,
+    spec_fields,
+)
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.paths import LAYERS_PORT, PORTS
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -54,6 +64,23 @@ def test_a_field_without_a_classification_is_elevated_when_it_is_set(monkeypatch
     monkeypatch.setattr(elevation, "FIELDS", {**FIELDS, ContainerSpec: known})
     assert not elevations(PLAIN)
     assert [refusal.field for refusal in elevations(container(tty=True)(PLAIN))] == ["tty"]
+
+
+def test_exactly_the_fields_declared_by_value_have_a_rule() -> None:
+    assert {name for name, field in spec_fields().items() if field.access == BY_VALUE} == set(VALUE_RULES)
+
+
+def test_a_missing_declaration_or_rule_never_makes_a_field_ordinary() -> None:
+    class Undeclared(Struct):
+        old: Ordinary[bool] = False
+        new: bool = False
+
+    class WithoutRule(Struct):
+        new: ByValue[bool] = False
+
+    assert rules_of(Undeclared) == {"old": None}
+    with pytest.raises(KeyError, match=r"WithoutRule\.new"):
+        rules_of(WithoutRule)
 
 
 def test_the_daemons_ports_are_the_nodes_own() -> None:

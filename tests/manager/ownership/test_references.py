@@ -9,12 +9,12 @@ from typing import Any, get_args, get_origin
 
 import pytest
 from msgspec import NODEFAULT, Struct
-from msgspec.structs import fields
 
 from pyswarm.manager.ownership.dependents import Dependents
 from pyswarm.manager.ownership.references import Need
 from pyswarm.manager.ownership.volume_names import VolumeUse
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.fields import plain_fields
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Config, Network, Object, Revision, Secret, Stack, Task
 from pyswarm.proto.model.routes import CERTIFICATE_LABEL
@@ -152,7 +152,7 @@ def records_in(annotation: Any) -> list[type[Struct]]:
 
 
 def text_paths(record: type[Struct]) -> Iterator[Path]:
-    for field in fields(record):
+    for field in plain_fields(record):
         if str in types_in(field.type):
             yield ((record, field.name),)
         for inner in records_in(field.type):
@@ -181,9 +181,9 @@ def test_every_text_field_of_a_stored_type_is_classified() -> None:
 def planted(path: Path, text: str) -> Any:
     """Return an object that has `text` at the end of the path, and otherwise as little as possible."""
     (record, name), rest = path[0], path[1:]
-    annotation = next(field.type for field in fields(record) if field.name == name)
+    annotation = next(field.type for field in plain_fields(record) if field.name == name)
     value = planted(rest, text) if rest else text
-    required = {each.name: "" for each in fields(record) if each.default is each.default_factory is NODEFAULT}
+    required = {each.name: "" for each in plain_fields(record) if each.default is each.default_factory is NODEFAULT}
     context = {Mount: {"type": MountType.VOLUME}, Revision: {"service_id": "gone"}}.get(record, {})
     if "container_id" in record.__struct_fields__:
         context = {"container_id": "task"}

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from pyswarm.proto.codec.messages import NOT_SENT, check_match, check_understood, from_message, sent_values, to_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model import confinement, networks, objects, resources, spec, states, strict
+from pyswarm.proto.model.fields import plain_fields
 from pyswarm.proto.model.logins import StoredLogin
 from pyswarm.proto.model.objects import (
     Cluster,
@@ -82,7 +83,7 @@ def values_of(annotation: Any) -> st.SearchStrategy[Any]:
 
 def records_of(cls: type[Struct]) -> st.SearchStrategy[Any]:
     hidden = NOT_SENT.get(cls, frozenset())
-    fields = {f.name: values_of(f.type) for f in msgspec.structs.fields(cls) if f.name not in hidden}
+    fields = {f.name: values_of(f.type) for f in plain_fields(cls) if f.name not in hidden}
     return st.builds(cls, **fields)
 
 

@@ -12,7 +12,7 @@ from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.resources import GenericResource
-from pyswarm.proto.model.spec import HOST_GATEWAY, ContainerSpec, Mount, container_names
+from pyswarm.proto.model.spec import HOST_GATEWAY, ContainerSpec, Mount, container_names, switches_of
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.tasks.journal import Accepted
@@ -85,13 +85,12 @@ def container_config(
         confinement=None if confinement is None else to_message(confinement, types_pb2.Confinement),
         tuning=None if spec.tuning is None else to_message(spec.tuning, types_pb2.Tuning),
         log_driver=to_message(accepted.spec.log_driver, types_pb2.LogDriver),
-        expand_variables=spec.expand_variables,
-        run_as_non_root=spec.run_as_non_root,
         isolation=spec.isolation,
         credential_spec=spec.credential_spec,
         # A sidecar is restarted in place, but like its task never after a reboot.
         restartable=member.is_sidecar,
         volatile=member.is_sidecar,
+        **switches_of(spec),
     )
 
 

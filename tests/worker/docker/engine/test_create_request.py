@@ -11,6 +11,7 @@ from pyswarm.common.rules.agent_features import required_features
 from pyswarm.common.rules.engine_features import basic_features, engine_features
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.confinement import Confinement, Device, DeviceLimits, DeviceRequest, Tuning
+from pyswarm.proto.model.fields import plain_fields
 from pyswarm.proto.model.objects import NodeDescription, Revision, Task
 from pyswarm.proto.model.resources import PIDS_MAX, Resources
 from pyswarm.proto.model.spec import (
@@ -70,7 +71,7 @@ EXAMPLES: dict[type, dict[str, Any]] = {
         "shm_size_bytes": 1 << 20,
     },
     Tuning: {
-        **{field.name: 100 for field in fields(Tuning) if field.type is int},
+        **{field.name: 100 for field in plain_fields(Tuning) if field.type is int},
         **dict.fromkeys(("cpuset_cpus", "cpuset_mems", "swappiness"), "0"),
         "oom_kill_disable": True,
         "device_limits": (DeviceLimits("/dev/sda", reads=5),),
