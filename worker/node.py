@@ -84,7 +84,6 @@ def _acquire_node_lock(paths: NodePaths) -> None:
 
 
 def main() -> None:
-    """Entry point of `pyswarmd`."""
     options = {
         "--validate": {"action": "store_true", "help": "check config.toml and exit"},
         "--can-notify": {"action": "store_true", "help": "exit with status 0: this version supports sd_notify"},

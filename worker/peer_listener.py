@@ -29,7 +29,7 @@ class PeerListener:
         self._server: grpc.aio.Server | None = None
 
     def register(self, add_servicer: AddServicer) -> None:
-        """Have `add_servicer` called whenever the port is opened, for any user. Call before the first `acquire`."""
+        """Register `add_servicer` to be called whenever the port is opened. Call before the first `acquire`."""
         self._add_servicers.append(add_servicer)
 
     async def acquire(self, user: object) -> None:

@@ -49,7 +49,7 @@ RESYNC_SECONDS = 4.0
 
 
 class Attachment(Struct, frozen=True):
-    """A task's attachment to the host: its address, its namespace, and the node's address in there.
+    """A task's attachment to the host: its address, its namespace, and the node's address as seen from there.
 
     Both addresses are "" if it has no link to the gateway.
     """
@@ -60,7 +60,7 @@ class Attachment(Struct, frozen=True):
 
 
 class NodeNetwork:
-    """A `views.Follower`. Without a `data_path` the node has no part in the mesh."""
+    """A `views.Follower`. Without a `data_path`, the node does not take part in the mesh."""
 
     def __init__(
         self,
@@ -133,7 +133,7 @@ class NodeNetwork:
             )
 
     async def resync(self) -> None:
-        """Restore now what others have removed. Raises SwarmError or OSError if that fails."""
+        """Immediately restore what other programs have removed. Raises SwarmError or OSError."""
         if self._is_started:
             await self._run(self._side.resync)
 
@@ -142,7 +142,7 @@ class NodeNetwork:
         bridge = self._side.bridge
         previous = self._member(task_id) if task_id in self._addresses.held else None
         address = previous.address if previous is not None and joining.link else ""
-        # The subnet may be another one since the machine was started.
+        # The subnet may have changed since the machine rebooted.
         if joining.link and (not address or bridge.subnet_of(address) is None):
             address = claim(bridge.subnet, self._addresses.held)
         member = Member(address, joining)
@@ -169,13 +169,13 @@ class NodeNetwork:
         return gateway_of(self._side.bridge.subnet)
 
     def bridge_address_of(self, task_id: str) -> tuple[str, int, Joining] | None:
-        """Return the address on the bridge with the length of its prefix, and the joining, of one that has any."""
+        """Return a container's bridge address with its prefix length, and its joining, if it has an address."""
         address = self._addresses.held.get(task_id)
         subnet = self._side.bridge.subnet_of(address) if address else None
         return (address, subnet.prefixlen, self._addresses.joining_of(task_id)) if address and subnet else None
 
     def namespace_of(self, task_id: str) -> Path:
-        """Return where a task's namespace is while it is attached."""
+        """Return the path of a task's namespace while it is attached."""
         return self._settings.namespaces_directory / task_id
 
     async def check(self, ports: Ports) -> None:
@@ -189,7 +189,7 @@ class NodeNetwork:
         check_ports(ports)
         wanted = self._member(task_id).opens(ports)
         if not ports and task_id not in self._published:
-            return  # as most tasks: no rule is about them
+            return  # most tasks have no rules
         if wanted:
             await self.check(ports)
         self._published[task_id] = ports
@@ -226,14 +226,14 @@ class NodeNetwork:
             await self._run(lambda: self._side.release_unused_subnets(addresses))
 
     async def converge(self, views: Views) -> None:
-        """Compare all there is of the mesh with `views` and do what differs; before `start`, when that comes."""
+        """Do a full resync of the mesh with `views`. Before `start`, this is deferred until then."""
         self._views = views
         self._has_engine_changes.set()
         if self._is_started:
             await self._run(lambda: self._side.mesh.converge(views))
 
     async def follow(self, views: Views, changes: Changes) -> None:
-        """Do what `changes` ask of the mesh."""
+        """Apply `changes` to the mesh."""
         self._views = views
         if changes.place or has_engine_shares(changes):
             self._has_engine_changes.set()
@@ -249,7 +249,7 @@ class NodeNetwork:
             await self._run(lambda: self._side.mesh.set_reached(reached))
 
     async def set_unreachable(self, nodes: frozenset[int]) -> None:
-        """Have the mesh skip these peers for the ports that are also served elsewhere."""
+        """Make the mesh skip these peers for the ports that are also served elsewhere."""
         self._unreachable = nodes
         if self._engine_prober is not None:
             nodes |= self._engine_prober.unreachable
@@ -257,7 +257,7 @@ class NodeNetwork:
             await self._run(lambda: self._side.mesh.set_unreachable(nodes))
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
-        """Return what keeps this node from answering on the published ports of others."""
+        """Return the problems that prevent this node from answering on other nodes' published ports."""
         of_engines = () if self._engine_prober is None else self._engine_prober.problems()
         return (*self._side.mesh.problems, *of_engines) if self._is_started else ()
 
@@ -268,7 +268,7 @@ class NodeNetwork:
         self._addresses.remove()
 
     async def remove_everything(self) -> None:
-        """Leave the node's network as it was before: for a node that leaves its cluster."""
+        """Restore the node's network to its original state, when the node leaves its cluster."""
         if not self._is_started:
             await self.start({})
         self._is_started, self._views = False, None

@@ -21,7 +21,7 @@ _TABLE = "ip pyswarm_own_name"
 
 
 def redirect_ports_to(named: str, *, namespace: Path, link: str, on_link: str) -> None:
-    """Have the container's `link`, whose address is `on_link`, serve `named` too. Blocks; may be repeated."""
+    """Redirect traffic for `on_link`, the address of the container's `link`, to `named`. Blocks; idempotent."""
     try:
         namespaces.visit(namespace, lambda: run_once(_rules(IPv4Address(named), link, IPv4Address(on_link))))
     except Internal as error:
@@ -33,7 +33,7 @@ def redirect_ports_to(named: str, *, namespace: Path, link: str, on_link: str) -
 
 
 def stop_redirecting(namespace: Path) -> None:
-    """Undo `redirect_ports_to` when its link is gone: another one may get that name. Blocks; may be repeated."""
+    """Undo `redirect_ports_to` once its link is gone, since another may get that name. Blocks; idempotent."""
     namespaces.visit(namespace, lambda: run_once(f"add table {_TABLE}\ndelete table {_TABLE}\n"))
 
 

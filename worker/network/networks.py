@@ -160,7 +160,7 @@ class Networks:
 
     @property
     def requests(self) -> Mapping[str, NetworkRequest]:
-        """Those of the tasks that have joined, by id."""
+        """The network requests of the joined tasks, by id."""
         return self._requests
 
     def addresses_of(self, task_id: str) -> dict[str, str]:
@@ -250,14 +250,14 @@ class Networks:
             )
 
     async def leave(self, container_id: str) -> None:
-        """Take all of it away; does nothing for a container that has nothing."""
+        """Remove a container's namespace, links and DNS. Does nothing if it has none."""
         self._requests.pop(container_id, None)
         await self._dns.dismiss(container_id)
         await self._overlay.detach(container_id)
         await self._machine.detach(container_id)
 
     async def check(self, ports: Ports) -> None:
-        """Raise what `publish` would because a process of the machine or a container has one of the ports."""
+        """Raise the error that `publish` would if a host process or a container uses one of the ports."""
         self._refuse_allocated(ports)
         await self._machine.check(ports)
 
@@ -323,11 +323,11 @@ class Networks:
     async def _remove_all(self) -> None:
         for part in (self._prober, self._dns, self._overlay):
             await part.remove_everything()
-        # The mesh's tunnel goes before its guard does.
+        # Remove the mesh's tunnel before its guard.
         await self._machine.converge(Views())
         await self._guard.remove_everything()
         self._file.remove()
-        # Last, because its file shows pyswarmd whether anything is left.
+        # Remove this last: pyswarmd checks its file to see whether anything is left.
         await self._machine.remove_everything()
 
     async def close(self) -> None:

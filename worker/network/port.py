@@ -1,4 +1,4 @@
-"""The node's network as the agent needs it. Imports no kernel code.
+"""The interface that the agent needs from the node's network. Imports no kernel code.
 
 `networks.py` implements it with namespaces and nftables, and `worker/docker/network` for a node that uses Docker
 Engine.
@@ -43,7 +43,7 @@ class NetworkPort(Protocol):
         """Do the network's background work until cancelled."""
 
     async def remove_everything(self) -> None:
-        """Undo all changes to the node, which leaves its cluster. `run` has ended."""
+        """Undo all changes to the node, when it leaves its cluster. `run` must have ended."""
 
     def take(self, update: NetworkUpdate, /) -> None:
         """Receive an update from the managers."""

@@ -47,7 +47,7 @@ def exempt_from_port_maps(sock: socket.socket) -> None:
 
 
 def _table(port_map: Sequence[PortMapping], link: str, address: str) -> str:
-    """Not `redirect`: for the task's own connections that leads to the loopback, where the program may not listen."""
+    """Not `redirect`, which sends the task's own connections to loopback, where the program may not listen."""
     family, host = ("ip", address) if ip_address(address).version == 4 else ("ip6", f"[{address}]")
     table = f"{family} pyswarm_port_map_{link}"
     rules = [

@@ -31,7 +31,7 @@ def read_listeners(pid: int) -> Listeners | None:
 
 
 def listeners_of(sockets: Iterable[tuple[bytes, int]]) -> Listeners:
-    """Sort listening sockets, each a packed address and a port, by who can reach them."""
+    """Group listening sockets, each a packed address and a port, by who can reach them."""
     reachable: set[int] = set()
     on_loopback: set[int] = set()
     for packed, port in sockets:
@@ -59,7 +59,7 @@ def _has_connection(path: Path, address: bytes) -> bool:
 
 def _listening_sockets(tables: Path) -> Iterator[tuple[bytes, int]]:
     for suffix in ("", "6"):
-        # Counting costs nothing; to list the sockets, the kernel goes through the buckets of the whole machine.
+        # Counting is cheap, whereas listing makes the kernel scan the hash buckets of the whole machine.
         counts = tables / f"sockstat{suffix}"
         if (suffix and not counts.exists()) or f"TCP{suffix}: inuse 0" in counts.read_text():
             continue
@@ -70,5 +70,5 @@ def _listening_sockets(tables: Path) -> Iterator[tuple[bytes, int]]:
                 if state != _TCP_LISTEN:
                     break  # listeners come first
                 address, _, port = local.partition(":")
-                words = struct.iter_unpack("!I", bytes.fromhex(address))  # each printed as the machine reads it
+                words = struct.iter_unpack("!I", bytes.fromhex(address))  # each word is printed in host byte order
                 yield b"".join(struct.pack("=I", word) for (word,) in words), int(port, 16)

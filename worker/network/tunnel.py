@@ -38,19 +38,19 @@ class TunnelEnd(NamedTuple):
 
 
 def tunnel_address6(node_number: int) -> str:
-    """Return the gateway of IPv6 routes to a node: the kernel takes none of IPv4 for them."""
+    """Return the gateway of IPv6 routes to a node: the kernel does not accept an IPv4 gateway for them."""
     return str(IPv6Address(_TUNNEL_ADDRESS6_BASE + node_number))
 
 
 def can_reach(own_address: str, peer: Peer) -> bool:
-    """Whether a tunnel can lead to a peer: it is over IPv4 or over IPv6, never both."""
+    """Whether a tunnel can reach a peer: it runs over either IPv4 or IPv6, never both."""
     return bool(peer.address) and (":" in peer.address) == (":" in own_address)
 
 
 class Tunnel:
     """The device `name` in the namespace of `rtnl`; the caller owns the sockets.
 
-    `created_in` is a socket in another namespace, which then has the UDP socket, and the path of the device's own.
+    `created_in` is a socket in another namespace, which will hold the UDP socket, and the path of the device's own.
     """
 
     def __init__(
@@ -87,7 +87,7 @@ class Tunnel:
         return self._describe(previous ^ wanted)
 
     def follow(self, deltas: Iterable[Delta[Peer]]) -> None:
-        """Take in peers that came, went or have another address, after a `converge`."""
+        """Apply added, removed and readdressed peers. Call `converge` first."""
         previous: set[Neighbour | FdbEntry] = set()
         wanted: set[Neighbour | FdbEntry] = set()
         for old, new in deltas:
@@ -96,7 +96,7 @@ class Tunnel:
         self._change(previous, wanted)
 
     def remove(self) -> None:
-        """Remove the device, and so its UDP socket and the routes through it, if it is there."""
+        """Remove the device with its UDP socket and its routes, if it exists."""
         self._rtnl.execute([rtnetlink.del_link(self.name)], accept=GONE)
         self.index, self._end = 0, None
 
@@ -155,7 +155,7 @@ class Tunnel:
         ]
 
     def _change(self, previous: set[Neighbour | FdbEntry], wanted: set[Neighbour | FdbEntry]) -> None:
-        """What changes is replaced in one step: the peer is never without its entry."""
+        """Changed entries are replaced atomically, so that the peer is never without one."""
         added = wanted - previous
         replaced = {entry[:2] for entry in added}
         self._rtnl.execute([_put(entry) for entry in sorted(added)])

@@ -22,6 +22,6 @@ def tunnel_hardware_address(node_number: int) -> str:
 
 
 def tunnel_overhead_bytes(data_address: str, *, is_encrypted: bool = False) -> int:
-    """Return what a packet grows by between nodes: VXLAN over IPv4 or IPv6; encrypted, VXLAN over IPv4 in WireGuard."""
+    """Return the per-packet overhead between nodes: VXLAN over IPv4 or IPv6, or VXLAN over IPv4 inside WireGuard."""
     outer = 40 if ":" in data_address else 20
     return 50 + outer + 8 + 32 if is_encrypted else 30 + outer

@@ -1,4 +1,4 @@
-"""An update of the node's networks (pure). Apart from `views.py`, which needs a library that Windows nodes lack."""
+"""An update of the node's networks (pure). Separate from `views.py`, which needs a library that Windows nodes lack."""
 
 from msgspec import Struct
 

@@ -27,7 +27,7 @@ class ViewFile:
         """What may still be appended; 0 for a file that another process began, or that lacks a line."""
 
     def read(self) -> Views:
-        """Return the views up to the first line that is damaged: those behind it build on that one."""
+        """Return the views up to the first damaged line: later lines depend on it."""
         try:
             lines = self._path.read_bytes().splitlines()
         except FileNotFoundError:

@@ -70,7 +70,7 @@ class ViewSync:
         self._has_updates.set()
 
     def set_unreachable(self, paths: frozenset[PeerPath]) -> None:
-        """Have the followers skip the backends behind these paths, for services that have others."""
+        """Make the followers skip the backends behind these paths, for services that have others."""
         if paths != self._unreachable:
             self._unreachable = paths
             self._has_updates.set()
@@ -161,7 +161,7 @@ class ViewSync:
             self._record_failure(follower, NetworkTrouble(error.message, error.remedy))
         except OSError as error:
             self._record_failure(follower, NetworkTrouble(f"failed to set up the node's network: {error}"))
-        except Exception as error:  # a worker that ended here at each start would cost the node its tasks
+        except Exception as error:  # crashing here at each start would cost the node its tasks
             if follower not in self._failed:
                 log.exception("unexpected error in a network component", part=type(follower).__name__)
             self._record_failure(

@@ -46,7 +46,7 @@ class View(Struct, frozen=True):
 
 
 class MeshView(Struct, frozen=True):
-    """Empty while the node has no part in the mesh."""
+    """Empty while the node does not take part in the mesh."""
 
     shares: Map[ShareKey, Share] = Map()
     peers: Map[int, Peer] = Map()
@@ -64,7 +64,7 @@ class Views(Struct, frozen=True):
 
 
 class Delta(NamedTuple, Generic[V]):
-    """One thing before and after; None where it is not there."""
+    """An object before and after a change; None where it does not exist."""
 
     old: V | None
     new: V | None
@@ -84,7 +84,7 @@ class ViewChange(Struct, frozen=True):
 
 
 class Changes(Struct, frozen=True):
-    """What differs between two `Views`. Networks that went come first: a new one may have the subnet of one of them."""
+    """The difference between two `Views`. Removed networks come first, since a new one may reuse a subnet."""
 
     networks: tuple[ViewChange, ...] = ()
     shares: tuple[Delta[Share], ...] = ()
@@ -128,7 +128,7 @@ def as_update(views: Views) -> NetworkUpdate:
 
 
 class _Table(Generic[K, V]):
-    """A map that is being changed, and knows where."""
+    """A map that is being changed, and tracks its changed keys."""
 
     def __init__(self, before: Map[K, V], key: Callable[[V], K]) -> None:
         self._before = self.now = before
@@ -170,14 +170,14 @@ class _NetworkDraft:
         is_whole = update.settings is not None
         self.settings = update.settings or self.settings
         if self.settings is None:
-            return  # the rest of one that is gone, in a file whose beginning was damaged
+            return  # leftovers of a removed network, in a file whose beginning was damaged
         endpoints, removed, peers = update.endpoints, update.gone_endpoints, update.peers
         if self.settings.is_local and not is_standalone_id(update.id):
             removed += tuple(each.address for each in endpoints if each.node_number != own_number)
             endpoints, peers = tuple(each for each in endpoints if each.node_number == own_number), ()
         self.endpoints.change(endpoints, removed, is_whole=is_whole)
         for addresses, is_serving in ((update.serving, True), (update.leaving, False)):
-            # Of a local network, most are on other nodes.
+            # Most endpoints of a local network are on other nodes.
             if known := [each for each in map(self.endpoints.now.get, addresses) if each is not None]:
                 self.endpoints.change([replace(each, is_serving=is_serving) for each in known], (), is_whole=False)
         self.services.change(update.services, update.gone_services, is_whole=is_whole)

@@ -1,1 +1,1 @@
-"""The runtime as the agent needs it: `port.py`, and `client.py` speaking gRPC to agent_runtime."""
+"""The agent's interface to the runtime: `port.py`, and its gRPC client for agent_runtime in `client.py`."""

@@ -15,9 +15,9 @@ from pyswarm.worker.runtime.port import OUTPUT_BYTES, ExecResult
 CREATE_SECONDS = 60.0
 STATS_SECONDS = 5.0
 STOP_MARGIN_SECONDS = 30.0
-"""Given to a stop on top of the grace period: for SIGKILL and cleaning up."""
+"""Added to a stop's grace period, for SIGKILL and cleanup."""
 EXEC_MARGIN_SECONDS = 90.0
-"""Given to an exec on top of its own timeout: for being cloned on a busy machine, and for dying."""
+"""Added to an exec's timeout, for starting it on a busy machine and for killing it."""
 
 
 class RuntimeClient:
@@ -77,7 +77,7 @@ class RuntimeClient:
             iter([pb.ExecInput(start=config)]), timeout=timeout_seconds + EXEC_MARGIN_SECONDS
         ):
             if message.HasField("end"):
-                # Why it could not be executed is not among what it wrote.
+                # The reason why it could not be executed is not part of its output.
                 output = captured or message.end.error.encode()[:OUTPUT_BYTES]
                 return ExecResult(message.end.exit_code, output, message.end.timed_out)
             captured += (message.stdout or message.stderr)[: OUTPUT_BYTES - len(captured)]

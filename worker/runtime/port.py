@@ -1,6 +1,6 @@
-"""The runtime as the agent needs it. Implemented by `client.py` over gRPC to agent_runtime; a fake ships beside it.
+"""The agent's interface to the runtime. `client.py` implements it over gRPC; a fake is provided beside it.
 
-Messages are those of `proto/v1/runtime.proto`: the port adds no second vocabulary.
+It uses the messages of `proto/v1/runtime.proto` directly.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -11,12 +11,12 @@ from pyswarm.proto.model.logins import ANONYMOUS, Login
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 OUTPUT_BYTES = 4096
-"""Docker keeps as much of a health check's output."""
+"""The same limit as Docker's for a health check's output."""
 
 
 @dataclass(frozen=True)
 class ExecResult:
-    """How a program ended, and the first `OUTPUT_BYTES` of what it wrote."""
+    """A program's exit status, and the first `OUTPUT_BYTES` of its output."""
 
     exit_code: int
     output: bytes = b""
@@ -29,7 +29,7 @@ class RuntimePort(Protocol):
     async def version(self) -> pb.RuntimeVersion: ...
 
     def pull(self, reference: str, login: Login = ANONYMOUS) -> AsyncIterator[pb.PullProgress]:
-        """Pull an image; the last message carries it. An empty login leaves it to the node's own."""
+        """Pull an image; the last message carries it. An empty login selects the node's own."""
 
     async def images(self) -> list[pb.Image]: ...
 
@@ -49,7 +49,7 @@ class RuntimePort(Protocol):
 
         A runtime that cannot kill it reports a timeout, and starts no second one while it hangs.
 
-        Raises SwarmError when the container cannot be joined. That there is no such program is an exit code (126, 127).
+        Raises SwarmError when the container cannot be joined. A missing program is reported as an exit code (126, 127).
         """
 
     async def report_health(self, container_id: str, health: pb.ContainerHealth) -> pb.Container:

@@ -1,7 +1,7 @@
 """Secrets and configs of this node's tasks: contents in memory as managers sent them, files on a tmpfs for containers.
 
-Nothing of them is ever on a disk. The tmpfs outlives this process, so that a task which was accepted before a restart
-can be started after it with no manager in reach; it is taken away when the node leaves its cluster.
+They are never written to disk. The tmpfs outlives this process, so that a task which was accepted before a restart can
+be started after it with no manager reachable; it is removed when the node leaves its cluster.
 
     <directory>/                  tmpfs, 0700
         <task id>/<n>             the n-th file of a task, with the owner and mode it asked for
@@ -11,9 +11,9 @@ can be started after it with no manager in reach; it is taken away when the node
 
 Contents that are templates are filled in for each task.
 
-A container's mount of a file stays with what was there when it was made, whatever is renamed to its name. So a file
-that is to be replaced is mounted with its directory: a rename in there is seen by the container at once and whole.
-For a directory in which files are also added and removed, see dynamic_directory.py.
+A bind mount of a file keeps the original inode, even if another file is renamed to its name. So a file that is to be
+replaced is mounted with its directory: the container then sees a rename immediately and atomically. For a directory in
+which files are also added and removed, see dynamic_directory.py.
 """
 
 import asyncio
@@ -56,9 +56,9 @@ class SecretFiles(PayloadStore):
     async def write(
         self, task_id: str, spec: ContainerSpec, values: Mapping[str, str], *, container: str = ""
     ) -> tuple[Mount, ...]:
-        """Write the files that a container asks for and return their mounts. Doing it again changes nothing.
+        """Write a container's files and return their mounts. Idempotent.
 
-        `values` are what placeholders stand for; those in `spec` are filled in. `container` is the name of an init
+        `values` are for templates; the placeholders in `spec` are already filled in. `container` is the name of an init
         container or sidecar, and "" for the task's main container.
 
         Raises:
@@ -158,18 +158,18 @@ class SecretFiles(PayloadStore):
         )
 
     def remove(self, task_id: str) -> None:
-        """Take a task's files away. Those that a container still has mounted stay visible to it alone."""
+        """Remove a task's files. A container that still has them mounted keeps seeing them."""
         shutil.rmtree(self._directory / task_id, ignore_errors=True)
 
     async def remove_everything(self) -> None:
-        """Forget all contents and take the tmpfs away: the node leaves its cluster."""
+        """Forget all contents and unmount the tmpfs, when the node leaves its cluster."""
         self.keep_only({})
         if self._directory.is_mount():
             await run_command("umount", "--lazy", str(self._directory))
         self._is_ready = False
 
     def _file(self, path: Path, reference: Reference, content_of: Callable[[Reference], bytes]) -> Mount:
-        # An existing file is whole: it was renamed into its place.
+        # An existing file is complete, because it was renamed into place.
         if not path.exists():
             _write_atomically(path, content_of(reference), reference)
         return _bind_mount(path, reference.path)
@@ -177,13 +177,13 @@ class SecretFiles(PayloadStore):
     async def _ready(self) -> None:
         if self._is_ready:
             return
-        # A second mount would hide the files of the task that has made the first.
+        # A second mount would hide the files of the task that made the first.
         async with self._mount_lock:
             self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
             if not self._directory.is_mount():
                 await self._mount()
             elif os.statvfs(self._directory).f_flag & os.ST_NOEXEC:
-                # An earlier release mounted it so. Containers inherit the flag, and a config may be a script.
+                # An earlier release mounted it noexec. Containers inherit that flag, and a config may be a script.
                 await run_command("mount", "-o", "remount,bind,nosuid,nodev,exec", str(self._directory))
             self._is_ready = True
 
@@ -194,7 +194,7 @@ class SecretFiles(PayloadStore):
                 "mount", "-t", "tmpfs", "-o", f"{options},noswap", "pyswarm-secrets", str(self._directory)
             )
         except OSError:
-            # Before Linux 6.4 a tmpfs cannot be kept from the swap space.
+            # Before Linux 6.4, a tmpfs cannot be excluded from swap.
             log.warning("secrets may be swapped out: this kernel cannot prevent it")
             await run_command("mount", "-t", "tmpfs", "-o", options, "pyswarm-secrets", str(self._directory))
 
@@ -205,7 +205,7 @@ def _variables(spec: ContainerSpec) -> list[tuple[str, SecretReference]]:
 
 
 def _shared_directories(spec: ContainerSpec) -> Mapping[str, str]:
-    """Return the directories of the container in which files are replaced, and what they are called here."""
+    """Return the container directories in which files are replaced, with their names on the tmpfs."""
     directories = sorted(in_place_directories(spec))
     return {within: f"in-place-{number}" for number, within in enumerate(directories)}
 
@@ -224,6 +224,6 @@ def _replace_file(path: Path, content: bytes, reference: Reference) -> bool:
 def _write_atomically(path: Path, content: bytes, reference: Reference) -> None:
     with open_atomic(path, sync=Sync.NONE, mode=0o600, temporary=path.with_name(f".{path.name}.new")) as file:
         file.write(content)
-        # The owner first: changing it takes set-id bits away.
+        # Set the owner first: changing it clears the set-id bits.
         os.fchown(file.fileno(), int(reference.file.uid), int(reference.file.gid))
         os.fchmod(file.fileno(), reference.file.mode)

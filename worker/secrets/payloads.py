@@ -16,7 +16,7 @@ Reference = SecretReference | ConfigReference
 
 
 class Template(bytes):
-    """What a secret or config holds when it is to be filled in for each task."""
+    """The content of a secret or config that is rendered for each task."""
 
 
 class PayloadStore:
@@ -25,7 +25,7 @@ class PayloadStore:
         self._rendering = asyncio.Lock()
 
     def take(self, payloads: Mapping[str, bytes]) -> None:
-        """Keep what secrets and configs hold, by their ids."""
+        """Store the contents of secrets and configs by id."""
         self._payloads |= payloads
 
     def keep_only(self, payloads: Mapping[str, bytes]) -> None:
@@ -45,7 +45,7 @@ class PayloadStore:
             return await asyncio.to_thread(work)
 
     def render(self, spec: ContainerSpec, values: Mapping[str, str], reference: Reference) -> bytes:
-        """Return what a task finds in one of its files. Raises Unavailable if its content has not arrived."""
+        """Return the content of one of a task's files. Raises Unavailable if it has not arrived."""
         content = self._content(reference)
         if not isinstance(content, Template):
             return content
@@ -59,7 +59,7 @@ class PayloadStore:
         )
 
     def _template_file_text(self, references: Sequence[Reference], target: str) -> str:
-        """Return what a task's file holds that its service calls `target`."""
+        """Return the content of the task's file that its service calls `target`."""
         for reference in references:
             if target in (reference.file.name, posixpath.basename(reference.path)):
                 return self._content(reference).decode()

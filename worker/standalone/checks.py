@@ -21,7 +21,7 @@ from pyswarm.worker.standalone.lifecycle import ObservedState
 log = get_logger(__name__)
 
 PROBE_HISTORY_SIZE = 5
-"""As many as Docker shows."""
+"""The same number as Docker shows."""
 
 _VERDICTS = {word: verdict for verdict, word in STATUS.items()}
 

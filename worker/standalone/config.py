@@ -131,7 +131,7 @@ def shares_etc_files(spec: StandaloneSpec) -> bool:
 def updated(
     spec: StandaloneSpec, limits: Resources, tuning: Tuning, restart: StandaloneRestartPolicy
 ) -> StandaloneSpec:
-    """Return the spec with what is set in these; the rest stays."""
+    """Return the spec with the given fields updated; the rest is unchanged."""
     container = spec.container_spec
     merged = _merge(container.tuning or Tuning(), tuning)
     return replace(

@@ -81,7 +81,7 @@ class Containers:
                 await self._table.store(entry, spec)
                 created = await self._runtime.stub.CreateContainer(request, timeout=CREATE_SECONDS, wait_for_ready=True)
             except Unavailable:
-                # The runtime may have made it.
+                # The runtime may have created it.
                 self._table.set_state(entry, lifecycle.removing(entry.state, with_volumes=True))
                 self._controller.schedule(entry)
                 raise
@@ -183,7 +183,7 @@ class Containers:
     async def remove(self, entry: Entry, *, force: bool, with_volumes: bool) -> None:
         async with entry.lock:
             if entry.is_gone:
-                return  # it was there when the caller asked
+                return  # it existed when the caller asked
             await self._reconcile_before_request(entry)
             if entry.observed.runs and not force:
                 await self._reconcile_with_runtime(entry)
@@ -344,6 +344,6 @@ def _check_stop(grace_seconds: float | None, signal: str) -> None:
 
 
 def _with_tag(spec: StandaloneSpec) -> str:
-    """Return the image as Docker names one that is missing."""
+    """Return the image's name as Docker reports a missing one."""
     image = spec.container_spec.image
     return image if ":" in image.rpartition("/")[2] else f"{image}:latest"

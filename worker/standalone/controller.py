@@ -70,7 +70,7 @@ class Controller:
                 return
             except (SwarmError, OSError) as error:
                 log.warning("failed to reconcile a container; retrying", container=entry.id, reason=str(error))
-            except Exception:  # a worker that ended here at each start would cost the node its tasks
+            except Exception:  # crashing here at each start would cost the node its tasks
                 log.exception("unexpected error while reconciling a container", container=entry.id)
             self._schedule_later(entry, RETRY_SECONDS)
 
@@ -252,7 +252,7 @@ class Controller:
         await refresh(self._runtime, entry)
 
     async def end_all(self) -> None:
-        """Stop every container, each within its grace period: the machine goes down."""
+        """Stop every container within its grace period, for machine shutdown."""
         self.is_ending = True
         async with asyncio.TaskGroup() as group:
             for entry in self._table:

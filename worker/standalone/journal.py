@@ -45,7 +45,7 @@ class _Line(Struct, omit_defaults=True):
 
 
 class Journal:
-    """The files `<id>.log` in `directory`, which is made with the first."""
+    """The files `<id>.log` in `directory`, which is created with the first one."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -53,7 +53,7 @@ class Journal:
         """By id: the spec in the file, and the number of lines."""
 
     def load(self) -> list[ContainerRecord]:
-        """Return every container, sorted by id. A file that cannot be read is named in the log, and left as it is."""
+        """Return every container, sorted by id. An unreadable file is logged and left in place."""
         records = []
         for path in sorted(list_matching(self.directory, "*.log")):
             lines = path.read_bytes().split(b"\n")
@@ -76,7 +76,7 @@ class Journal:
         self._written[record.id] = (record.spec, lines + 1 if lines < LINES_MAX else 1)
 
     async def sync(self, container_id: str) -> None:
-        """Wait until what was written of a container is on the disk. Raises OSError."""
+        """Wait until a container's journal is on disk. Raises OSError."""
         await asyncio.to_thread(self._sync, self._path(container_id))
 
     def remove(self, container_id: str) -> None:
@@ -132,5 +132,5 @@ def _read(path: Path, lines: list[bytes]) -> ContainerRecord | None:
         elif record is not None:
             record = ContainerRecord(record.id, record.hostname, record.spec, line.state)
     if not any(text.strip(b"\0") for text in lines):
-        path.unlink()  # a power cut came before its first line was on the disk
+        path.unlink()  # the power failed before its first line reached the disk
     return record

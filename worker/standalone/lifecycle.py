@@ -26,7 +26,7 @@ BACKOFF_RESET_SECONDS: Final = 10.0
 
 class Phase(Enum):
     RESTING = "resting"
-    """It does not run, and nothing is due."""
+    """It is not running, and no action is pending."""
     UP = "up"
     """It is starting or running, or its exit has not been handled yet."""
     WAITING = "waiting"
@@ -47,7 +47,7 @@ class LifecycleState(Struct, frozen=True, omit_defaults=True):
     pause_seconds: float = 0.0
     start_at: float = 0.0
     has_booted: bool = False
-    """The machine was booted, and what that means for the container has not been decided yet."""
+    """The machine has rebooted, and the restart policy has not been applied to the container yet."""
     with_volumes: bool = False
 
 

@@ -1,8 +1,8 @@
 """Keep the network namespace of a stopped container while others share it (`--network container:NAME`).
 
-A process cannot be moved into another namespace. So the owner's next run takes place in the namespace that it had, and
-the containers that stayed there are online again. The namespace is pinned under a second name meanwhile, which also
-outlasts the worker.
+A process cannot be moved into another namespace. So the owner's next run reuses its previous namespace, which brings
+the containers that stayed there back online. The namespace is pinned under a second name meanwhile, which also outlasts
+the worker.
 """
 
 import asyncio
@@ -95,7 +95,7 @@ def _reuse(kept: Path, pinned: Path) -> None:
 
 
 def _clear_previous_run() -> None:
-    """Delete the links and routing rules of the calling thread's namespace, which the next run would find in its way.
+    """Delete the links and routing rules of the calling thread's namespace, which would conflict with the next run.
 
     The container's own firewall rules stay: those of a VPN keep the others from sending traffic around the tunnel until
     it is up again.

@@ -52,7 +52,7 @@ MODULES = {
 }
 
 _FORMER_MODULES = {"pyswarm-names": "pyswarm.worker.names.main"}
-"""What an earlier release started instead. Such a process may still run after an upgrade, without a pid file."""
+"""The modules that an earlier release started. Such a process may survive an upgrade, without a pid file."""
 
 _MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(2 << 20), "MALLOC_TRIM_THRESHOLD_": str(4 << 20)}
 """mallopt(3): retain up to 4 MiB of freed memory. By default the C library returns each large message's memory to the
@@ -82,11 +82,11 @@ class Daemon:
         self.unlock_keys: tuple[str, ...] = ()
         """The unlock keys passed to each new process."""
         self.locked = asyncio.Event()
-        """Set when it has ended because none of the keys opens its state."""
+        """Set when it has exited because none of the keys unlocks its state."""
         self.fails = asyncio.Event()
         """Set while it is in a crash loop. It is still restarted."""
         self.has_ended = asyncio.Event()
-        """Set when its process has ended by itself, until there is the next."""
+        """Set when its process has exited by itself, until the next one starts."""
         self.is_adopted = False
         """Whether its process was started by an earlier pyswarmd."""
         self._unkillable: Process | None = None
@@ -162,7 +162,7 @@ class Daemon:
                 self._exit_wait.reschedule(0)
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Send its process a signal, also one that is about to be adopted."""
+        """Send its process a signal, even if that process has not been adopted yet."""
         if (process := self.process or Process.read(self.pid_file)) is not None:
             process.signal(number)
 

@@ -45,7 +45,7 @@ class DnsDaemon(Daemon):
             if self._sockets is None:
                 self._sockets = await self._take_over_sockets()
                 if self._sockets is not None and Process.read(self.pid_file) is None:
-                    await self.stop(seconds=STOP_SECONDS)  # `leave_running` has left it
+                    await self.stop(seconds=STOP_SECONDS)  # `leave_running` keeps it alive
             if self._sockets is None or self._sockets.namespace() != namespace:
                 await self._end()
                 self._sockets = await self._create_sockets()

@@ -1,8 +1,8 @@
 """Supervise `pyswarm-engine`: socket-activated by the first connection, with listeners that outlive it.
 
-A container that has the socket bind-mounted needs that same inode forever. While there is such a container, the engine
-does not exit when idle, and keeps running when pyswarmd stops. The next pyswarmd takes over its sockets and replaces
-it.
+A container that has the socket bind-mounted needs that same inode forever. While there is such a container, the API
+server does not exit when idle, and keeps running when pyswarmd stops. The next pyswarmd takes over its sockets and
+replaces it.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ class EngineDaemon(Daemon):
         self._sockets: dict[str, socket.socket] = {}
         self._settings: EngineSettings | None = None
         self._starts_eagerly = False
-        """Whether the next one is started without waiting for a client."""
+        """Whether the next process is started without waiting for a client."""
         self._lock = asyncio.Lock()
 
     @property
@@ -65,7 +65,7 @@ class EngineDaemon(Daemon):
                 self._record_problem(error)
 
     async def restore_sockets(self) -> None:
-        """Listen again, with a new engine, if a socket file was deleted."""
+        """Listen again, with a new API server, if a socket file was deleted."""
         if self._lock.locked() or not self.is_supervised or self._settings is None:
             return
         if not (self._paths.docker_socket.is_socket() and self._paths.engine_handover_socket.is_socket()):
@@ -80,7 +80,7 @@ class EngineDaemon(Daemon):
 
     async def leave_running(self) -> None:
         """Called when pyswarmd stops. The pid file is removed, so the next pyswarmd, maybe a newer release, replaces
-        the engine.
+        the API server.
         """
         async with self._lock:
             await self.stop_supervising()
@@ -93,12 +93,14 @@ class EngineDaemon(Daemon):
                 if self._find_process() is None:
                     self._spawn()  # no other process would hold the sockets
             except OSError as error:
-                log.error("failed to start the engine; containers will lose their Docker API socket", reason=error)
+                log.error(
+                    "failed to start the Docker API server; containers will lose their Docker API socket", reason=error
+                )
             self.pid_file.unlink(missing_ok=True)
             self._close(*self._sockets)
 
     async def end(self) -> None:
-        """Stop the engine and remove its sockets and pid file."""
+        """Stop the API server and remove its sockets and pid file."""
         async with self._lock:
             await self._end()
 
@@ -139,7 +141,7 @@ class EngineDaemon(Daemon):
             listeners.link(_DEFAULT_SOCKET, path)
 
     async def _take_over_sockets(self) -> None:
-        """Take over the sockets of an engine started by an earlier pyswarmd, if one is running and responds."""
+        """Take over the sockets of an API server started by an earlier pyswarmd, if one is running and responds."""
         with socket.socket(socket.AF_UNIX) as caller:
             caller.setblocking(False)
             try:
@@ -148,11 +150,11 @@ class EngineDaemon(Daemon):
                     await readable(caller.fileno())
                 self._sockets, self._settings = engine_sockets.take_over(caller)
             except OSError as error:
-                log.debug("no running engine to take sockets over from", reason=repr(error))
+                log.debug("no running Docker API server to take sockets over from", reason=repr(error))
 
     async def _stop_if_running(self) -> bool:
         await self.stop_supervising()
-        # A running engine always has a handover socket, so most nodes skip the scan of all processes.
+        # A running API server always has a handover socket, so most nodes skip the scan of all processes.
         runs = self._paths.engine_handover_socket.exists() and self._find_process() is not None
         if runs:
             await self.stop(seconds=STOP_SECONDS)
@@ -204,7 +206,7 @@ class EngineDaemon(Daemon):
 
     def _spawn(self) -> Process:
         """Uses posix_spawn, because `subprocess` cannot renumber file descriptors."""
-        assert self._settings is not None, "the settings are read before the engine starts"
+        assert self._settings is not None, "the settings are read before the Docker API server starts"
         self._paths.logs.mkdir(parents=True, exist_ok=True)
         actions: list[tuple[int | str, ...]] = [
             (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
@@ -215,7 +217,8 @@ class EngineDaemon(Daemon):
             "LISTEN_FDS": str(len(self._sockets)),
             "LISTEN_FDNAMES": ":".join(self._sockets),
             "PYTHONSAFEPATH": "1",  # it starts in pyswarmd's working directory, whatever that is
-            # It only proxies bytes, so it retains less than the others. asyncio's 256 KiB reads are below this.
+            # It only proxies bytes, so it retains less memory than the other daemons. asyncio's 256 KiB reads are below
+            # this.
             "MALLOC_MMAP_THRESHOLD_": str(320 << 10),
             "MALLOC_TRIM_THRESHOLD_": str(1 << 20),
             engine_sockets.SETTINGS_VARIABLE: json.dumps(asdict(self._settings)),

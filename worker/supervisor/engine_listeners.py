@@ -29,7 +29,7 @@ def unix_listener(path: Path) -> socket.socket:
 
 
 def tcp_listener(address: str) -> socket.socket:
-    """`address` is that of the settings: an IP address, a colon, a port. Raises Unavailable."""
+    """`address` is IP:PORT, as in the settings. Raises Unavailable."""
     host, _, port = address.rpartition(":")
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
@@ -41,7 +41,7 @@ def tcp_listener(address: str) -> socket.socket:
             f"Docker's API cannot listen on {address}: {os.strerror(error.errno or 0)}",
             remedy="Free the port or change docker-api.listen, then restart pyswarmd.",
         ) from error
-    # Connections inherit both. A client that has vanished would keep its stream for ever.
+    # Connections inherit both options. Otherwise a vanished client would keep its stream open forever.
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     return listener

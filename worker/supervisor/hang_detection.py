@@ -2,7 +2,7 @@
 
 Pure: `process_samples.py` takes the samples and `watchdog.py` acts on the verdict.
 
-Elapsed time alone never condemns a process. While its event loop is silent, each interval is charged to what the
+Elapsed time alone never marks a process as hung. While its event loop is silent, each interval is charged to what the
 process did in it: it was stopped, it slept, or it computed. Time spent waiting for a CPU is charged to nothing, and
 neither is an interval in which the process made I/O progress or the supervisor itself did not run.
 """
@@ -33,7 +33,7 @@ SOCKET_LOST_SECONDS: Final = 4.0
 """A daemon that shuts down removes its socket shortly before it exits."""
 
 SILENT_SECONDS_MAX: Final = 600.0
-"""After this long, evidence of progress no longer helps: an endless loop can read files or allocate memory too."""
+"""After this long, evidence of progress is ignored: an endless loop can also read files or allocate memory."""
 
 _IDLE_CPU_SHARE: Final = 0.02
 _HIGH_PRESSURE_PERCENT: Final = 40.0
@@ -201,7 +201,7 @@ def _hang(evidence: Evidence, limit_factor: float) -> Hang | None:
 
 
 def _is_mostly_blocked(evidence: Evidence) -> bool:
-    """A long computation collects short sleeps, which must not add up to a hang."""
+    """A long computation includes many short sleeps, which must not add up to a hang."""
     return evidence.blocked_seconds > evidence.cpu_seconds / 2 and evidence.last.state is not RunState.RUNNABLE
 
 
@@ -228,6 +228,6 @@ def _blocked_seconds(last: Sample, sample: Sample, off_cpu_seconds: float) -> fl
             return 0.0
         # One fsync can take a minute on a saturated disk, and SIGKILL would not shorten it.
         return seconds / (12 if sample.io_pressure_percent >= _HIGH_PRESSURE_PERCENT else 2)
-    # It may be waiting for a child process or another daemon that gets too little of the machine.
+    # It may be waiting for a child process or another daemon that is starved of resources.
     is_loaded = max(sample.cpu_pressure_percent, sample.io_pressure_percent) >= _HIGH_PRESSURE_PERCENT
     return seconds / 2 if is_loaded else seconds

@@ -148,7 +148,7 @@ class Membership:
             )
             if request.engine_address:
                 await docker_engine.stop_own_runtime(self._paths, self.daemons, self._run, report)
-            # The managers have noted it with its certificate, and no node can remove itself.
+            # The managers registered it when they issued its certificate, and a node cannot remove itself.
             remedy = (
                 "All changes on this machine were rolled back. The managers still list its node: "
                 f"run `pyswarm node rm --force {record.node_id}` on one of them."
@@ -157,7 +157,7 @@ class Membership:
             return {"node_id": record.node_id, "role": record.role}
 
     async def force_new_cluster(self, request: requests.ForceNewCluster, report: ReportProgress) -> Response:
-        """Make this manager the only one of its cluster, from what it has on its disk. Containers run on."""
+        """Make this manager the only one of its cluster, from the state on its disk. Containers keep running."""
         async with self._lock:
             record = self._require_member()
             if not record.is_manager:
@@ -224,7 +224,7 @@ class Membership:
             except FailedPrecondition:
                 if not (request.force and path_exists(self._paths.node_file)):
                     raise
-                record = None  # it is damaged: there is no other way out
+                record = None  # the record is damaged, and leaving is the only way out
             if record is not None and record.is_manager and not request.force:
                 raise FailedPrecondition(
                     "You are attempting to leave the cluster on a node that is participating as a manager.",
@@ -386,7 +386,7 @@ class Membership:
 
 
 def _new_raft_id() -> str:
-    # Not by `secrets`, which loads OpenSSL.
+    # Not with `secrets`, which loads OpenSSL.
     return os.urandom(8).hex()
 
 

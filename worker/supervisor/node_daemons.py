@@ -62,7 +62,7 @@ class NodeDaemons:
 
     @property
     def all(self) -> tuple[Daemon, ...]:
-        # An engine that waits for its first client is not missing.
+        # A Docker API server that waits for its first client is not missing.
         is_expected = self.engine.process is not None or self.watchdog.problem_of(self.engine)
         engines = (self.engine,) if is_expected else ()
         return (self.runtime, self.worker, self.agent, self.manager, self.names, *engines)
@@ -84,7 +84,7 @@ class NodeDaemons:
         self.runtime.start()
         self.worker.start()
         if record is not None:
-            # A worker that runs reads the record now. One that does not listen yet ignores this, and reads it later.
+            # A running worker reads the record now. One that is not listening yet ignores this, and reads it later.
             self.worker.send_signal(signal.SIGWINCH)
             if record.is_manager:
                 self.manager.start()
@@ -96,10 +96,10 @@ class NodeDaemons:
         await self.names.end()
         await self.engine.end()
         for socket in (self._paths.runtime_socket, self._paths.worker_socket):
-            socket.unlink(missing_ok=True)  # a killed daemon leaves it
+            socket.unlink(missing_ok=True)  # a killed daemon leaves it behind
 
     async def switch_to_own_runtime(self) -> None:
-        """Stop the agent, and run what a node outside any cluster does."""
+        """Stop the agent, and start the daemons of a node that is in no cluster."""
         await self.agent.stop()
         self.uses_docker_engine = False
         # If Docker Engine is down at the moment, its clients must not reach pyswarm's API instead.
@@ -129,7 +129,7 @@ class NodeDaemons:
         return self.has_left.is_set()
 
     async def start_and_join(self, record: NodeRecord, report: ReportProgress, *, remedy: str) -> None:
-        """Start the daemons and wait until they are part of the cluster; `remedy` is for when they are not."""
+        """Start the daemons and wait until they are part of the cluster. `remedy` is shown if that fails."""
         self.has_joined.clear()
         self.has_session.clear()
         self.problem = ("", "")

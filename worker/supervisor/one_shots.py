@@ -19,7 +19,7 @@ class OneShotRunner(Protocol):
 
 
 def one_shot_runner(paths: NodePaths) -> OneShotRunner:
-    """Return what runs one-shots for the node at `paths`."""
+    """Return the runner of one-shots for the node at `paths`."""
 
     async def run(module: str, options: Mapping[str, Any]) -> dict[str, Any]:
         paths.state.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -71,7 +71,7 @@ class ProcessObserver:
 
 
 def file_id(path: Path) -> tuple[int, int] | None:
-    """Return what identifies a file. File systems reuse inode numbers at once, hence the time."""
+    """Return a file's identity. It includes a timestamp, because file systems reuse inode numbers at once."""
     try:
         status = path.stat()
     except (FileNotFoundError, NotADirectoryError):
@@ -91,5 +91,5 @@ def _accepts_connections(path: Path) -> bool:
 
 
 def _has_listener(path: Path) -> bool:
-    """Whether a server still listens whose socket file is gone. `serve_unix` binds another name and renames it."""
+    """Whether a server whose socket file is gone still listens. `serve_unix` binds another name and renames it."""
     return b" %b\n" % bytes(path.with_suffix(".starting")) in Path("/proc/net/unix").read_bytes()

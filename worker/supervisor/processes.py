@@ -47,7 +47,7 @@ class Process:
     def matching(cls, accepts: Callable[[list[str]], bool], *, besides: "Process | None" = None) -> Iterator["Process"]:
         """Yield this user's processes whose arguments, without the program, are accepted.
 
-        Containers' processes are in other namespaces, whatever they call themselves.
+        Containers' processes are excluded by their namespaces, whatever their arguments.
         """
         own_namespace = os.stat("/proc/self/ns/pid").st_ino
         for entry in Path("/proc").glob("[0-9]*"):

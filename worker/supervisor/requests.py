@@ -77,7 +77,7 @@ class Leave:
 
 @dataclass(frozen=True)
 class Unlock:
-    """Open the manager's state with this key."""
+    """Unlock the manager's state with this key."""
 
     key: str
 
@@ -192,7 +192,7 @@ def read(raw: RawRequest) -> Request:
 
 
 def _addresses(raw: RawRequest) -> tuple[str, str]:
-    """Return the address at which others find this node, and the one it listens on."""
+    """Return this node's advertise address and its listen address."""
     return _text(raw, "advertise_addr"), _text(raw, "listen_addr") or "0.0.0.0"
 
 

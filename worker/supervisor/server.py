@@ -43,7 +43,7 @@ class SupervisorServer:
         self._server = await asyncio.start_unix_server(self._handle_connection, sock=listener)
 
     async def restore_socket(self) -> None:
-        """Listen again if the socket file was deleted. Open connections go on. Raises OSError."""
+        """Listen again if the socket file was deleted. Open connections continue. Raises OSError."""
         if self._server is not None and not self._path.is_socket():
             log.warning("pyswarmd's socket file was deleted; listening again", socket=self._path)
             self._server.close()

@@ -28,7 +28,7 @@ LIMIT_FACTOR_RESET_SECONDS = 600.0
 work gets through it in the end. A process that runs for this long resets them."""
 
 _FAILED_STARTS_REPORTED = 2
-"""Processes in a row that exited before they were ready. `Daemon.fails` notices only those that exit quickly."""
+"""The number of consecutive exits before readiness. `Daemon.fails` only notices quick exits."""
 _DUMP_SECONDS = 0.2
 _SPAWNER_SEARCHES = 3
 _SPAWNER_SEARCH_SECONDS = 5.0
@@ -167,7 +167,8 @@ class DaemonMonitor:
             self._limit_factor = min(2 * self._limit_factor, LIMIT_FACTOR_MAX)
         try:
             if hang is Hang.SOCKET_LOST:
-                # Its loop runs, so it can shut down in order: a leader hands over, a worker announces its restart.
+                # Its loop is running, so it can shut down gracefully: a leader hands over, a worker announces its
+                # restart.
                 await self.daemon.terminate(process)
                 return
             if observer.has_heartbeat and hang in (Hang.BLOCKED, Hang.SPINNING, Hang.NOT_STARTED):

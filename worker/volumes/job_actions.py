@@ -22,7 +22,7 @@ RETRY_SECONDS: Final = 0.25
 BUSY_SECONDS_MAX: Final = 60.0
 """How long the runtime may respond that it cannot do a job yet, because a container is still stopping."""
 JOB_SECONDS: Final = 365 * 86400.0
-"""In place of the default deadline of a call. A job lasts until the managers withdraw it."""
+"""Overrides a call's default deadline. A job lasts until the managers withdraw it."""
 
 
 class JobActions:

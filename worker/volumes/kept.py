@@ -15,7 +15,7 @@ from pyswarm.common.values.required_volume import RequiredVolume
 log = get_logger(__name__)
 
 HeldVolume = str | RequiredVolume
-"""The service whose data is in a volume that is only kept, or else the requirement."""
+"""For a volume that is only kept, the service whose data it holds; otherwise the requirement."""
 
 
 class KeptVolumes:

@@ -1,4 +1,4 @@
-"""How the code that does a volume job reads it, without depending on `jobs.py`, which imports that code lazily."""
+"""The type through which job code reads its job, without importing `jobs.py`, which imports that code lazily."""
 
 from collections.abc import Callable
 

@@ -47,7 +47,7 @@ class VolumeReceiver:
         self._port = port
 
     async def receive(self, volume: pb.JobVolume) -> pb.JobVolumeResult:
-        """Raises the runtime's errors as they are, and FailedPrecondition once the source is given up."""
+        """Raises the runtime's errors unchanged, and FailedPrecondition after giving up on the source."""
         now = asyncio.get_running_loop().time
         progress_at, interruptions, delay = now(), 0, RETRY_FIRST_SECONDS
         while True:

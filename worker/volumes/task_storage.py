@@ -18,7 +18,7 @@ def needs_directory(task: TaskSpec) -> bool:
 
 
 def add_task_storage(config: pb.ContainerConfig, task: TaskSpec, directory: str) -> None:
-    """Add what a task's containers share to the config of one. `directory` is the result of `TaskVolumes.create`."""
+    """Add the task's shared storage to one container's config. `directory` is the result of `TaskVolumes.create`."""
     if task.fs_group:
         config.fs_group = task.fs_group
         config.groups.append(task.fs_group)

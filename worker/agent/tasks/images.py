@@ -22,7 +22,7 @@ log = get_logger(__name__)
 
 LOCAL_FALLBACK_SECONDS = 10.0
 PROGRESS_BYTES_MIN = 100_000
-"""A task starts from the image that the node has when its pull gains fewer bytes than these in that time."""
+"""A task falls back to the local image if its pull gains fewer bytes than this in LOCAL_FALLBACK_SECONDS."""
 
 
 class PulledImage(Struct, frozen=True):
@@ -181,7 +181,7 @@ def _lacks_tag(image: pb.Image, reference: str) -> bool:
 
 
 def _matches_reference(name: str, reference: str) -> bool:
-    """Whether an image's name is what `reference` means; the runtime stores normalised ones."""
+    """Whether an image's name matches `reference`. The runtime stores normalized names."""
     spellings = {reference}
     with suppress(InvalidReference):  # an image id
         spellings.add(str(parse_reference(reference)))

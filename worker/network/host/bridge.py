@@ -33,7 +33,10 @@ class Bridge:
         self.subnets = frozenset(route.network for route in routes() if route.link == BRIDGE) | {self.subnet}
         """The current subnet, and those of earlier settings for as long as tasks have addresses in them."""
         self._index = 0
-        """Of the bridge that is known to have all veth pairs. A predecessor's may have been deleted since it exited."""
+        """The index of the bridge known to have all veth pairs. It may have been deleted while no worker ran.
+
+        It may have been recreated while no worker ran.
+        """
         self._hardware_address = self._links.rtnl.existing_link(BRIDGE).hardware_address
         """Containers have it in their ARP caches."""
 
@@ -58,12 +61,12 @@ class Bridge:
         log_restored(self._links.restore_uplink_forwarding(data_address))
 
     def subnet_of(self, address: str) -> IPv4Network | None:
-        """Return the subnet that an address is in, the present one before others."""
+        """Return the subnet that contains an address, preferring the current one."""
         matches = (subnet for subnet in (self.subnet, *self.subnets) if IPv4Address(address) in subnet)
         return next(matches, None)
 
     def ensure_ipv6(self) -> None:
-        """Raises FailedPrecondition when the kernel has none."""
+        """Raises FailedPrecondition if the kernel has no IPv6."""
         if not self._has_ipv6:
             self._links.ensure_ipv6()
             self._has_ipv6 = True
@@ -98,11 +101,11 @@ class Bridge:
         namespaces.remove(self._directory / task_id)
 
     def sweep(self) -> None:
-        """Remove the veth pairs that did not go with their namespaces."""
+        """Remove the veth pairs that were not destroyed with their namespaces."""
         self._links.retired.sweep()
 
     def release_unused_subnets(self, addresses: Collection[str]) -> bool:
-        """Give up former ones that hold none of these: the machine may have a use for them. Return whether any went."""
+        """Release previous subnets that contain none of these addresses, and return whether there were any."""
         former = self.subnets - {self.subnet, *(self.subnet_of(address) for address in addresses if address)}
         for subnet in former:
             self._links.remove_bridge_address(gateway_of(subnet), subnet.prefixlen)

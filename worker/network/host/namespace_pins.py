@@ -17,7 +17,7 @@ class _Pin(NamedTuple):
 
 
 class NamespacePins:
-    """A namespace is known by the host end of a veth pair that leads into it. An intact one costs one `stat`."""
+    """Identifies a namespace by the host end of a veth pair into it. Checking an intact one costs one `stat`."""
 
     def __init__(self, rtnl: RtnetlinkSocket) -> None:
         self._rtnl = rtnl
@@ -30,7 +30,7 @@ class NamespacePins:
         self._pins.pop(link, None)
 
     def restore(self) -> list[str]:
-        """Return the links whose namespaces have ended, because no process kept them alive."""
+        """Return the links whose namespaces were destroyed because no process kept them alive."""
         return [link for link, pin in self._pins.items() if not _is_intact(pin) and not self._pin_again(link, pin)]
 
     def _pin_again(self, link: str, pin: _Pin) -> bool:

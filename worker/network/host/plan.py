@@ -28,7 +28,7 @@ HAIRPIN_PRIORITY = 0x70737700
 
 
 class Family(NamedTuple):
-    """A version of IP: nft's word for it and for its addresses, and which of the machine's have published ports."""
+    """An IP version: nft's keywords for it and its addresses, and which host addresses have published ports."""
 
     nft_name: str
     address_type: str
@@ -37,13 +37,13 @@ class Family(NamedTuple):
 
 IPV4 = Family("ip", "ipv4_addr", "fib daddr type local")
 IPV6 = Family("ip6", "ipv6_addr", "ip6 daddr != { ::1, fe80::/10 } fib daddr type local")
-"""The kernel routes neither of the two to another link, so a forwarded connection would hang. It is refused instead."""
+"""The kernel does not route ::1 or link-local addresses to another link, so such connections are refused."""
 
 FAMILIES = (IPV4, IPV6)
 
 
 def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = "") -> str:
-    """Return the chains of the node's table, which masquerade and jump to `deal` for what may be a published port.
+    """Return the chains of the node's table, which masquerade, and jump to `deal` to look up published ports.
 
     Containers' links have an MTU of 1,500, and the host's uplink may have less. Outgoing packets shrink through the
     local kernel's ICMP errors; incoming ones would depend on ICMP from far away, which many networks drop. So the MSS

@@ -27,7 +27,7 @@ class Port(NamedTuple):
 
     @property
     def key(self) -> str:
-        """As maps know it."""
+        """Its key in the nftables maps."""
         return f"{self.protocol} . {self.number}"
 
 
@@ -40,7 +40,7 @@ class BoundPort(NamedTuple):
 
 
 class Target(NamedTuple):
-    """Where one task listens."""
+    """The address and port that one task listens on."""
 
     address: str
     port: int
@@ -50,7 +50,7 @@ Opened = frozenset[tuple[Port, Target]]
 
 
 def check_ports(ports: Ports) -> None:
-    """Raise InvalidArgument for what is no port: protocols and numbers get into scripts as they are."""
+    """Raise InvalidArgument for an invalid port: protocols and numbers are inserted into scripts unescaped."""
     for protocol, outside, inside in ports:
         if protocol not in PROTOCOLS or not (0 <= outside <= 0xFFFF and 0 <= inside <= 0xFFFF):
             raise InvalidArgument(
@@ -60,7 +60,7 @@ def check_ports(ports: Ports) -> None:
 
 
 def opened(ports: Ports, address: str, *, has_ipv6: bool) -> Opened:
-    """Return what a task at `address` of the bridge opens with its ports."""
+    """Return the targets for the ports of a task at `address` on the bridge."""
     return frozenset(
         (Port(family, protocol, outside), Target(address if family == IPV4 else address6_of(address), inside))
         for family in (FAMILIES if has_ipv6 else (IPV4,))
@@ -103,7 +103,7 @@ class OpenPorts:
         return {port: len(targets) for port, targets in self._targets.items()}
 
     def change(self, *, removed: Opened, added: Opened) -> str:
-        """Take targets away and add others; return the script that does the same to the tables."""
+        """Remove and add targets, and return the script that applies the same change to the tables."""
         before = {port: self.targets(port) for port, _ in sorted(removed | added)}
         for port, target in removed:
             self._targets[port] = self.targets(port) - {target}
@@ -113,7 +113,7 @@ class OpenPorts:
         for port, previous in before.items():
             table = table_of(port.family)
             if len(previous) > 1 and len(self._targets[port]) > 1:
-                # The same chain, so that no packet finds it empty.
+                # Reuse the chain, so that no packet finds it empty.
                 lines += [f"flush chain {table} {_chain(port)}\n", _round_robin_rule(table, port, self._targets[port])]
             else:
                 lines += [_close(table, port, previous), _open(table, port, self._targets[port])]
@@ -122,9 +122,9 @@ class OpenPorts:
         return "".join(lines)
 
     def table_script(self, table: Table, family: Family, chains: str) -> str:
-        """Return a script that makes a table of these ports and of `chains`, which may go to `deal`.
+        """Return a script that creates a table with these ports and `chains`, which may jump to `deal`.
 
-        `single` is asked twice: a port may move there while a packet is between the two maps.
+        `single` is looked up twice: a port may move there while a packet is between the two maps.
         """
         return f"""\
 table {table} {{

@@ -16,20 +16,20 @@ from pyswarm.worker.network.kernel.conntrack import Conntrack
 from pyswarm.worker.network.kernel.conntrack_entry import ConntrackEntry
 
 ANY = 0
-"""As a port's number: all of its family and protocol."""
+"""A wildcard port number: matches all ports of its family and protocol."""
 
 _QUERIES_MAX = 4
 """For more ports than this, a single query covers all."""
 
 
 class TrackedFlows:
-    """In the namespace of the thread that makes it."""
+    """Acts in the namespace of the thread that creates it."""
 
     def __init__(self) -> None:
         self._conntrack = Conntrack()
 
     def flush_stale_udp(self, ports: Iterable[Port], own: OpenPorts, subnets: Collection[IPv4Network]) -> None:
-        """Have UDP flows to `ports` load-balanced again, unless their task is still there."""
+        """Delete UDP flows to `ports` whose task is gone, so that they are load-balanced again."""
         is_own = cache(listeners.is_local_address)
         self.delete_flows(
             [port for port in ports if port.protocol == "udp"],
@@ -37,7 +37,7 @@ class TrackedFlows:
         )
 
     def delete_connections_to(self, removed: Opened) -> None:
-        """Have the next packet of a connection to a task that is gone reach one that resets it."""
+        """Delete the connections to a removed task, so that their next packet reaches one that resets them."""
         self.delete_flows(
             [port for port, _ in removed if port.protocol != "udp"],
             lambda port, each: each.is_dnat and (port, Target(each.backend_address, each.backend_port)) in removed,
@@ -56,9 +56,9 @@ class TrackedFlows:
                 self._conntrack.delete(entry)
 
     def with_ports(self, ports: Iterable[Port], *, skip_established: bool = False) -> list[tuple[Port, ConntrackEntry]]:
-        """Return what was begun with a packet to one of `ports`, at any address.
+        """Return the flows whose first packet went to one of `ports`, at any address.
 
-        `skip_established`: without the connections that were answered, of which a busy port has very many.
+        `skip_established`: omit the answered connections, of which a busy port has very many.
         """
         queries: dict[tuple[Family, str], set[int]] = {}
         for port in ports:

@@ -15,12 +15,12 @@ _AS_HOST, _AS_ROUTER_TOO = "1", "2"
 
 
 def has_ipv6(link: str = "") -> bool:
-    """Whether the kernel has IPv6, be it switched off for some links or all. A `link` with a small MTU has none."""
+    """Whether the kernel supports IPv6, even if it is disabled on links. A `link` with a small MTU has none."""
     return (_ROOT / "ipv6/conf" / link).is_dir()
 
 
 def set_sysctls(values: Mapping[str, int]) -> list[str]:
-    """Write those that differ, and return them as `sysctl` prints them. Keys are paths below `/proc/sys/net`.
+    """Write the sysctls that differ, and return them as `sysctl` prints them. Keys are paths below `/proc/sys/net`.
 
     Raises FailedPrecondition for one that cannot be written, and FileNotFoundError for one that does not exist.
     """
@@ -54,9 +54,9 @@ def forward_ipv4() -> list[str]:
 
 
 def forward_ipv6() -> list[str]:
-    """Have the kernel forward IPv6, and go on listening to routers on the links where it does now.
+    """Enable IPv6 forwarding, and keep accepting router advertisements on the links that accept them now.
 
-    A machine that forwards takes itself for a router: it would drop the default route that it was advertised.
+    By default, a forwarding host ignores advertisements, and would lose the default route that it learned.
     """
     if not has_ipv6():
         raise FailedPrecondition(
@@ -67,7 +67,7 @@ def forward_ipv6() -> list[str]:
     if (links / "all/forwarding").read_text().strip() != "0":
         return []
     for link in links.iterdir():
-        with suppress(FileNotFoundError):  # the link has gone since
+        with suppress(FileNotFoundError):  # the link was deleted meanwhile
             is_host = (link / "forwarding").read_text().strip() == "0"
             if is_host and link.name != "all" and (link / "accept_ra").read_text().strip() == _AS_HOST:
                 (link / "accept_ra").write_text(_AS_ROUTER_TOO)

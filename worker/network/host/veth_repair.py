@@ -21,7 +21,7 @@ log = get_logger(__name__)
 class VethPair(Protocol):
     @property
     def name(self) -> str:
-        """Of the host end."""
+        """The name of the host end."""
 
     @property
     def container_id(self) -> str: ...
@@ -94,13 +94,13 @@ class VethRepair(ABC, Generic[P]):
             raise FailedPrecondition(failures[0], remedy="Restart the container, or remove it.")
 
     def _try_recreating(self, pair: P) -> str:
-        """Return why it failed, or ""."""
+        """Return the reason for a failure, or "" on success."""
         try:
             self._recreate(pair)
         except (SwarmError, OSError) as error:
             if not has_net_admin(pair.namespace):
                 return f"failed to recreate veth {pair.name} of container {pair.container_id}: {error}"
-            # What a container does in its own namespace must not become a condition of the node.
+            # A container's changes to its own namespace must not raise a node condition.
             log.warning("failed to recreate a container's veth", container=pair.container_id, reason=str(error))
             self.discard(pair.name)
         else:

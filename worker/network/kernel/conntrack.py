@@ -21,7 +21,7 @@ _GET, _DELETE = 0x101, 0x102
 _ORIGINAL, _REPLY, _STATUS, _INFO, _MARK, _ID, _MARK_MASK, _FILTER, _STATUS_MASK = 1, 2, 3, 4, 8, 12, 21, 25, 26
 _INFO_TCP, _TCP_STATE = 1, 1
 _TCP_OVER = (b"\7", b"\10")
-"""TIME_WAIT and CLOSE, which most entries of a busy port are in."""
+"""TIME_WAIT and CLOSE, the states of most entries of a busy port."""
 _ADDRESSES, _PROTOCOL = 1, 2
 _SOURCE, _DESTINATION, _SOURCE6, _DESTINATION6 = 1, 2, 3, 4
 _NUMBER, _SOURCE_PORT, _DESTINATION_PORT = 1, 2, 3
@@ -36,7 +36,7 @@ _HEAD = struct.Struct("=BBH")
 
 
 class Conntrack:
-    """A netlink socket in the network namespace of the thread that made it; it stays there."""
+    """A netlink socket, bound to the network namespace of the thread that created it."""
 
     def __init__(self) -> None:
         self._socket = netfilter.new_socket()

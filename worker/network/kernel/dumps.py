@@ -54,7 +54,7 @@ class RuleCounts:
         self._identities = _identities(self._tables)
 
     def is_intact(self) -> bool:
-        """Whether no rule is missing. Chains without a hook may have come and gone: those have one rule at least.
+        """Whether no rule is missing. Chains without a hook may come and go, but each must have at least one rule.
 
         A table that was disabled does not count, nor one that a reload replaced by a saved copy with outdated ports.
         """
@@ -68,7 +68,7 @@ class RuleCounts:
 
 
 def listening_tcp_ports() -> set[int]:
-    """Return them for IPv4 and IPv6. Raises OSError on a kernel without `tcp_diag`."""
+    """Return the listening IPv4 and IPv6 ports. Raises OSError on a kernel without `tcp_diag`."""
     return {port for _, port in listening_tcp_sockets()}
 
 

@@ -24,7 +24,7 @@ _libc.umount2.argtypes = [ctypes.c_char_p, ctypes.c_int]
 
 
 def create_and_run(path: Path, work: Callable[[], T]) -> T:
-    """Make a network namespace pinned at `path`, unless one is there, and return `do()`, run by a thread in it."""
+    """Create a network namespace pinned at `path` if it is missing, and return `do()`, run by a thread in it."""
     return _in_thread(lambda: create_and_run_here(path, work))
 
 
@@ -46,7 +46,7 @@ def create_and_run_here(path: Path, work: Callable[[], T]) -> T:
 
 
 def visit(path: Path, work: Callable[[], T]) -> T:
-    """Return `do()`, for which the calling thread is in the namespace pinned at `path`. Raises OSError."""
+    """Return `do()`, run by the calling thread inside the namespace pinned at `path`. Raises OSError."""
     with closing(NamespaceHandle(path)) as held:
         return held.run(work)
 
@@ -69,7 +69,7 @@ class NamespaceHandle:
         _check(_libc.setns(self.descriptor, _CLONE_NEWNET), "setns")
 
     def run(self, work: Callable[[], T]) -> T:
-        """Return `do()`, for which the calling thread is in it: cheaper than starting a thread."""
+        """Return `do()`, run by the calling thread inside the namespace. This is cheaper than starting a thread."""
         with closing(NamespaceHandle()) as original:
             self.enter()
             try:
@@ -78,7 +78,7 @@ class NamespaceHandle:
                 original.enter()
 
     def pin(self, path: Path) -> None:
-        """Pin it at `path`, where none is."""
+        """Pin it at `path`, which must not have a namespace yet."""
         _make_file(path)
         _bind(f"/proc/self/fd/{self.descriptor}", path)
 

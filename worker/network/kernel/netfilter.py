@@ -19,7 +19,7 @@ def new_socket(protocol: int = _NETFILTER) -> socket.socket:
 
 
 def dump(sock: socket.socket, request: bytes, *, of: str) -> Iterator[bytes]:
-    """Yield the bodies of the answers to a request for a list `of` something. Raises OSError."""
+    """Yield the response bodies of a dump request; `of` names what is listed. Raises OSError."""
     sock.send(request)
     while True:
         for kind, _, body in netlink.messages(sock.recv(ANSWER_BYTES)):

@@ -7,7 +7,7 @@ import struct
 from collections.abc import Iterator
 
 HEADER = struct.Struct("=IHHII")
-"""Length, type, flags, number and port of a message."""
+"""A message's length, type, flags, sequence number and port id."""
 
 REQUEST, ACK, DUMP = 0x1, 0x4, 0x300
 ERROR, DONE = 2, 3
@@ -22,7 +22,7 @@ def message(kind: int, flags: int, number: int, body: bytes) -> bytes:
 
 
 def messages(datagram: bytes) -> Iterator[tuple[int, int, bytes]]:
-    """Yield (type, number, body) of each message in an answer of the kernel."""
+    """Yield (type, sequence number, body) of each message in a kernel response."""
     at = 0
     while at + HEADER.size <= len(datagram):
         length, kind, _, number, _ = HEADER.unpack_from(datagram, at)
@@ -52,7 +52,7 @@ _read_head = _ATTRIBUTE.unpack_from
 
 
 def attributes(body: bytes, *, until: int = -1) -> dict[int, bytes]:
-    """Return the values in a row of attributes, by kind; none that come after the one of the kind `until`."""
+    """Return the values of consecutive attributes by type, stopping after the one of type `until`."""
     values = {}
     at, last = 0, len(body) - 4
     while at <= last:

@@ -13,7 +13,7 @@ _GENERATION_ID = 1
 
 
 class PacketFilter:
-    """A context of libnftables, in the namespace of the thread that made it; not for several threads at once."""
+    """A libnftables context in the namespace of the thread that created it. Not thread-safe."""
 
     def __init__(self) -> None:
         try:
@@ -35,14 +35,14 @@ class PacketFilter:
         self._checks_since_use: int | None = None
 
     def run(self, script: str) -> str:
-        """Run an nft script wholly or not at all and return its output. Raises Internal with nft's message."""
+        """Run an nft script atomically and return its output. Raises Internal with nft's message."""
         self._checks_since_use = 0
         status = self._lib.nft_run_cmd_from_buffer(self._context, script.encode())
         output: bytes = self._lib.nft_ctx_get_output_buffer(self._context) or b""
         error: bytes = self._lib.nft_ctx_get_error_buffer(self._context) or b""
         if status != 0:
             raise Internal(f"failed to apply nftables rules: {error.decode(errors='replace').strip()}")
-        return output.decode(errors="replace")  # others' comments may be any bytes
+        return output.decode(errors="replace")  # other programs' comments may contain any bytes
 
     def commit(self, transaction: bytes) -> None:
         """Commit a transaction from nftnetlink.py. Raises Internal."""

@@ -63,7 +63,7 @@ class MonitoredPacketFilter(PacketFilter):
         self._record(self._receive_after_own_transaction())
 
     def take_foreign_changes(self) -> ForeignChanges:
-        """Return what others have changed since the last call."""
+        """Return what other programs have changed since the last call."""
         self._record(self._receive())
         changes = ForeignChanges(frozenset(self._tables), self._has_overflowed)
         self._tables, self._has_overflowed = set(), False

@@ -25,13 +25,13 @@ TABLE_DELETED = _NFTABLES << 8 | 2
 
 
 def message(kind: int, family: str, attributes: bytes = b"", *, flags: int = 0) -> bytes:
-    """Return a request about a family, as nft calls it, or with "" about all."""
+    """Return a request for a family, given by its nft name; "" means all families."""
     head = bytes([_FAMILIES[family], 0, 0, 0])
     return netlink.message(_NFTABLES << 8 | kind, netlink.REQUEST | flags, 0, head + attributes)
 
 
 def read(body: bytes) -> tuple[str, dict[int, bytes]]:
-    """Return the family and the attributes of an answer."""
+    """Return the family and the attributes of a response."""
     return _FAMILY_NAMES.get(body[0], ""), netlink.attributes(body[_HEAD_BYTES:])
 
 

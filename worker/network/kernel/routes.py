@@ -35,9 +35,9 @@ def default_route_links() -> set[str]:
 
 
 def foreign_networks(present: Iterable[Route]) -> list[IPv4Network]:
-    """Return the networks that the cluster's must avoid, joined where they touch; of too many, the widest (pure).
+    """Return the networks that cluster networks must avoid, merged; only the largest if there are too many (pure).
 
-    Those of this node's local networks are among them.
+    They include this node's local networks.
     """
     foreign = (route for route in present if not route.link.startswith(_OUR_LINKS))
     joined = collapse_addresses(route.network for route in foreign)
@@ -56,5 +56,5 @@ def parse(table: str) -> list[Route]:
 
 
 def _address(packed: str) -> str:
-    """Return an address from the number that the kernel printed of its bytes."""
+    """Convert an address that the kernel printed as a number in host byte order."""
     return socket.inet_ntoa(struct.pack("=I", int(packed, 16)))

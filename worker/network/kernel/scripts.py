@@ -13,7 +13,7 @@ class Table(NamedTuple):
 
     @property
     def shadow(self) -> "Table":
-        """The table that does this one's work while it is replaced."""
+        """The table that stands in for this one while it is replaced."""
         return Table(self.family, f"{self.name}_double")
 
 
@@ -24,7 +24,7 @@ def elements(verb: str, table: Table, name: str, some: Iterable[str]) -> str:
 
 
 def removal(*tables: Table) -> str:
-    """Return a script that removes tables, be they there or not."""
+    """Return a script that removes tables, whether or not they exist."""
     return "".join(f"add table {table}\ndelete table {table}\n" for table in tables)
 
 
@@ -37,10 +37,10 @@ def removal_with_shadows(tables: Iterable[Table], listed: Container[Table]) -> s
 
 
 def replacement(table: Table, table_script: Callable[[Table], str], listed: Container[Table]) -> list[str]:
-    """Return scripts, to be run one after the other, that put `whole(table)` in the place of what is there.
+    """Return scripts that, run in order, replace the existing table with `whole(table)`.
 
-    `listed` are the tables that there are. One transaction would not do: a packet may pass the new chain before that
-    comes into force and the old one after that has been emptied, and a connection would be refused.
+    `listed` are the existing tables. A single transaction is not enough: a packet could pass the new chain before it
+    takes effect and the old one after it is flushed, and the connection would be refused.
     """
     if table not in listed:
         return [removal(table.shadow) + table_script(table)]

@@ -47,13 +47,13 @@ class BridgeDevice:
         return restored
 
     def await_traffic(self) -> None:
-        """Return once the bridge passes packets, which needs a port that does."""
+        """Wait until the bridge passes packets, which needs at least one working port."""
         await_carrier((self._rtnl, self.name))
         if gateway6 := self.network.options.gateway6_of(self.network.settings):
             await_ipv6_address(self._rtnl, gateway6)
 
     def forget_neighbours(self, *addresses: str) -> None:
-        """Call it when addresses get a new owner, who may have another hardware address."""
+        """Call this when addresses get a new owner, which may have a different hardware address."""
 
         def forget(rtnl: RtnetlinkSocket, index: int) -> None:
             entries = (Neighbour(index, address, DNS_HARDWARE_ADDRESS) for address in addresses if address)
@@ -84,7 +84,7 @@ class BridgeDevice:
                 f"link {name} of network {network.settings.name} is not a bridge",
                 remedy=f"Delete or rename it on the node: `ip link delete {name}`.",
             )
-        # A bridge has its hardware address from the start, and its alias only a moment later.
+        # A new bridge gets its hardware address at creation, but its alias only afterwards.
         if link is not None and not (
             link.ifindex == self.index or link.alias == network.id or link.hardware_address == network.hardware_address
         ):

@@ -63,7 +63,7 @@ class BridgePort(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Of the host end."""
+        """The name of the host end."""
         return "veth" + sha256(f"{self.container_id} {self.attachment.network_id}".encode()).hexdigest()[:11]
 
     @property

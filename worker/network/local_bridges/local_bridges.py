@@ -1,6 +1,6 @@
 """The bridges of local networks and containers' ports on them. Methods block: call them from one thread.
 
-A bridge exists while its network has running containers. Its rules come before it, and go after it.
+A bridge exists while its network has running containers. Its rules are added before it and removed after it.
 """
 
 from collections import Counter
@@ -101,7 +101,7 @@ class LocalBridges:
             self._remove(port, has_exited=True)
 
     def resync(self, *, have_rules_changed: bool) -> None:
-        """Restore what others have removed or changed. A step that fails holds no other back."""
+        """Restore what other programs have removed or changed. A failing step does not block the others."""
         run_all(
             partial(self._table.resync, have_rules_changed=have_rules_changed),
             *(partial(_restore, bridge) for bridge in self._bridges.values()),

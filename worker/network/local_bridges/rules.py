@@ -89,7 +89,7 @@ def _host_chains() -> dict[str, list[str]]:
             f"meta pkttype multicast iifgroup {PORT_GROUP} drop",
             *(f"ip {end} 127.0.0.0/8 {_FROM_BRIDGE} goto loopback" for end in ("daddr", "saddr")),
         ],
-        # Of type nat only because the kernel then runs it once per connection.
+        # The chain has type nat only because the kernel then runs it once per connection.
         "chain new_connections": [
             "type nat hook prerouting priority -110; policy accept;",
             f"{_FROM_BRIDGE} accept",
@@ -139,7 +139,7 @@ def _forward_chains(*, allow_direct_routing: bool) -> dict[str, list[str]]:
             # The kernel takes these from another machine once DNAT has replaced the destination.
             "ct original ip daddr 127.0.0.0/8 drop",
             "ct status snat,dnat accept",
-            # Of a network without masquerading.
+            # Replies for a network without masquerading.
             "ct state established,related ct direction reply accept",
             *(["oifname != @internal accept"] if allow_direct_routing else []),
             "drop",

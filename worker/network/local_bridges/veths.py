@@ -53,7 +53,7 @@ class BridgeVeths(VethRepair[BridgePort]):
         self._pairs[new.name] = new
 
     def remove(self, port: BridgePort, *, has_exited: bool) -> None:
-        """A running container must not see the link any more. That of one which has exited is deleted later."""
+        """A running container's link is deleted at once; that of an exited container is deleted later."""
         self.discard(port.name)
         if has_exited:
             self._retired.add(port.name)
@@ -92,7 +92,7 @@ class BridgeVeths(VethRepair[BridgePort]):
         apply_link_options(port.namespace, name, attachment.options)
 
     def _mark_complete(self, port: BridgePort) -> None:
-        """The alias tells the next worker that this one was not killed while it configured the pair."""
+        """Set the alias last, so that the next worker can tell that the pair was fully configured."""
         self._rtnl.execute([rtnetlink.set_link(port.name, alias=port.container_id)])
 
     def _free_names(self, port: BridgePort, inside: RtnetlinkSocket) -> None:

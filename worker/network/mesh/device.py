@@ -26,7 +26,7 @@ ROUTING_TABLE = 0x707377
 """The bytes spell "psw"."""
 
 RULE_PRIORITY = 90
-"""Before the rules of VPNs that take everything (Tailscale's begin at 5210), and of machines with several cards."""
+"""Before the catch-all rules of VPNs (Tailscale's begin at 5210) and those of multi-homed machines."""
 
 _THROW = 9
 """`RTN_THROW`: a route that makes the lookup continue with the next rule."""
@@ -49,7 +49,7 @@ class DeviceConfig(NamedTuple):
 
 
 class MeshDevice:
-    """In the namespace of the thread that makes it."""
+    """Acts in the namespace of the thread that creates it."""
 
     def __init__(self) -> None:
         self._rtnl = RtnetlinkSocket()
@@ -66,7 +66,7 @@ class MeshDevice:
         self._tunnel.follow(deltas)
 
     def exists(self) -> bool:
-        """Whether there is a device, be it a predecessor's."""
+        """Whether the device exists, possibly created by a previous worker."""
         return self._rtnl.link(MESH) is not None
 
     def differences(self, config: DeviceConfig, peers: Collection[Peer]) -> list[str]:
@@ -88,9 +88,9 @@ class MeshDevice:
         ]
 
     def set_sysctls(self, config: DeviceConfig) -> list[str]:
-        """Return those that differed."""
-        # Loose, which wins over a strict `all`; and a client counts as reachable by the table for its answers, so the
-        # machine needs no route of its own to it. Clients may be on this machine, and at 127.0.0.1.
+        """Set the device's sysctls, and return those that differed."""
+        # Loose rp_filter overrides a strict `all`. Sources are validated against the reply table, so the host needs no
+        # route of its own to a client. Clients may also be on this machine, and at 127.0.0.1.
         changed = sysctls.set_of_link(
             "ipv4", MESH, forwarding=1, rp_filter=_LOOSE, src_valid_mark=1, accept_local=1, route_localnet=1
         )
@@ -111,7 +111,7 @@ class MeshDevice:
         self._remove_others(wanted, rules)
 
     def remove(self) -> None:
-        """Leave nothing, be there anything or not."""
+        """Remove the device, its routes and its rule, if they exist."""
         self._remove_others((), ())
         self._tunnel.remove()
 
@@ -127,7 +127,7 @@ class MeshDevice:
         gateway = tunnel_address(_PLACEHOLDER_NODE) if is_ipv4 else tunnel_address6(_PLACEHOLDER_NODE)
         answers = Route("0.0.0.0" if is_ipv4 else "::", 0, self._tunnel.index, gateway, is_on_link=is_ipv4)
         first = path_address(family, entry=config.end.number, node=_PLACEHOLDER_NODE)
-        # What is handed to this node is marked like its answers, and has to reach the bridge.
+        # Packets forwarded to this node have the same mark as its replies, but must reach the bridge.
         inside = [(str(net.network_address), net.prefixlen) for net in (config.subnets if is_ipv4 else [SUBNET6])]
         return [
             *(Route(address, length, table=ROUTING_TABLE, kind=_THROW) for address, length in inside),

@@ -33,7 +33,7 @@ class EngineForwarding:
     def converge(self, ports: Collection[EnginePort], listed: Container[Table]) -> None:
         """Create or replace the table, before these ports get slots. `listed` are the tables that exist.
 
-        Earlier ports stay until `resync`: a connection that met a slot and no masquerading would hang.
+        Earlier ports stay until `resync`: a connection that is DNATed but not masqueraded would hang.
         """
         if ports or self._exists(listed):
             ports = {*ports, *(self._ports or ())}
@@ -44,7 +44,7 @@ class EngineForwarding:
             self._ports, self._written = frozenset(ports), dumps.RuleCounts([ENGINE_TABLE])
 
     def extend(self, ports: Collection[EnginePort]) -> None:
-        """Add the new ones of these ports. As `converge`, but without replacing the table."""
+        """Add those of these ports that are new. Like `converge`, but without replacing the table."""
         if self._ports is None:
             self.converge(ports, dumps.tables())
         else:

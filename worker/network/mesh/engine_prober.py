@@ -1,8 +1,8 @@
 """Probe the nodes that use Docker Engine, which have no tunnel to answer the probes of ../datapath/.
 
-A probe is the first two thirds of a TCP handshake with a published port, so neither the node's relay nor a task sees a
-connection. A node's ports take turns, and one that fails is retried until it answers or is withdrawn. The intervals
-and the hysteresis are those of the other nodes.
+A probe is an incomplete TCP handshake (SYN, SYN-ACK, reset) with a published port, so neither the node's relay nor a
+task sees a connection. A node's ports take turns, and one that fails is retried until it answers or is withdrawn. The
+intervals and the hysteresis are those of the other nodes.
 """
 
 import asyncio
@@ -50,7 +50,7 @@ class EngineProber:
         return frozenset(number for number, node in self._nodes.items() if node.is_unreachable)
 
     async def set_ports(self, ports: Iterable[EnginePort]) -> None:
-        """Probe these from now on. A node that has moved starts anew."""
+        """Set the ports to probe. The state of a node whose address has changed is reset."""
         wanted: dict[int, _Node] = {}
         for port in sorted(ports):
             wanted.setdefault(port.node, _Node(port.address, [])).ports.append(port.number)

@@ -55,7 +55,7 @@ class ForwardedFlows:
 def _is_stale(state: MeshState, is_own: Callable[[str], bool], mark: int, port: Port, entry: ConntrackEntry) -> bool:
     is_udp = port.protocol == "udp"
     if not entry.is_dnat:
-        # It began while no task had the port.
+        # The flow began while no task served the port.
         return is_udp and state.slots.is_balanced(port) and is_own(entry.address)
     ends = _path_ends(entry)
     if ends is None and entry.mark & mark:

@@ -33,7 +33,7 @@ log = get_logger(__name__)
 
 
 class Mesh:
-    """In the namespace of the thread that makes it. Until the first `converge` a predecessor's work stays as it is."""
+    """Acts in the creating thread's namespace. A previous worker's state is kept until the first `converge`."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class Mesh:
         subnets: Callable[[], frozenset[IPv4Network]],
     ) -> None:
         self.problems: tuple[NetworkTrouble, ...] = ()
-        """Replaced whole, so that other threads may read it."""
+        """Replaced atomically, so that other threads may read it."""
         self._written = dumps.RuleCounts()
         self._filter, self._own, self._data_path, self._mark, self._subnets = (
             packet_filter,
@@ -86,7 +86,7 @@ class Mesh:
             self.problems = state.problems() + _of_number(views)
 
     def follow(self, views: Views, changes: Changes) -> None:
-        """Do what `changes`, which led to `views`, ask for."""
+        """Apply `changes`, which led to `views`."""
         is_first, self._views = self._views is None, views
         if is_first or self._needs_resync or changes.place is not None:
             self.converge(views)
@@ -166,7 +166,7 @@ class Mesh:
         self._device.close()
 
     def _set_up(self, state: MeshState, listed: frozenset[scripts.Table]) -> None:
-        # Connections over IPv6 may outlast the last share for it.
+        # IPv6 connections may outlast the last IPv6 share.
         config = self._device_config(state, had_ipv6=rules.table_of(IPV6) in listed)
         local_node = self._local_node(state)
         for port, count in self._own.counts().items():

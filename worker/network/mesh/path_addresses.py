@@ -14,7 +14,7 @@ _NUMBER_BITS = 14
 _NUMBER_MASK = (1 << _NUMBER_BITS) - 1
 
 NUMBER_MAX = _NUMBER_MASK - 1
-"""Of a node in the mesh: two of the next would make 255.255.255.255."""
+"""The highest node number in the mesh: two nodes with the next one would give 255.255.255.255."""
 
 _FIRST = int(IPv4Address("240.0.0.0"))
 _FIRST6 = int(IPv6Address("fd70:7377:6d65:7368::"))
@@ -31,7 +31,7 @@ def path_address(family: Family, *, entry: int, node: int) -> str:
 
 
 def ends_of(address: str) -> tuple[int, int] | None:
-    """Return the entry and the node that an address names, None for any other address."""
+    """Return the entry node and the target node that a path address encodes; None for any other address."""
     offset = int(ip_address(address)) - (_FIRST6 if ":" in address else _FIRST)
     return (offset >> _NUMBER_BITS, offset & _NUMBER_MASK) if 0 <= offset < 1 << 2 * _NUMBER_BITS else None
 

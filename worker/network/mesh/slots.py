@@ -31,10 +31,10 @@ class Slots:
         self._sizes: dict[Port, int] = {}
         """The content of `ports`."""
         self._users: Counter[tuple[Family, int]] = Counter()
-        """How many ports go to each chain."""
+        """How many ports jump to each chain."""
         self._touched: set[Port] = set()
         self._before: dict[tuple[Port, int], int] = {}
-        """The content of `holders` for slots that have changed since; this node's number means no element."""
+        """The previous content of `holders` for the changed slots. This node's number means no element."""
 
     def tasks(self, port: Port, node: int) -> int:
         return len(self._held.get((port, node), ()))
@@ -88,7 +88,7 @@ class Slots:
         return "".join([*added, holders, ports, *(f"delete chain {table_of(f)} of_{size}\n" for f, size in removed)])
 
     def table_script(self, table: Table, family: Family, chains: str) -> str:
-        """Return a script that makes a table of `chains` and of all slots, as the last `script` has left them."""
+        """Return a script that creates a table with `chains` and all slots, as of the last `script` call."""
         sizes = sorted(size for each, size in self._users if each == family)
         ports = (f"{port.key} : goto of_{size}" for port, size in self._sizes.items() if port.family == family)
         holders = (
@@ -109,7 +109,7 @@ table {table} {{
 {elements("add", table, "ports", ports)}"""
 
     def _resize(self, port: Port, users: dict[tuple[Family, int], int]) -> Iterator[str]:
-        """Yield the lines for a port's element, and note in `users` how many went to its chains at first."""
+        """Yield the lines for a port's element, and record its chains' previous use counts in `users`."""
         previous, size = self._sizes.get(port, 0), len(self._holders[port]) if self.is_balanced(port) else 0
         if previous == size:
             return

@@ -63,7 +63,7 @@ class MeshState:
         self.place = place
         self.slots = Slots(place.number)
         self.peers: dict[int, Peer] = {}
-        """Those that the tunnel can lead to."""
+        """The peers that the tunnel can reach."""
         self.engine_ports: set[EnginePort] = set()
         """Empty unless this node is an entry."""
         self._data_path = data_path
@@ -88,14 +88,14 @@ class MeshState:
 
     @property
     def mtu(self) -> int:
-        """What every node's uplink takes: answers to all entries go by one route."""
+        """The MTU that every node's uplink supports, since replies to all entry nodes share one route."""
         least = min(
             self._data_path.mtu or _DEFAULT_MTU, *(mtu for mtu, peers in self._mtus.items() if mtu and peers), 1 << 16
         )
         return max(least - tunnel_overhead_bytes(self._data_path.address), _MTU_MIN)
 
     def has_moved(self, shares: Iterable[Delta[Share]]) -> bool:
-        """Whether these changes give another address to a node that may have slots. `apply` cannot follow that."""
+        """Whether these changes alter the address of a node that may have slots. `apply` cannot handle that."""
         addresses = self.slots.engine_addresses
         return any(
             new is not None
@@ -105,7 +105,7 @@ class MeshState:
         )
 
     def apply(self, shares: Iterable[Delta[Share]], peers: Iterable[Delta[Peer]]) -> MeshDiff:
-        """Take in what has changed of the view."""
+        """Apply changes of the view."""
         difference = _no_difference()
         for old, new in shares:
             share = new or old
@@ -122,7 +122,7 @@ class MeshState:
         return difference
 
     def set_local_tasks(self, port: Port, tasks: int) -> None:
-        """Take in how many tasks have a port open on this node."""
+        """Record how many tasks have a port open on this node."""
         if port.family not in self._families:
             return
         previous = self.slots.tasks(port, self.place.number)
@@ -132,7 +132,7 @@ class MeshState:
                 self._update_slots(port.protocol, port.number, node, _no_difference())
 
     def set_reached(self, reached: frozenset[int]) -> None:
-        """Take in which peers answer through the tunnel. That concerns new connections alone."""
+        """Record which peers answer through the tunnel. This affects only new connections."""
         before, self._reached = self._reached, reached
         for node in sorted(self._shares if before is None else before ^ reached):
             for protocol, port in self._shares.get(node, ()):
@@ -168,7 +168,7 @@ class MeshState:
         return not (self.slots.is_balanced(port) and any(self.slots.tasks(port, node) for node in nodes))
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
-        """Return what keeps this node from answering for others."""
+        """Return the problems that prevent this node from answering for other nodes."""
         problems = []
         if taken := sorted({(port.number, port.protocol) for port in self._taken}):
             named = ", ".join(f"{number}/{protocol}" for number, protocol in taken[:_PORTS_NAMED])
@@ -227,7 +227,7 @@ class MeshState:
                 self._update_slots(protocol, port, number, difference)
 
     def _update_slots(self, protocol: str, number: int, node: int, difference: MeshDiff) -> None:
-        """Give another node the slots of a port that it is to have."""
+        """Update another node's slots for a port."""
         if not self.place.is_entry or node == self.place.number or protocol not in PROTOCOLS:
             return
         for family in self._families:
@@ -252,7 +252,7 @@ class MeshState:
         tasks = self._tasks_of(port, node)
         if self._is_skipped(port, node):
             if not tasks:
-                difference.withdrawn.add(port)  # it may have been handed something before it was passed over
+                difference.withdrawn.add(port)  # it may have received connections before it was skipped
             tasks = 0
         if tasks == self.slots.tasks(port, node):
             return

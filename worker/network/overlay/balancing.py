@@ -27,7 +27,7 @@ from pyswarm.worker.network.views import Delta, View, ViewChange, Views
 
 _SLOT_BITS = 16
 _DRAWS = 10
-"""Each hits more often than not; the rest, one connection in 1,024 at most, goes to the lower half of the slots."""
+"""Each draw hits more than half the time. At most one connection in 1,024 falls back to the slots' lower half."""
 
 
 def balancing_chains(family: str) -> dict[str, list[str]]:
@@ -36,7 +36,7 @@ def balancing_chains(family: str) -> dict[str, list[str]]:
 
 
 def balancing_chain_name(backends: int) -> str:
-    """Return the chain for a service with that many backends, one at least. Those beyond 65,536 are never drawn."""
+    """Return the chain for a service with that many backends (at least one). Those beyond 65,536 are never drawn."""
     return f"below{1 << min((backends - 1).bit_length(), _SLOT_BITS)}"
 
 
@@ -47,14 +47,14 @@ def _draws(ip: str, slots: int) -> list[str]:
 
 
 class _Slots:
-    """The addresses of a service's serving endpoints in a row without gaps."""
+    """The addresses of a service's serving endpoints, in a list without gaps."""
 
     def __init__(self, addresses: Iterable[str] = ()) -> None:
         self.addresses = list(addresses)
         self._slot_of = {address: slot for slot, address in enumerate(self.addresses)}
 
     def change(self, removed: Iterable[str], added: Iterable[str]) -> dict[int, str]:
-        """Return what was in the slots that were touched, and were there before."""
+        """Return the previous contents of the changed slots that existed before."""
         count, before = len(self.addresses), dict[int, str]()
         for address in added:
             self._slot_of[address] = len(self.addresses)
@@ -69,7 +69,7 @@ class _Slots:
 
 
 class Balancing:
-    """Begins with `views`, and leaves backends in the slots that they have among the `present` elements."""
+    """Initialized from `views`. Backends keep the slots that they have in the `present` elements."""
 
     def __init__(self, views: Views, present: Elements) -> None:
         self._number = views.place.number
@@ -83,7 +83,7 @@ class Balancing:
                 self._slots[network_id, service_id] = _Slots(_assign_slots(addresses, vip, present))
 
     def elements(self, views: Views) -> Elements:
-        """Return all elements, for the views that were followed last."""
+        """Return all elements for the latest views."""
         all_elements: Elements = {}
         for network_id, view in views.networks.items():
             all_elements |= _of_network(view.settings)
@@ -95,7 +95,7 @@ class Balancing:
         return all_elements
 
     def follow(self, views: Views, changes: Iterable[ViewChange]) -> tuple[Elements, Elements]:
-        """Return the elements that the changes touch, as they were and as they are to be."""
+        """Return the old and the new versions of the elements that the changes affect."""
         previous: Elements = {}
         wanted: Elements = {}
         for change in changes:
@@ -168,7 +168,7 @@ def _of_service(vip: str, count: int, slots: Mapping[int, str], network: Network
 
 
 def _backends_by_service(deltas: Iterable[Delta[Endpoint]]) -> tuple[dict[str, list[str]], dict[str, list[str]]]:
-    """Return the addresses that are backends no more, and those that are now."""
+    """Return the addresses that are no longer backends, and the new backends."""
     removed: dict[str, list[str]] = {}
     added: dict[str, list[str]] = {}
     for old, new in deltas:
@@ -181,7 +181,7 @@ def _backends_by_service(deltas: Iterable[Delta[Endpoint]]) -> tuple[dict[str, l
 
 
 def _assign_slots(addresses: Collection[str], vip: str, present: Elements) -> list[str]:
-    """Return the addresses in a row, each in the slot that it has if that is one of the row."""
+    """Return the addresses as a list without gaps, keeping each in its current slot if that is in range."""
     current = (present.get(_slot_key(vip, slot), "") for slot in range(len(addresses)))
     slot_of = {address: slot for slot, address in enumerate(current) if address in addresses}
     kept = {slot: address for address, slot in slot_of.items()}

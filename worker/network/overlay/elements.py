@@ -7,24 +7,24 @@ from typing import Final, NamedTuple
 TABLE: Final = "pyswarm_overlay"
 
 VIPS: Final = "vips"
-"""Virtual IP: the chain that draws its slot. One without backends is absent."""
+"""Maps a virtual IP to the chain that draws its slot. A virtual IP without backends is absent."""
 BACKENDS: Final = "backends"
-"""Virtual IP and slot: an endpoint's address."""
+"""Maps a virtual IP and a slot to an endpoint's address."""
 HAIRPIN: Final = "selves"
-"""A local endpoint's address, twice: the source that it is given when it calls itself."""
+"""Maps a local endpoint's address, as both source and destination, to its source address for hairpin traffic."""
 SAME_SUBNET, PLAIN, ENCRYPTED = "same", "plain", "encrypted"
-"""A subnet, twice: of all networks, and of those whose packets may come through each of the tunnels.
+"""Pairs of a subnet with itself: for all networks, and for those whose packets each tunnel may carry.
 
 `SAME_SUBNET` admits new connections. For the proxy's network it pairs only each proxy task's address with the subnet.
 """
 LOCAL_ENDPOINTS: Final = "here"
-"""The address of a local endpoint of a network in `PLAIN`: a hash costs a packet a fraction of what ranges do."""
+"""The addresses of local endpoints on `PLAIN` networks. A hash lookup is much cheaper per packet than ranges."""
 
 Elements = dict[tuple[str, str], str]
 """Maps (set name, key) to the value, which is "" in a set that is not a map. The key implies the address family."""
 
 AT_ONCE = 500
-"""Elements in one transaction: libnftables takes 16 MiB to read 10,000."""
+"""Maximum elements per transaction: libnftables needs 16 MiB to parse 10,000."""
 
 _OF_SUBNETS = (SAME_SUBNET, PLAIN, ENCRYPTED)
 _HEAD = re.compile(r"^\t(?:set|map|chain|flowtable) (\S+) \{", re.MULTILINE)
@@ -32,7 +32,7 @@ _ELEMENTS = re.compile(r"\t\telements = \{([^}]*)\}\n")
 
 
 class Listing(NamedTuple):
-    """A table as nft lists it: the names of its sets and chains, the elements, and all but those."""
+    """A parsed nft table listing: the names of its sets and chains, its elements, and the remaining text."""
 
     names: frozenset[str]
     elements: Elements
@@ -40,7 +40,7 @@ class Listing(NamedTuple):
 
 
 def family_of(address: str) -> str:
-    """Return the family of the table that an address or a subnet belongs into."""
+    """Return the family of the table that an address or a subnet belongs in."""
     return "ip6" if ":" in address else "ip"
 
 
@@ -58,7 +58,7 @@ def read(listing: str) -> Listing:
 def scripts(previous: Mapping[tuple[str, str], str], wanted: Mapping[tuple[str, str], str]) -> Iterator[str]:
     """Yield the transactions that turn `previous` into `wanted`. Between them, no virtual IP lacks slots."""
     removed = [key for key in previous if key not in wanted]
-    # Alone and first: a subnet that comes may overlap one that goes.
+    # Do this first, in a separate transaction: a new subnet may overlap a removed one.
     subnets = [key for key in removed if key[0] in _OF_SUBNETS]
     added = [key for key, value in wanted.items() if previous.get(key) != value]
     rest = [

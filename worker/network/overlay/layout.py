@@ -18,15 +18,15 @@ rejects IPv6 packets for it before any rule can answer them with a reset.
 
 VETH_PREFIX: Final = "to"
 BRIDGE_PORT_PREFIX: Final = VETH_PREFIX + "br"
-"""Of the links that bring DNS queries from local bridges. The rules treat them as containers' links."""
+"""The prefix of the links that carry DNS queries from local bridges. The rules treat them as containers' links."""
 
 DEFAULT_MTU: Final = 1500
 IPV6_MTU_MIN: Final = 1280
-"""A link with less loses its IPv6 addresses (RFC 8200, section 5)."""
+"""A link with a smaller MTU loses its IPv6 addresses (RFC 8200, section 5)."""
 
 
 def veth_name(address: str) -> str:
-    """Return the name of the link to the container that has `address`: there cannot be two."""
+    """Return the name of the link to the container that has `address`, which is unique."""
     return VETH_PREFIX + IPv4Address(address).packed.hex()
 
 
@@ -43,7 +43,7 @@ def subnets_of(network: NetworkSettings) -> tuple[str, ...]:
 
 
 def host_length(address: str) -> int:
-    """Return the length of the prefix that is this address alone."""
+    """Return the prefix length of a host route to this address."""
     return 128 if ":" in address else 32
 
 

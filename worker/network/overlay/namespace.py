@@ -35,7 +35,7 @@ _SETTINGS = Path("/proc/sys/net")
 _OF_IPV4 = {
     "ipv4/ip_forward": 1,
     "ipv4/conf/default/forwarding": 1,
-    # A link is held to the greater of its own value and that of all, which begins as the machine's.
+    # A link uses the greater of its own value and that of `all`, which is inherited from the host.
     "ipv4/conf/all/rp_filter": 0,
     "ipv4/conf/default/rp_filter": 1,
     "ipv4/conf/all/accept_local": 0,
@@ -44,7 +44,7 @@ _OF_IPV4 = {
     "ipv4/conf/all/route_localnet": 1,
     "ipv4/conf/all/send_redirects": 0,
     "ipv4/conf/default/send_redirects": 0,
-    # The link that leads nowhere has no carrier.
+    # The sink link has no carrier.
     "ipv4/conf/all/ignore_routes_with_linkdown": 0,
     "ipv4/conf/default/ignore_routes_with_linkdown": 0,
     # Answer every packet for an unassigned address, not one per second.
@@ -63,7 +63,7 @@ _OF_IPV6 = {
 CONNTRACK_SYSCTLS = {
     "netfilter/nf_conntrack_tcp_timeout_established": 5 * 24 * 3600,
     "netfilter/nf_conntrack_tcp_timeout_close_wait": 3600,
-    # Else a packet outside of the window is not translated back, and its receiver resets the connection.
+    # Otherwise an out-of-window packet is not translated back, and its receiver resets the connection.
     "netfilter/nf_conntrack_tcp_be_liberal": 1,
 }
 """For every namespace that translates containers' connections: this one, and those with a port map."""
@@ -76,11 +76,11 @@ _DEFAULT_RULES = {0: LOCAL_TABLE, 32766: MAIN_TABLE}
 
 _SINK_ADDRESS = "02:50:ff:ff:ff:ff"
 _SINK_MTU = 65_535
-"""A packet that is too large for a link never comes to the rule that refuses it."""
+"""The maximum, because a packet that is too large for a link never reaches the rule that rejects it."""
 
 
 class OverlayNamespace:
-    """The namespace pinned at `path`, which is made unless it is there."""
+    """The namespace pinned at `path`, which is created if it is missing."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -92,7 +92,10 @@ class OverlayNamespace:
         """What the current comparison of links and routes has changed, for the log."""
 
     def converge(self, networks: Iterable[NetworkSettings]) -> list[Route]:
-        """Set up all of it but routes, and return those that it needs. Rules come first: they bring the tracking."""
+        """Set up everything except routes, and return the routes it needs.
+
+        Rules come first, since they enable conntrack.
+        """
         if not namespaces.is_pinned(self.path):
             self.namespace.pin(self.path)
             self.changes.append(f"bind mount {self.path}")
@@ -116,27 +119,27 @@ class OverlayNamespace:
         return [Route(anywhere, 0, sink.ifindex) for anywhere in (("0.0.0.0", "::") if self.has_ipv6 else ("0.0.0.0",))]
 
     def restore_sysctls(self) -> list[str]:
-        """Set those of the whole namespace, and return the ones that differed. The kernel announces few changes."""
+        """Set the namespace-wide sysctls, and return those that differed. The kernel announces few changes."""
         values = _OF_IPV4 | CONNTRACK_SYSCTLS | (_OF_IPV6 if self.has_ipv6 else {})
         return self.namespace.run(lambda: set_sysctls(values)) + _raise_conntrack_limit()
 
     def set_link_sysctls(self, link: str, *, has_ipv6: bool, **ipv4: int) -> None:
-        """Have a link forward, and set its other IPv4 sysctls. Does nothing for a link that was deleted."""
+        """Enable forwarding on a link, and set its other IPv4 sysctls. Does nothing if the link was deleted."""
         values = {f"ipv4/conf/{link}/{name}": value for name, value in {"forwarding": 1, **ipv4}.items()}
         with suppress(FileNotFoundError):
             self._set(values | ({f"ipv6/conf/{link}/disable_ipv6": 0} if has_ipv6 else {}))
 
     def follow(self, removed: Iterable[NetworkSettings], added: Iterable[NetworkSettings]) -> None:
-        """Give up the gateways of networks that went, and take those of new ones."""
+        """Remove the gateway addresses of removed networks, and add those of new ones."""
         previous, wanted = ({each for one in some for each in with_ipv6(one.gateway, one)} for some in (removed, added))
         self._change_addresses(previous - wanted, wanted - previous)
 
     def supports_family_of(self, address: str) -> bool:
-        """Whether the kernel knows an address's family: a machine may have been started without IPv6."""
+        """Whether the kernel supports an address's family: a machine may have booted without IPv6."""
         return self.has_ipv6 or ":" not in address
 
     def accept_any_source(self, tunnel: str) -> None:
-        """Have a tunnel take packets from any address, also the gateway's, which other nodes' refusals come from."""
+        """Let a tunnel accept any source address, including the gateway's, which other nodes' rejections come from."""
         self.set_link_sysctls(tunnel, has_ipv6=self.has_ipv6, rp_filter=0, accept_local=1)
 
     def remove(self) -> None:
@@ -190,7 +193,7 @@ def _raise_conntrack_limit() -> list[str]:
         try:
             limit.write_text(str(CONNTRACK_MAX_MIN))
         except OSError as error:
-            # Only the machine's first namespace may: a node in a container has to do with what there is.
+            # Only the initial namespace may set this, so a node in a container keeps the host's value.
             log.debug("failed to raise nf_conntrack_max", current=most, reason=str(error))
         else:
             return [f"net.netfilter.nf_conntrack_max={CONNTRACK_MAX_MIN}"]

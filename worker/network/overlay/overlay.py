@@ -40,11 +40,11 @@ DETAILS_SECONDS = 4.0
 """How often to check the containers' ends of links and the settings of tunnels."""
 
 FLUSH_INTERVAL_SECONDS = 0.2
-"""The least time between two walks through the table of connections, however many endpoints go."""
+"""Minimum interval between two scans of the conntrack table, however many endpoints are removed."""
 
 
 class Overlay:
-    """Made by a thread in the machine's network namespace. `encrypting` is WireGuard unless another is given."""
+    """Create it in the host's network namespace. `encrypting` defaults to WireGuard."""
 
     def __init__(self, paths: NodePaths, data_path: DataPath, encrypting: EncryptionDevice | None = None) -> None:
         self.failures = RepairFailures()
@@ -57,7 +57,7 @@ class Overlay:
         self._removed: set[str] = set()
         self._lost: set[str] = set()
         self._has_removed_backends = asyncio.Event()
-        # Of the overlay's thread alone:
+        # Only used by the overlay's thread:
         self._views = Views()
         self._has_networks = False
         self._router: Router | None = None
@@ -87,16 +87,16 @@ class Overlay:
     ) -> None:
         """Give the container in `namespace` a link of that name to a network; packets pass once this returns.
 
-        May be repeated. Raises NotFound for a network that is not in the views, InvalidArgument for an address that is
-        none of it, and AlreadyExists when the container has another link of that name.
+        Idempotent. Raises NotFound for a network that is not in the views, InvalidArgument for an address outside it,
+        and AlreadyExists if the container has another link of that name.
         """
         veth = OverlayVeth(container_id, network_id, address, link, str(namespace), hardware_address)
         await self._run(lambda: self._attach(veth))
 
     async def detach(self, container_id: str, *, network_id: str = "") -> None:
-        """Take a container's link to a network away, or all of its links; does nothing where there is none.
+        """Remove a container's link to a network, or all of its links. Does nothing if there is none.
 
-        When all go, they pass nothing from now on and their addresses are free, but they are removed only later.
+        When all are removed, they stop passing packets and their addresses are free at once, but deletion is deferred.
         """
         await self._with_router(lambda router: router.detach(container_id, network_id))
 
@@ -132,7 +132,7 @@ class Overlay:
         await self._with_router(lambda router: router.repair_details(self._views))
 
     async def remove_everything(self) -> None:
-        """Remove the namespace and all that is in it, containers' links too."""
+        """Remove the namespace with everything in it, including containers' links."""
         await self._run(self._remove)
 
     async def close(self) -> None:
@@ -156,7 +156,7 @@ class Overlay:
                 delete_flows(conntrack, lost.__contains__, is_tcp=True)
 
     async def _with_router(self, work: Callable[[Router], T]) -> T | None:
-        """Return what `work` does, if there is a namespace."""
+        """Return the result of `work`, if the namespace exists."""
         return await self._run(lambda: work(router) if (router := self._opened()) is not None else None)
 
     async def _run(self, work: Callable[[], T]) -> T:

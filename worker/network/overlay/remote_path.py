@@ -29,16 +29,16 @@ class EncryptionDevice(Protocol):
     """
 
     def converge(self, *, namespace: Path, place: LocalNodeInfo, peers: Collection[Peer], mtu: int) -> list[str]:
-        """Have the device be in `namespace`, with its address, its route and these peers; return what was changed."""
+        """Ensure that the device is in `namespace`, with its address, route and peers. Return what was changed."""
 
     def follow(self, deltas: Iterable[Delta[Peer]], /) -> None:
-        """Take in peers that came, went or changed."""
+        """Apply added, removed and changed peers."""
 
     def remove(self, namespace: Path, /) -> None:
-        """Remove the device, if it is there."""
+        """Remove the device, if it exists."""
 
     def close(self) -> None:
-        """Let go of sockets; the device stays."""
+        """Close the sockets; the device stays."""
 
 
 class RemotePath:
@@ -166,5 +166,5 @@ def remote_paths(
 
 
 def _inside(peer: Peer) -> Peer:
-    """Return a peer as it is known inside of the encrypting device."""
+    """Return a peer with its address inside the encrypting device."""
     return replace(peer, address=tunnel_address(peer.number))

@@ -23,7 +23,7 @@ class Hop(NamedTuple):
 
 
 class RouteDiff(NamedTuple):
-    """The hops that are touched, by address, as they were and as they are to be."""
+    """The old and the new versions of the changed hops, by address."""
 
     peers: list[Delta[Peer]]
     previous: dict[str, Hop]
@@ -31,7 +31,7 @@ class RouteDiff(NamedTuple):
 
 
 class Remotes:
-    """Begins with `views`. `peers` are the nodes that have endpoints and can be reached, by number."""
+    """Initialized from `views`. `peers` are the reachable nodes that have endpoints, by number."""
 
     def __init__(self, views: Views, data_path: DataPath, *, is_encrypted: bool) -> None:
         self._number = views.place.number
@@ -107,6 +107,6 @@ class Remotes:
         for address, network in endpoints:
             hops[address] = Hop(peer.number, mtu, network.gateway)
             for address6 in with_ipv6(address, network)[1:]:
-                # The kernel takes the address that is most like the destination by itself.
+                # The kernel picks the source address that is closest to the destination by itself.
                 hops[address6] = Hop(peer.number, max(mtu, IPV6_MTU_MIN), "")
         return hops

@@ -28,14 +28,14 @@ from pyswarm.worker.network.views import Changes, Views
 log = get_logger(__name__)
 
 COMPARE_SECONDS = 10.0
-"""The kernel does not report who changed a link. Foreign changes made during our own are found this much later."""
+"""The kernel does not report who changed a link. Foreign changes made during ours are found after this delay."""
 
 _COMPARE_SHARE = 0.01
-"""With very many routes that comparison waits longer, so that it takes at most this share of the time."""
+"""With very many routes the comparison runs less often, so that it takes at most this share of the time."""
 
 
 class Router:
-    """Opens the namespace at `path`, which is made unless it is there."""
+    """Opens the namespace at `path`, which is created if it is missing."""
 
     def __init__(self, path: Path, data_path: DataPath, encrypting: EncryptionDevice) -> None:
         with ExitStack() as stack:
@@ -48,14 +48,14 @@ class Router:
             self._opened = stack.pop_all()
         self._is_in_sync = False
         self._has_isolation = False
-        """Whether rules and settings were set up once, without which a container would reach every network."""
+        """Whether rules and settings have been set up. Without them a container could reach every network."""
         self._was_touched = False
         """Whether another program has changed links or routes."""
         self._compare_at: float | None = None
         self._compare_after_seconds = COMPARE_SECONDS
 
     def converge(self, views: Views) -> None:
-        """Compare everything with the views and do what differs. A tunnel that fails keeps nothing else back."""
+        """Compare everything with the views and apply the differences. A failing tunnel does not block the rest."""
         self._is_in_sync = False
         with self._own_changes():
             self._tables.converge(views)
@@ -150,7 +150,7 @@ class Router:
                 failures.append(error)
             routes += remote_path.routes()
         self._converge_routes(routes)
-        # Only now: a tunnel takes its routes with it, which would reset connections that move to the other tunnel.
+        # Do this last: deleting a tunnel deletes its routes, which would reset connections that move to the other one.
         for remote_path in self._remote_paths:
             remote_path.remove_if_unused()
         if failures:

@@ -67,12 +67,12 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
     family, pair, veths = _FAMILIES[ip], f"{ip} saddr . {ip} daddr", f'iifname "{VETH_PREFIX}*"'
     reset = "meta l4proto tcp reject with tcp reset"
     foreign = f'iifname "{PLAIN_TUNNEL}" {pair} != @{PLAIN} drop'
-    # For IPv6 that is what `rp_filter` does for IPv4.
+    # The IPv6 equivalent of IPv4's `rp_filter`.
     valid_source = f"ip daddr != {EMBEDDED_DNS_ADDRESS}" if ip == "ip" else "fib saddr . iif oif exists"
     chains = {
         "arriving": [
             "type filter hook prerouting priority -300; policy accept;",
-            # Each rule that a packet passes costs it time: what containers send meets one, what they are sent two.
+            # Each rule costs time per packet: packets from containers pass one rule, and packets to them two.
             f"{veths} {valid_source} accept",
             # Their source is checked in the forward chain, unless they belong to an accepted connection.
             f'iifname "{PLAIN_TUNNEL}" {ip} daddr @{LOCAL_ENDPOINTS} accept',
@@ -85,9 +85,9 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
             "type filter hook forward priority 0; policy drop;",
             # Before established connections are accepted: their peer may be gone.
             f'oifname "{SINK_LINK}" goto nowhere',
-            # Not what is related: an error message about a connection must come from the same network, too.
+            # Do not accept related packets: an ICMP error about a connection must also come from the same network.
             "ct state established accept",
-            # The machine would route the tunnel's packet by the slot that was drawn.
+            # Otherwise the host would route the tunnel's outer packet by the mark that holds the drawn slot.
             "meta mark set 0",
             f"ct state new ct status dnat ct mark set {BALANCED_OTHER} meta l4proto tcp ct mark set {BALANCED_TCP}",
             f"{pair} @{SAME_SUBNET} accept",

@@ -60,7 +60,7 @@ class Tables:
         self._filter.close()
 
     def _ensure_chains(self) -> Elements:
-        """Have the chains be ours, and return the elements that there are."""
+        """Install our chains if necessary, and return the existing elements."""
         listed = self._listed()
         digest = self._rtnl.existing_link("lo").alias
         if digest != self._digest(listed):

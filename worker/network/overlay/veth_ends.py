@@ -19,7 +19,7 @@ from pyswarm.worker.network.rtnetlink import LOCAL_TABLE, Neighbour, Request, Ro
 _GATEWAY6 = "fe80::1"
 
 _LOCAL_METRIC = 2000
-"""Beyond that of routes to other nodes: an address that was given to a container there is no longer one of here."""
+"""Higher than that of routes to other nodes, so that an address reassigned to a remote container is routed there."""
 
 
 def inner_requests(address: str, network: NetworkSettings, link: str, index: int) -> list[Request]:
@@ -39,7 +39,7 @@ def inner_state(address: str, network: NetworkSettings, link: str) -> LinkState:
         neighbours.append(Neighbour(0, gateway, hardware_address_of(network.gateway)))
         routes.append(Route(first, int(length), 0, gateway, is_on_link=":" not in own))
     metric = dns_route_metric(link)
-    # In the table that is looked at first, which has all other addresses of the loopback.
+    # Use the local table, which is consulted first and has all other loopback addresses.
     names = Route(
         EMBEDDED_DNS_ADDRESS, 32, 0, network.gateway, is_on_link=True, source=address, table=LOCAL_TABLE, metric=metric
     )
@@ -55,7 +55,7 @@ def outer_neighbours(address: str, network: NetworkSettings, index: int, hardwar
 
 
 def outer_routes(address: str, network: NetworkSettings, index: int) -> list[Route]:
-    """Refusals come from the gateway: a container that checks its sources hears no other address on this link."""
+    """Rejections come from the gateway: a container that filters by source accepts no other address on this link."""
     return [
         Route(each, host_length(each), index, source="" if ":" in each else network.gateway, metric=_LOCAL_METRIC)
         for each in with_ipv6(address, network)

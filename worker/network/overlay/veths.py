@@ -32,7 +32,7 @@ _POLL_SECONDS = 0.0002
 
 
 class OverlayVeth(NamedTuple):
-    """`link` is the name inside of the container. `namespace` is "" where its path was too long to be remembered."""
+    """`link` is the name inside the container. `namespace` is "" if its path was too long to store."""
 
     container_id: str
     network_id: str
@@ -47,7 +47,7 @@ class OverlayVeth(NamedTuple):
 
 
 class OverlayVeths:
-    """Begins with those that a predecessor has left."""
+    """Initialized with the pairs that a previous worker left."""
 
     def __init__(self, netns: OverlayNamespace, data_path: DataPath) -> None:
         self._netns = netns
@@ -104,7 +104,7 @@ class OverlayVeths:
         self._remember(veth)
 
     def detach(self, container_id: str, network_id: str) -> None:
-        """A container that loses one link runs on, and is not to see it any more. One that loses all has ended."""
+        """A container that loses one link keeps running, so the link must go at once. One that loses all has exited."""
         for veth in list(self._by_container.get(container_id, {}).values()):
             if not network_id:
                 self._netns.retired.add(veth_name(veth.address))
@@ -161,7 +161,7 @@ class OverlayVeths:
         try:
             self.attach(veth, network)
             self._netns.changes.append(f"veth {veth_name(veth.address)} of container {veth.container_id}")
-        except (SwarmError, OSError) as error:  # what one container does to its links keeps no other waiting
+        except (SwarmError, OSError) as error:  # one container's changes to its links must not block the others
             log.warning("failed to recreate a container's veth", container=veth.container_id, reason=str(error))
         return self._netns.rtnl.link(veth_name(veth.address))
 
@@ -260,7 +260,7 @@ def _is_whole(link: Link, veth: OverlayVeth, network: NetworkSettings) -> bool:
 
 
 def _await(passes: Callable[[], bool], veth: OverlayVeth) -> None:
-    """Return once packets pass: one that is lost is sent again only a second later. Taking longer is no failure."""
+    """Wait until packets pass, since a lost one is only retransmitted after a second. A timeout is not an error."""
     deadline = time.monotonic() + _CARRIER_SECONDS
     while not passes():
         if time.monotonic() >= deadline:

@@ -25,9 +25,9 @@ class Address(NamedTuple):
 def new_address(
     index: int, address: str, prefix_length: int, *, has_route: bool = True, is_of_link: bool = False
 ) -> Request:
-    """Give a link an address, which can be used at once: the kernel does not ask whether a neighbour has the same.
+    """Add an address to a link. It is usable at once, because duplicate address detection is skipped.
 
-    `has_route`: the kernel adds a route to its subnet. `is_of_link`: it is no source for other links' packets.
+    `has_route`: the kernel adds a route to its subnet. `is_of_link`: it has link scope.
     """
     family = wire.family_of(address)
     flags = (0 if has_route else _NO_PREFIX_ROUTE) | (_NO_DUPLICATE_DETECTION if family == socket.AF_INET6 else 0)
@@ -46,12 +46,12 @@ def del_address(index: int, address: str, prefix_length: int) -> Request:
 
 
 def get_addresses(family: int, link: int) -> Request:
-    """Ask in a dump for the addresses of a link, or with 0 of all."""
+    """Return a dump request for the addresses of a link; 0 means all links."""
     return _GETADDR, 0, _HEAD.pack(family, 0, 0, 0, link)
 
 
 def decode_address(body: bytes) -> Address | None:
-    """Return None for an address that is none of IP."""
+    """Return None for an address that is neither IPv4 nor IPv6."""
     family, prefix_length, _, _, index = _HEAD.unpack_from(body)
     if family not in (socket.AF_INET, socket.AF_INET6):
         return None

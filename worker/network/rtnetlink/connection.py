@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 EXISTS = (errno.EEXIST,)
 GONE = (errno.ENODEV, errno.ENOENT, errno.ESRCH, errno.EADDRNOTAVAIL)
-"""Refusals that mean that there is nothing to do: a link, a neighbour or rule, a route, an address is not there."""
+"""Errors meaning that the link, neighbour, rule, route or address does not exist, so there is nothing to do."""
 
 _NETLINK_LEVEL, _NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_GET_STRICT_CHK = 270, 10, 11, 12
 _EXT_ACK_MESSAGE = 1
@@ -50,7 +50,7 @@ _FAMILIES = (socket.AF_INET, socket.AF_INET6)
 
 
 class RtnetlinkSocket:
-    """A netlink socket in the network namespace of the thread that made it; it stays there."""
+    """A netlink socket, bound to the network namespace of the thread that created it."""
 
     def __init__(self) -> None:
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE)
@@ -84,7 +84,7 @@ class RtnetlinkSocket:
         return _existing(self.link(name), name)
 
     def state(self, name: str) -> State | None:
-        """As `link`, and cheaper."""
+        """Like `link`, but cheaper."""
         return self._one(name, decode_state)
 
     def existing_state(self, name: str) -> State:
@@ -100,7 +100,7 @@ class RtnetlinkSocket:
         return self.existing_state(name).has_carrier
 
     def await_carrier(self, name: str, *, deadline: float) -> bool:
-        """Wait until a link passes packets on; return whether it does by `deadline`, of the monotonic clock."""
+        """Wait until a link passes packets. Return whether it does by `deadline`, a monotonic time."""
         while not self.has_carrier(name):
             if time.monotonic() >= deadline:
                 return False
@@ -131,7 +131,7 @@ class RtnetlinkSocket:
 
     def routes(self, table: int = MAIN_TABLE, *, link: int = 0) -> list[Route]:
         """Return the routes of one table, IPv4 and IPv6: all, or those through `link`."""
-        # A kernel without IPv6 answers the question for that family with the routes of all others.
+        # A kernel without IPv6 answers a request for that family with the routes of all other families.
         by_family = (self._dump(get_routes(f, table, link), decode_route) for f in _FAMILIES)
         return list(dict.fromkeys(route for some in by_family for route in some if route.table == table))
 
@@ -160,7 +160,7 @@ class RtnetlinkSocket:
         return None
 
     def _send_batch(self, requests: Sequence[Request], first: int) -> list[tuple[int, bytes]]:
-        """Return (number, answer) of those that are refused. Of the others only the last is acknowledged."""
+        """Return (number, response) of each rejected request. Of the others, only the last is acknowledged."""
         last = first + len(requests) - 1
         self._socket.send(
             b"".join(

@@ -26,13 +26,13 @@ ALIAS_BYTES = 255
 
 _RETIRED_PREFIX = "psw-"
 _RETIRED_GROUP = 0x70737700
-"""Of links that wait for their removal (retired.py). The bytes spell "psw"."""
+"""The group of links that await removal (retired.py). The bytes spell "psw"."""
 
 _LINK = struct.Struct("=BxHiII")
 
 
 class Vxlan(NamedTuple):
-    """What a VXLAN device is made with. `local` is the source of its packets, `port` their destination."""
+    """The settings of a VXLAN device. `local` is the source address of its packets, `port` their destination port."""
 
     vni: int
     port: int
@@ -41,7 +41,7 @@ class Vxlan(NamedTuple):
 
 
 class Link(NamedTuple):
-    """A link as it is. `is_up`: it was put up; `has_carrier`: its other end was, too, and the kernel has noticed.
+    """A link's state. `is_up`: it was set up; `has_carrier`: so was its other end, and the kernel has noticed.
 
     `master` is the index of its bridge, or 0. `peer_namespace_id` identifies the namespace of a veth's other end.
     """
@@ -63,14 +63,14 @@ class Link(NamedTuple):
 
 
 class State(NamedTuple):
-    """As much of a `Link` as is asked for each container."""
+    """The subset of `Link` that is queried for each container."""
 
     ifindex: int
     has_carrier: bool
 
 
 def new_bridge(name: str, address: str) -> Request:
-    """Make a bridge, up, with a hardware address like `02:42:ac:1e:00:01`."""
+    """Create a bridge that is up, with a hardware address like `02:42:ac:1e:00:01`."""
     info = nested(_INFO, text(_INFO_KIND, "bridge"))
     return _NEWLINK, NEW, _link(name, up=True) + wire.hardware(_ADDRESS, address) + info
 
@@ -78,7 +78,7 @@ def new_bridge(name: str, address: str) -> Request:
 def new_veth(
     name: str, address: str, *, index: int, peer: str, peer_namespace: int, peer_address: str = "", mtu: int = 0
 ) -> Request:
-    """Make a link `name`, up, with this hardware address and index ("" and 0: any).
+    """Create a veth `name` that is up, with this hardware address and index ("" and 0: any).
 
     Its other end is `peer` in the namespace open at that descriptor, and is down.
     """
@@ -92,7 +92,7 @@ def new_veth(
 
 
 def new_vxlan(name: str, address: str, vxlan: Vxlan, *, namespace: int | None = None) -> Request:
-    """Make a VXLAN device, down, with this hardware address. Its UDP socket will be where the request is made."""
+    """Create a VXLAN device that is down. Its UDP socket will be in the namespace of the request."""
     data = (
         wire.number(_VXLAN_ID, vxlan.vni),
         wire.address(_VXLAN_LOCAL6 if ":" in vxlan.local else _VXLAN_LOCAL, vxlan.local),
@@ -104,7 +104,7 @@ def new_vxlan(name: str, address: str, vxlan: Vxlan, *, namespace: int | None = 
 
 
 def new_link(name: str, kind: str, *, namespace: int | None = None) -> Request:
-    """Make a device, down, of a kind that needs nothing but a name, here or in the namespace open at a descriptor."""
+    """Create a device that is down and needs only a name, here or in the namespace open at a descriptor."""
     return _NEWLINK, NEW, _link(name) + _in(namespace) + nested(_INFO, text(_INFO_KIND, kind))
 
 
@@ -122,7 +122,7 @@ def set_link(
     group: int = 0,
     master: int = 0,
 ) -> Request:
-    """Change of a link what is given; the rest stays as it is."""
+    """Change the given attributes of a link; the others are unchanged."""
     numbers = ((_MTU, mtu), (_GROUP, group), (_MASTER, master))
     settings = b"".join(wire.number(kind, value) for kind, value in numbers if value)
     note = attribute(_ALIAS, alias.encode()) if alias else b""
@@ -130,7 +130,7 @@ def set_link(
 
 
 def set_hardware_address(name: str, address: str) -> Request:
-    """The kernel forgets the link's neighbours then, also permanent ones."""
+    """This makes the kernel flush the link's neighbours, including permanent ones."""
     return _NEWLINK, 0, _link(name) + wire.hardware(_ADDRESS, address)
 
 
@@ -141,7 +141,7 @@ def route_loopback_addresses(index: int) -> Request:
 
 
 def port_up(name: str, *, bridge: int) -> Request:
-    """Put a link into a bridge, and up."""
+    """Add a link to a bridge and set it up."""
     return _NEWLINK, 0, _link(name, up=True) + wire.number(_MASTER, bridge)
 
 
@@ -156,7 +156,7 @@ def port_hairpin(name: str) -> Request:
 
 
 def port_isolated(name: str, *, is_isolated: bool = True) -> Request:
-    """Have a bridge pass nothing between this port and others that are isolated."""
+    """Isolate a bridge port: it exchanges no packets with other isolated ports."""
     return _port(name, attribute(_PORT_ISOLATED, bytes([is_isolated])))
 
 
@@ -165,13 +165,13 @@ def del_link(name: str) -> Request:
 
 
 def retire_link(index: int) -> list[Request]:
-    """Put a link down and among the retired ones, and then rename it: before Linux 6.2 one that is up cannot be."""
+    """Set a link down, add it to the retired group, then rename it. Before Linux 6.2, renaming needs it down."""
     down = _LINK.pack(socket.AF_UNSPEC, 0, index, 0, _UP) + wire.number(_GROUP, _RETIRED_GROUP)
     return [(_NEWLINK, 0, down), (_NEWLINK, 0, _link(f"{_RETIRED_PREFIX}{index}", index=index))]
 
 
 def add_to_retired_links(name: str) -> Request:
-    """Have `del_retired_links` delete a link, which keeps working until then."""
+    """Mark a link for deletion by `del_retired_links`. It keeps working until then."""
     return set_link(name, group=_RETIRED_GROUP)
 
 
@@ -180,19 +180,19 @@ def del_retired_links() -> Request:
 
 
 def is_of_retired_link(kind: int, body: bytes) -> bool:
-    """Whether a message of the kernel is about a link that was retired. It may be cut off behind the link's name."""
+    """Whether a kernel message is about a retired link. The message may be truncated after the link's name."""
     if kind not in (_NEWLINK, _DELLINK):
         return False
     return read_text(attributes(body[_LINK.size :]).get(_NAME)).startswith(_RETIRED_PREFIX)
 
 
 def get_link(name: str = "") -> Request:
-    """Ask for one link, or in a dump for all."""
+    """Request one link, or dump all of them."""
     return _GETLINK, 0, _link(name)
 
 
 def decode_state(body: bytes) -> State:
-    """Read of a link what comes first: the rest is some fifty attributes, and takes longer than the kernel's answer."""
+    """Decode only a link's first attributes: the other fifty would take longer than the kernel's response."""
     _, _, index, _, _ = _LINK.unpack_from(body)
     return State(index, attributes(body[_LINK.size :], until=_STATE)[_STATE][0] == _STATE_UP)
 

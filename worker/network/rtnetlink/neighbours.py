@@ -1,4 +1,4 @@
-"""Requests about permanent neighbours and where a VXLAN device sends frames (pure). Formats: linux/neighbour.h."""
+"""Requests for permanent neighbours and VXLAN FDB entries (pure). Formats: linux/neighbour.h."""
 
 import socket
 import struct
@@ -51,7 +51,7 @@ def del_fdb_entry(entry: FdbEntry) -> Request:
 
 
 def get_neighbours(link: int) -> Request:
-    """Ask in a dump for those of a link, or with 0 of all."""
+    """Return a dump request for the neighbours of a link; 0 means all links."""
     return _GETNEIGH, 0, _HEAD.pack(socket.AF_UNSPEC, 0, 0, 0, 0) + (wire.number(_LINK, link) if link else b"")
 
 
@@ -60,7 +60,7 @@ def get_fdb_entries(link: int) -> Request:
 
 
 def decode_neighbour(body: bytes) -> Neighbour | None:
-    """Return None for one that is not permanent."""
+    """Return None for an entry that is not permanent."""
     _, link, state, _, _ = _HEAD.unpack_from(body)
     if not state & _PERMANENT:
         return None
@@ -69,7 +69,7 @@ def decode_neighbour(body: bytes) -> Neighbour | None:
 
 
 def decode_fdb_entry(body: bytes) -> FdbEntry | None:
-    """Return None for one that leads to no other machine."""
+    """Return None for an entry without a remote address."""
     attrs = attributes(body[_HEAD.size :])
     if _DESTINATION not in attrs:
         return None

@@ -19,18 +19,18 @@ class RetiredLinks:
         self._may_be_any = True
 
     def add(self, name: str) -> None:
-        """Have a link pass nothing and its name be free, if it is there. Its other end stays for now."""
+        """Set a link down and free its name, if it exists. Its other end stays for now."""
         if (link := self._rtnl.state(name)) is not None:
             self._may_be_any = True
             self._rtnl.execute(links.retire_link(link.ifindex), accept=GONE)
 
     def delete_together(self, names: Collection[str]) -> None:
-        """Delete these links now, all in one step of the kernel."""
+        """Delete these links now, in a single kernel operation."""
         if names:
             self._rtnl.execute([*map(links.add_to_retired_links, names), links.del_retired_links()], accept=GONE)
 
     def sweep(self) -> None:
-        """Remove them, with their other ends."""
+        """Delete the retired links and their other ends."""
         if self._may_be_any:
             self._rtnl.execute([links.del_retired_links()], accept=GONE)
             self._may_be_any = False

@@ -19,7 +19,7 @@ _DEFAULT_METRIC: dict[int, int] = {socket.AF_INET: 0, socket.AF_INET6: 1024}
 
 MAIN_TABLE, LOCAL_TABLE = 254, 255
 KERNEL_PROTOCOL, STATIC_PROTOCOL = 2, 4
-"""What a route or a rule names as its maker."""
+"""The protocol field of a route or rule, which identifies its creator."""
 
 UNICAST, LOCAL, BLACKHOLE, UNREACHABLE = 1, 2, 6, 7
 """Kinds of routes."""
@@ -59,7 +59,7 @@ class Rule(NamedTuple):
 
 
 def put_route(route: Route) -> Request:
-    """Add a route, in the place of the one to the same destination if there is one."""
+    """Add a route, replacing any existing route to the same destination."""
     is_direct = route.kind == UNICAST and not route.gateway
     return _NEWROUTE, PUT, _route(route, _SCOPE_LINK if is_direct else _SCOPE_HOST if route.kind == LOCAL else 0)
 
@@ -79,13 +79,13 @@ def local_route(destination: str, prefix_length: int, link: int) -> Route:
 
 
 def get_routes(family: int, table: int, link: int) -> Request:
-    """Ask in a dump for a table's routes through a link, or with 0 for all."""
+    """Return a dump request for a table's routes through a link; 0 means all links."""
     filters = wire.number(_TABLE, table) + (wire.number(_LINK, link) if link else b"")
     return _GETROUTE, 0, _HEAD.pack(family, 0, 0, 0, 0, 0, 0, 0, 0) + filters
 
 
 def decode_route(body: bytes) -> Route | None:
-    """Return None for a route that is none of IP."""
+    """Return None for a route that is neither IPv4 nor IPv6."""
     family, length, _, _, _, protocol, _, kind, flags = _HEAD.unpack_from(body)
     if family not in _DEFAULT_METRIC:
         return None
@@ -146,7 +146,7 @@ def _route(route: Route, scope: int) -> bytes:
     if route.metric:
         parts.append(wire.number(_METRIC, route.metric))
     if route.mtu:
-        # What is forwarded over IPv6 heeds a route's MTU only if that is locked.
+        # IPv6 forwarding honours a route's MTU only if it is locked.
         lock = wire.number(_METRIC_LOCKED, 1 << _METRIC_MTU) if family == socket.AF_INET6 else b""
         parts.append(nested(_METRICS, lock, wire.number(_METRIC_MTU, route.mtu)))
     return b"".join(parts)

@@ -1,4 +1,4 @@
-"""Learn that links, addresses, neighbours or routes of a namespace have changed, without reading them."""
+"""Detect changes to the links, addresses, neighbours or routes of a namespace, without reading them."""
 
 import errno
 import socket
@@ -12,18 +12,18 @@ LINK_GROUPS = (1,)
 _PEER_GROUPS = (*LINK_GROUPS, 3, 5, 7, 9, 11)
 """Links, neighbours, and the addresses and routes of IPv4 and IPv6 (`RTNLGRP_*`)."""
 _GROUPS = (*_PEER_GROUPS, 8, 19, 24, 25)
-"""Also the routing rules and the settings of both."""
+"""Also the routing rules and netconf settings of IPv4 and IPv6."""
 
 _SOL_NETLINK, _LISTEN_ALL_NSID = 270, 8
 _NEW_NEIGHBOUR, _NEIGHBOUR_STATE, _PERMANENT = 28, slice(24, 26), 0x80
 _MESSAGES_MAX = 10_000
-"""For one call: a container that keeps changing its namespace must not keep the reader busy."""
+"""The limit per call: a container that keeps changing its namespace must not keep the reader busy."""
 
 _RTM_DELNETCONF = 81
 """`RTM_DELNETCONF`, which accompanies the deletion of a link and does not name it."""
 
 _READ_BYTES = 64
-"""Of each message: a link's name comes first."""
+"""How much of each message is read: a link's name comes first."""
 
 
 class Watch:
@@ -46,7 +46,7 @@ class Watch:
             except OSError as error:
                 if error.errno != errno.ENOBUFS:
                     raise
-                ports.add(0)  # more has changed than the socket holds
+                ports.add(0)  # the socket buffer overflowed
             else:
                 _, kind, _, _, port = netlink.HEADER.unpack_from(message)
                 if kind != _RTM_DELNETCONF and not is_of_retired_link(kind, message[netlink.HEADER.size :]):

@@ -1,4 +1,4 @@
-"""What the requests of rtnetlink have in common: their shape, their flags, and how values are written (pure)."""
+"""The common parts of rtnetlink requests: their shape, their flags, and value encoding (pure)."""
 
 import socket
 import struct
@@ -11,9 +11,9 @@ Request = tuple[int, int, bytes]
 
 _REPLACE, _EXCLUSIVE, _CREATE = 0x100, 0x200, 0x400
 NEW = _CREATE | _EXCLUSIVE
-"""Refused with EEXIST where the thing is there."""
+"""Fails with EEXIST if the object exists."""
 PUT = _CREATE | _REPLACE
-"""Takes the place of what is there."""
+"""Replaces the existing object."""
 
 
 def number(kind: int, value: int) -> bytes:

@@ -63,7 +63,7 @@ def access_of(sandbox: Sandbox) -> ContainerAccess:
     targets = {family: port_target_of(sandbox, family) for family in FAMILIES} if sandbox.ports else {}
     for port in sandbox.open_ports:
         family = IPV6 if ":" in port.host_address else IPV4
-        # Also for a port that is relayed.
+        # This also applies to a relayed port.
         if port.host_address not in ANYWHERE and not unmapped_address(port.host_address).is_loopback:
             bound_ports.add(BoundPort(port.host_address, port.protocol, port.host_port))
         if not (address := targets[family]) or port.host_address == LOOPBACK6:
@@ -102,7 +102,7 @@ def proxied_ports(sandbox: Sandbox) -> list[ProxiedPort]:
 
 
 def change(*, removed: Iterable[Entry], added: Iterable[Entry]) -> str:
-    """Return the script that takes entries out of the tables and puts others in."""
+    """Return the script that removes these entries from the tables and adds others."""
     return _lines("delete", removed, None) + _lines("add", added, None)
 
 

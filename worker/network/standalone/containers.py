@@ -39,7 +39,7 @@ log = get_logger(__name__)
 
 
 class StandaloneSandboxes:
-    """`present` are those that have joined, by id; it begins with what the last worker left."""
+    """`present` are the joined containers by id, initially those that the last worker left."""
 
     def __init__(
         self, paths: NodePaths, machine: NodeNetwork, overlay: Overlay, names: DnsController, view_sync: ViewSync
@@ -53,12 +53,12 @@ class StandaloneSandboxes:
         self.present: dict[str, Sandbox] = {}
         for id, sandbox in self._files.read().items():
             if _has_namespace(sandbox) and not namespaces.is_pinned(machine.namespace_of(id)):
-                self._files.remove(id)  # the machine was started since
+                self._files.remove(id)  # the machine has rebooted since
             else:
                 self.present[id] = sandbox
 
     def with_namespace(self) -> Mapping[str, Sandbox]:
-        """Return those that have a namespace of their own."""
+        """Return the sandboxes that have a namespace of their own."""
         return {id: sandbox for id, sandbox in self.present.items() if _has_namespace(sandbox)}
 
     async def repair(self) -> None:
@@ -100,7 +100,7 @@ class StandaloneSandboxes:
         return applied
 
     async def remove(self, id: str) -> None:
-        """Take all of it away; does nothing for a container that has nothing."""
+        """Remove a container's sandbox. Does nothing if it has none."""
         if (sandbox := self.present.get(id)) is not None:
             await self._clear(sandbox)
             self._files.remove(id)
@@ -116,7 +116,7 @@ class StandaloneSandboxes:
 
     async def _roll_back(self, wanted: Sandbox, previous: Sandbox) -> None:
         restored = self.present[previous.id] = await self._apply(wanted, previous)
-        if restored != previous:  # a link that had to be made again may have another address
+        if restored != previous:  # a recreated link may have a different address
             self._files.write(restored)
 
     async def _apply(self, previous: Sandbox | None, wanted: Sandbox) -> Sandbox:

@@ -20,7 +20,7 @@ _NONE = ContainerAccess()
 
 
 class HostAccess:
-    """The tables are there from the first container that needs them until the next start."""
+    """The tables exist from the first container that needs them until the next start."""
 
     def __init__(self, packet_filter: PacketFilter, tracked: TrackedFlows, firewall: Firewall) -> None:
         self._firewall = firewall
@@ -55,7 +55,7 @@ class HostAccess:
         self._tracked.delete_connections_to(previous.opened - wanted.opened)
 
     def resync(self, *, have_rules_changed: bool) -> None:
-        """Restore what others have removed."""
+        """Restore what other programs have removed."""
         if self._needs_rewrite or (have_rules_changed and not self._written.is_intact()):
             self.rewrite()
 

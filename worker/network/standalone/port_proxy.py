@@ -20,7 +20,7 @@ from pyswarm.worker.network.standalone.access_rules import ProxiedPort
 log = get_logger(__name__)
 
 CONNECTIONS_MAX = 16_384
-"""TCP connections and UDP flows of all ports together; fewer if the worker has a low limit of open files."""
+"""The limit for TCP connections and UDP flows of all ports; lower if the worker has a low limit of open files."""
 
 PORT_SHARE = 4
 """One port may use a quarter of them, so that a flood of it does not close the others."""
@@ -124,7 +124,7 @@ class PortProxy:
         async with asyncio.TaskGroup() as group:
             while True:
                 datagram, flow = await _receive_datagram(listener)
-                # A datagram that cannot be passed on is lost, as anywhere else on its way.
+                # A datagram that cannot be forwarded is dropped, as UDP allows.
                 with suppress(OSError):
                     if flow not in flows and self._is_below_limit(port):
                         upstream = flows[flow] = _socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -157,7 +157,7 @@ class PortProxy:
 
 
 def _listen(port: ProxiedPort) -> socket.socket | None:
-    """Return None if a port that nobody requested cannot be bound, as on a host without IPv6."""
+    """Return None if an optional port cannot be bound, as on a host without IPv6."""
     listener = None
     try:
         listener = _socket(socket.AF_INET6, socket.SOCK_STREAM if port.protocol == "tcp" else socket.SOCK_DGRAM)
@@ -180,7 +180,7 @@ def _listen(port: ProxiedPort) -> socket.socket | None:
 
 
 async def _relay_tcp(client: socket.socket, port: ProxiedPort) -> None:
-    """If either side fails, the other's connection is closed: that is all that a relay can tell it."""
+    """If either side fails, the other's connection is closed: a relay has no other way to signal that."""
     try:
         with _socket(socket.AF_INET, socket.SOCK_STREAM) as upstream:
             async with asyncio.timeout(CONNECT_SECONDS):

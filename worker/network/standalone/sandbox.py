@@ -31,7 +31,7 @@ class BridgeOptions(Struct, frozen=True, omit_defaults=True):
 
 
 class LinkOptions(Struct, frozen=True, omit_defaults=True):
-    """Of one interface of a container. The keys of `sysctls` are like "net.ipv4.conf.IFNAME.log_martians"."""
+    """The options of one container interface. The keys of `sysctls` are like "net.ipv4.conf.IFNAME.log_martians"."""
 
     link_local: tuple[str, ...] = ()
     sysctls: tuple[tuple[str, str], ...] = ()
@@ -69,9 +69,9 @@ class SandboxAttachment(Struct, frozen=True, omit_defaults=True):
 
 
 class Sandbox(Struct, frozen=True, omit_defaults=True):
-    """One that is `alone_on` host or "container:ID" has no namespace of its own; one on none has no link.
+    """A sandbox that is `alone_on` host or "container:ID" has no namespace of its own. On none, it has no link.
 
-    Nor has one that was disconnected from its last network. Its `ports` stay reserved, and are closed.
+    One that was disconnected from its last network has no link either. Its `ports` stay reserved, but are closed.
 
     `joining`, `address`, `gateway` and `link_options` describe its link to the default bridge, which a container on
     local networks does not need. `has_names`: its resolv.conf names our DNS server.
@@ -119,7 +119,7 @@ def with_attachments(sandbox: Sandbox, attachments: tuple[SandboxAttachment, ...
 
 
 def _needs_gateway_link(sandbox: Sandbox, attachments: Sequence[SandboxAttachment]) -> bool:
-    """Whether a container that is not on `bridge` leaves the node through the default bridge all the same."""
+    """Whether a container that is not on `bridge` still uses the default bridge for outbound traffic."""
     has_link = bool(sandbox.joining.link)
     if not all(each.is_of_node for each in attachments):
         return has_link or not any(each.is_of_node and not each.network.is_internal for each in attachments)

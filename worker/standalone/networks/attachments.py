@@ -49,7 +49,7 @@ class RequestedEndpoint(NamedTuple):
 
 
 class Linked(NamedTuple):
-    """A container that another knows as `alias`."""
+    """A linked container, which the linking one knows as `alias`."""
 
     alias: str
     id: str
@@ -77,7 +77,7 @@ def settings_of(network: Network) -> NetworkSettings:
 
 
 def names_of(spec: StandaloneSpec, endpoint: StandaloneEndpoint) -> tuple[str, ...]:
-    """Return what a container is called on a network besides its name and its id."""
+    """Return a container's aliases on a network, besides its name and its id."""
     return tuple(dict.fromkeys(filter(None, (*endpoint.aliases, spec.container_spec.hostname))))
 
 
@@ -136,7 +136,7 @@ def connected(sandbox: Sandbox, spec: StandaloneSpec, wanted: RequestedEndpoint)
 
 
 def find_running(text: str, present: Iterable[Sandbox]) -> Sandbox | None:
-    """Return the container that has this name or id, or the only one whose id begins so."""
+    """Return the container with this name or id, or the only one with this id prefix."""
     matches = [each for each in present if each.name == text.removeprefix("/") or each.id.startswith(text)]
     named = [each for each in matches if text.removeprefix("/") in (each.name, each.id)]
     return named[0] if named else matches[0] if len(matches) == 1 else None
@@ -158,7 +158,7 @@ def linked_by(endpoint: StandaloneEndpoint, present: Iterable[Sandbox]) -> Itera
 
 
 def link_index(links: Sequence[AttachedNetwork], network_id: str, name: str) -> int | None:
-    """Return which of a container's links is on the network with that name, or that beginning of an id."""
+    """Return the index of the container's link on the network with this name or id prefix."""
     by_name = (number for number, link in enumerate(links) if link.network_name == name)
     by_id = (number for number, link in enumerate(links) if network_id and link.network_id.startswith(network_id))
     return next(by_name, next(by_id, None))

@@ -49,11 +49,11 @@ class Catalogue:
         self._by_name = {network.spec.name.casefold(): network for network in self._by_id.values()}
 
     def all(self) -> list[Network]:
-        """Return them by name, as they are shown."""
+        """Return the networks by name, as clients see them."""
         return [self.shown(network) for _, network in sorted(self._by_name.items())]
 
     def shown(self, network: Network) -> Network:
-        """Return a network with its subnet: the kernel knows that of `bridge`."""
+        """Return a network with its subnet. That of `bridge` is read from the kernel."""
         if network.spec.name != BRIDGE:
             return network
         subnet = self._subnet_of_bridge()

@@ -77,7 +77,7 @@ class ClusterNetworks:
         try:
             async with asyncio.timeout(ATTACH_SECONDS):
                 if (id, network) in self._released:
-                    # Otherwise the endpoint of its last run, which may have the same address, would pass for the new
+                    # Otherwise its last run's endpoint, which may have the same address, would be mistaken for the new
                     # one.
                     await self._disconnect(id, network, RPC_SECONDS)
                     await self._network.until_endpoint_removed(network, id)
@@ -134,4 +134,6 @@ class ClusterNetworks:
             async with asyncio.timeout(seconds):
                 return await self._pool.call(lambda channel: rpc(NetworksStub(channel)))
         except TimeoutError as error:
-            raise Unavailable("no manager answers", remedy="`pyswarm info` shows whether one is reachable.") from error
+            raise Unavailable(
+                "no manager answers", remedy="`pyswarm info` shows whether this node can reach a manager."
+            ) from error

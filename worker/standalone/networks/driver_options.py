@@ -28,7 +28,7 @@ _SYSCTL = re.compile(r"(net\.(?:ipv4|ipv6|mpls)\.\w+\.(?:IFNAME|ifname)\.\w+)=([
 
 
 def check_network_options(options: Mapping[str, str]) -> None:
-    """Raise InvalidArgument for a value that a new network cannot have."""
+    """Raise InvalidArgument for an option value that is invalid for a new network."""
     for key in (ICC_OPTION, MASQUERADE_OPTION):
         if options.get(key, "true").lower() not in (*_TRUE, *_FALSE):
             raise InvalidArgument(f"invalid option {key}={options[key]}", remedy="Use true or false.")

@@ -105,7 +105,7 @@ class StandaloneNetworks:
         return network
 
     async def leave_cluster(self) -> None:
-        """Go on without a cluster, once the agent has ended."""
+        """Continue without a cluster, once the agent has ended."""
         self.cluster = None
         await self.provider.leave_cluster()
 
@@ -132,7 +132,7 @@ class StandaloneNetworks:
         return replace(spec, endpoints=tuple(named), ports=tuple(map(ports.checked, spec.ports)))
 
     async def join(self, id: str, spec: StandaloneSpec, *, exposed: Iterable[str] = ()) -> JoinResult:
-        """Give a container that starts its namespace, links, names and ports; after a failure it has none."""
+        """Give a starting container its namespace, links, names and ports. A failure rolls them back."""
         await self.leave(id)
         if spec.endpoints and validation.is_alone(spec.endpoints[0].network):
             return await self._join_alone(id, spec)
@@ -149,7 +149,7 @@ class StandaloneNetworks:
         return joined_as(created, network, linked=linked)
 
     async def leave(self, id: str) -> None:
-        """Take all of it away; does nothing for a container that has nothing."""
+        """Release a container's network resources. Does nothing if it has none."""
         if self.provider.is_settled and self._sandbox(id) is None:
             return
         async with self.provider.locked() as network:
@@ -172,7 +172,7 @@ class StandaloneNetworks:
             await network.standalone.put(replace(network.standalone.present[id], name=spec.name))
 
     async def connect(self, id: str, spec: StandaloneSpec, endpoint: StandaloneEndpoint) -> StandaloneSpec:
-        """Return the spec with one more endpoint, which a container that runs has at once."""
+        """Return the spec with an additional endpoint. A running container is connected at once."""
         wanted = await self._wanted(validation.checked(endpoint))
         name = wanted.network.spec.name
         sandbox = self._sandbox(id)
@@ -268,7 +268,7 @@ class StandaloneNetworks:
         return RequestedEndpoint(endpoint, network, requested_address(network, endpoint) if network.subnets else "")
 
     async def _index_of(self, text: str, links: Sequence[AttachedNetwork]) -> int | None:
-        """Return which link is on the network that `text` names, None if none is. Raises NotFound."""
+        """Return the index of the link on the network that `text` names, or None. Raises NotFound."""
         if (number := link_index(links, "", text)) is not None:
             return number
         if (network := self.catalogue.find(text)) is None:

@@ -13,7 +13,7 @@ from pyswarm.proto.model.standalone import PortBinding, StandaloneSpec
 PROTOCOLS = ("tcp", "udp", "sctp")
 ANY, ANY6 = "0.0.0.0", "::"
 RELAYED_PORTS_MAX = 128
-"""Of one container: each needs a socket in the worker (worker/network/standalone/port_proxy.py)."""
+"""The limit per container: each port needs a socket in the worker (worker/network/standalone/port_proxy.py)."""
 FREE_PORTS = range(32768, 61000)
 """Linux's default `ip_local_port_range`, which Docker also allocates from. Ports of services lie below."""
 

@@ -73,7 +73,7 @@ class NetworkProvider:
             return self.current
 
     async def leave_cluster(self) -> None:
-        """Go on without a cluster, once the agent has ended."""
+        """Continue without a cluster, once the agent has ended."""
         async with self._changing:
             is_needed = self.current is not None and bool(self.current.standalone.present)
             await self._close()

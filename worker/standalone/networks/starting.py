@@ -33,7 +33,7 @@ _LOOPBACK = "127.0.0.1"
 
 
 class JoinResult(Struct, frozen=True):
-    """As `networks.Joined`. It `shares_with` the container of "container:X"."""
+    """Like `networks.Joined`. `shares_with` is the container named by "container:X"."""
 
     namespace: str
     address: str = ""
@@ -52,7 +52,7 @@ def joined_as(sandbox: Sandbox, network: "Networks", *, linked: tuple[Linked, ..
     if sandbox.alone_on == HOST:
         return JoinResult(HOST, gateway=_LOOPBACK)
     address = sandbox.attachments[0].address if sandbox.attachments and sandbox.has_names else sandbox.address
-    # One that starts on no network needs the gateway in its resolv.conf and hosts once it is connected.
+    # A container that starts on no network needs the gateway in its resolv.conf and hosts once it is connected.
     gateway = sandbox.gateway or ("" if sandbox.alone_on else network.machine.gateway)
     return JoinResult(str(network.machine.namespace_of(sandbox.id)), address, gateway, sandbox.has_names, linked)
 
@@ -71,7 +71,7 @@ def with_address(
 ) -> RequestedEndpoint:
     """Return an endpoint with addresses on a network of this node. Raises NotFound, and as `address_on` does.
 
-    It gets none that one of `specs` requests, unless it requests that one too.
+    An address that one of `specs` requests is only assigned if this endpoint requests it too.
     """
     if wanted.is_bridge or not is_standalone_id(wanted.network.id):
         return wanted

@@ -14,7 +14,7 @@ _DEFAULT_POOLS = (
     *(AddressPool(f"172.{second}.0.0/16", 16) for second in range(18, 32)),
     AddressPool("192.168.0.0/16", 20),
 )
-"""Docker's local subnets but the first, which is its default bridge's."""
+"""Docker's default pools, except the first subnet, which belongs to its default bridge."""
 
 
 def allocate_subnets(
@@ -25,15 +25,15 @@ def allocate_subnets(
     routed: Collection[IPv4Network],
     pools: Sequence[AddressPool] = (),
 ) -> tuple[Subnet, ...]:
-    """Return a new network's subnets with their gateways, IPv4 first. `taken` says which network has each.
+    """Return a new network's subnets with their gateways, IPv4 first. `taken` maps subnets to their networks.
 
-    One that is named may lie within what the machine has a route to, but never hides all of that. `pools` replace the
+    A requested subnet may lie within one of the host's routes, but must not shadow the whole route. `pools` replace the
     defaults of their IP version. Raises PermissionDenied for an overlap, as Docker does, and ResourceExhausted.
     """
     named: dict[int, Subnet] = {parse_subnet(each.subnet).version: each for each in spec.subnets}
     for each in named.values():
         _check_free(parse_subnet(each.subnet), taken, routed)
-    # The 40 random bits of a unique local prefix (RFC 4193) are the id's.
+    # The 40 random bits of a unique local prefix (RFC 4193) are taken from the id.
     unique_local = AddressPool(str(IPv6Network((int(f"fd{id[:10]}", 16) << 80, 48))), 64)
     subnets = []
     for version, defaults in ((4, _DEFAULT_POOLS), (6, (unique_local,)))[: 2 if spec.ipv6 else 1]:
@@ -55,7 +55,7 @@ def _check_free(subnet: AnySubnet, taken: Mapping[AnySubnet, str], routed: Colle
 
 
 def _first_free(pools: Sequence[AddressPool], others: Collection[AnySubnet]) -> AnySubnet:
-    """Skip each obstacle as a whole: a pool may have billions of subnets."""
+    """Skip each conflicting range as a whole: a pool may have billions of subnets."""
     for pool in pools:
         base = parse_subnet(pool.base)
         start, step = int(base.network_address), 1 << (base.max_prefixlen - pool.size)

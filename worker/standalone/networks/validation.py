@@ -58,7 +58,7 @@ def check_interface_names(endpoints: Sequence[StandaloneEndpoint]) -> None:
 
 
 def check_link_local(endpoint: StandaloneEndpoint, network: Network) -> None:
-    """Raise InvalidArgument for link-local addresses on a network that is no Linux bridge."""
+    """Raise InvalidArgument for link-local addresses on a network that is not a Linux bridge."""
     if endpoint.link_local_addresses and not is_standalone_id(network.id):
         raise InvalidArgument(
             f"link-local addresses are not supported on network {network.spec.name}, which is routed",

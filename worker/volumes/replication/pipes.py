@@ -101,7 +101,7 @@ def _next_pause(seconds: float, *, fullness: float) -> float:
 
 
 async def _write_all(pipe: FileIO, chunks: AsyncIterator[pb.VolumeChunk]) -> None:
-    with suppress(BrokenPipeError):  # the runtime's response says why
+    with suppress(BrokenPipeError):  # the runtime's response gives the reason
         while (chunk := await next_chunk(chunks)) is not None:
             rest = memoryview(chunk.data)
             while rest := rest[pipe.write(rest) or 0 :]:

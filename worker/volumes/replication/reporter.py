@@ -14,7 +14,7 @@ log = get_logger(__name__)
 
 REPORT_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 0.5
-"""After a boot the runtime answers later than the agent. Until the first report, the managers advise by an old one."""
+"""After a boot the runtime starts later than the agent. Until the first report, the managers use a stale one."""
 GAP_SECONDS_MIN: Final = 0.2
 SEND_SECONDS_MAX: Final = 5.0
 """The leader counts an age from a report's arrival, so a late report would understate it."""

@@ -37,7 +37,10 @@ class PeerRounds:
         self._latest = latest
 
     async def pull(self, *, is_full: bool = False, is_last: bool = False) -> pb.VolumeJobResult:
-        """`is_full`: build on nothing that this node has. `is_last`: the primary waits for this round to shut down."""
+        """`is_full`: use no local snapshot as a parent.
+
+        `is_last`: the primary waits for this round before shutting down.
+        """
         job = self._latest()
         is_final = job.action == pb.VolumeJob.RECEIVE
         start = await self._runtime.BeginRound(job, timeout=IDLE_SECONDS_MAX)
@@ -63,7 +66,7 @@ class PeerRounds:
         return (await self._peer.WaitForShutdown(request, timeout=seconds + IDLE_SECONDS_MAX)).is_shutting_down
 
     async def start_digests(self, volume: pb.JobVolume, calls: ExitStack) -> RunningDigests:
-        """Have both nodes hash the snapshot that a failover would use. Rounds may go on once this returns."""
+        """Make both nodes hash the snapshot that a failover would use. Rounds may continue once this returns."""
         start = await self._runtime.BeginRound(self._latest(), timeout=IDLE_SECONDS_MAX)
         if not (uuid := start.replica_uuids.get(volume.pool.volume_id)):
             raise Unavailable(

@@ -57,7 +57,7 @@ class SnapshotSource:
             await self._listener.release(served)
 
     async def serve_last_rounds(self) -> None:
-        """Have the standbys pull once more, and wait for them briefly. Call after the tasks have stopped."""
+        """Make the standbys pull once more, and wait for them briefly. Call after the tasks have stopped."""
         self._is_shutting_down.set()
         try:
             async with asyncio.timeout(LAST_ROUND_SECONDS_MAX):
@@ -107,7 +107,7 @@ class SnapshotSource:
     def _authorize_transfer(
         self, request: pb.SnapshotTransfer, caller_id: str
     ) -> tuple[_ServedJob, pb.SnapshotTransfer]:
-        """Of the peer's request, only the UUIDs reach the runtime."""
+        """Only the UUIDs in the peer's request are passed to the runtime."""
         wanted = request.volume.pool
         served = self._authorize(caller_id, request.operation_id, {wanted.volume_id: wanted.epoch})
         volume = next(each for each in served.latest().volumes if each.pool.volume_id == wanted.volume_id)
@@ -128,6 +128,6 @@ def _epochs(job: pb.VolumeJob) -> dict[str, int]:
 
 def _not_assigned(caller_id: str) -> PermissionDenied:
     return PermissionDenied(
-        f"the source has not been assigned to send these volumes to node {caller_id}",
-        remedy="Check that both nodes reach the managers: `pyswarm node ls`.",
+        f"the source node has not been assigned to send these volumes to node {caller_id}",
+        remedy="Check that both nodes can reach the managers: `pyswarm node ls`.",
     )
