@@ -94,7 +94,7 @@ class NodeVolumes:
         try:
             removed = self._volumes.unlink(name)
         except NotFound:
-            self._record_removal(name)  # a volume that was lost is given up too
+            self._record_removal(name)  # this also abandons a lost volume
             raise
         is_named = (volume := read_volume(removed)) is None or ANONYMOUS_LABEL not in volume.labels
         await asyncio.to_thread(self._volumes.erase, removed)
@@ -109,7 +109,7 @@ class NodeVolumes:
 
     def _record_removal(self, name: str) -> None:
         try:
-            # A large volume takes long to erase, and a new one may have its name by now.
+            # Erasing a large volume takes a long time, and a new one may have its name by now.
             if self._volumes.required is not None and self._volumes.find(name) is None:
                 self._volumes.required.record_removal(name)
         except OSError as error:

@@ -1,8 +1,8 @@
 """malloc tuning: retain freed memory while archives are streamed, and return it to the kernel afterwards.
 
-The engine starts with low mmap and trim thresholds, so large buffers get their own pages and little memory is retained.
-But each chunk of an archive is copied a dozen times, and getting new pages for each copy takes three quarters of the
-time.
+The API server starts with low mmap and trim thresholds, so large buffers get their own pages and little memory is
+retained. But each chunk of an archive is copied a dozen times, and getting new pages for each copy takes three quarters
+of the time.
 """
 
 import os

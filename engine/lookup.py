@@ -32,7 +32,7 @@ def is_up(container: pb.Container) -> bool:
 
 
 async def find_container(node: Node, name: str) -> pb.Container:
-    """Return the runtime's record. Daemons take its `id`; clients get the `shown_id` of that."""
+    """Return the runtime's record. Daemons use its `id`; clients see the `shown_id` of that."""
     if shown_id(name) == name:
         with suppress(NotFound):
             return await node.runtime.GetContainer(pb.ContainerId(id=name))
@@ -50,14 +50,14 @@ async def find_container_id(node: Node, name: str) -> str:
 async def _find_task(node: Node, reference: str) -> "TaskMatch | None":
     if node.record() is None:
         return None
-    # Imported here so that an engine outside a cluster never loads the managers' messages.
+    # Imported lazily, so that a node outside a cluster never loads the managers' messages.
     from pyswarm.engine.routes.cluster.managers import find_cluster_task
 
     return await find_cluster_task(node, reference)
 
 
 async def emit_event(node: Node, container: pb.Container, action: str, **attributes: str) -> None:
-    """Record a container event that only the engine knows about."""
+    """Record a container event that only the API server knows about."""
     await node.runtime.TellEvent(pb.ContainerEvent(action=action, id=container.id, attributes=attributes))
 
 

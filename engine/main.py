@@ -82,13 +82,13 @@ async def serve(
 
 
 def _release_memory() -> None:
-    # Finished calls hold their buffers in reference cycles, and an idle engine allocates too little to trigger a GC.
+    # Finished calls hold their buffers in reference cycles, and an idle server allocates too little to trigger a GC.
     gc.collect()
     trim_heap()
 
 
 def _hand_over(sockets: Sockets, settings: EngineSettings) -> None:
-    """Pass the sockets to a new pyswarmd, which holds them for the next engine."""
+    """Pass the sockets to a new pyswarmd, which holds them for the next API server."""
     try:
         with sockets[HANDOVER].accept()[0] as caller:
             engine_sockets.hand_over(caller, sockets, settings)
@@ -110,7 +110,6 @@ def _inherited_sockets() -> Sockets:
 
 
 def main() -> None:
-    """Entry point of `pyswarm-engine`."""
     # argparse is avoided to save memory.
     words = sys.argv[1:]
     if words and (len(words) != 2 or words[0] != "--root"):

@@ -54,7 +54,7 @@ class Node:
         """Keyed by this node's id, which differs in each cluster. Has at most one entry."""
 
     def channel(self, socket: Path) -> grpc.aio.Channel:
-        """For stubs that are not named here: `LogsStub(node.channel(node.paths.manager_socket))`."""
+        """For stubs that have no property here: `LogsStub(node.channel(node.paths.manager_socket))`."""
         if socket not in self._channels:
             self._channels[socket] = open_unix_channel(socket, *_SMALL_READ_AHEAD, _LOCAL_SUBCHANNEL_POOL)
         return self._channels[socket]

@@ -79,14 +79,14 @@ class Server:
         if wire.user_certificate is None:
             await serve_connection(wire, self._router, self._node, dispatch_as_root)
         else:
-            # Imported here so that an engine without users never loads their messages.
+            # Imported lazily, so that a server without users never loads their messages.
             from pyswarm.engine.users.session import serve_user
 
             await serve_user(wire, wire.user_certificate, self._router, self._node)
 
 
 async def _accept(listener: socket.socket) -> socket.socket:
-    """Like `loop.sock_accept`, which can lose a connection when cancelled; the next engine could have served it."""
+    """Like `loop.sock_accept`, which can lose a connection when cancelled; the next server could have served it."""
     loop = asyncio.get_running_loop()
     while True:
         try:

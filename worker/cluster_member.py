@@ -1,4 +1,4 @@
-"""What connects a node's agent to its cluster: the session, credentials, trust following and log publishing.
+"""Connect a node's agent to its cluster: the session, credentials, trust updates and log publishing.
 
 Shared by native nodes (`member.py`) and nodes that use Docker Engine (`docker/agent.py`), so it also runs on Windows.
 The caller builds the agent, with the runtime and the network of its kind of node.
@@ -42,7 +42,7 @@ log = logging.get_logger(__name__)
 
 
 class MemberListener(Protocol):
-    """Receives what the node has to remember, or to show to its administrator."""
+    """Receives the changes that the node must persist or show to its administrator."""
 
     async def managers_listed(self, managers: tuple[ManagerAddress, ...]) -> None: ...
 
@@ -160,9 +160,7 @@ class ClusterMember:
             await self._renewal_pool.close()
 
     async def announce_leave(self, leave_raft: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Take this node out of its cluster, as far as managers can be reached. Its tasks are the caller's to
-        remove.
-        """
+        """Notify the managers, if reachable, that this node is leaving. The caller must remove its tasks."""
         self._sessions.stop_reconnecting()
         await _notify_best_effort(self._sessions.withdraw())
         if leave_raft is not None:

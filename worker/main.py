@@ -145,7 +145,6 @@ async def _run(paths: NodePaths, settings: NodeSettings) -> None:
 
 
 def main() -> None:
-    """Entry point of `pyswarm-worker`."""
     arguments = read_arguments("pyswarm-worker", "the worker daemon; pyswarmd starts it on every node")
     paths = NodePaths.from_environment(arguments.root)
     settings = load_startup_settings(paths, component="worker")
@@ -153,8 +152,8 @@ def main() -> None:
     repair_timeouts()
     failure: BaseException | None = None
     try:
-        # uvloop, as in the manager and the runtime: starting a task takes dozens of loop iterations, and its are
-        # cheaper.
+        # Use uvloop, like the manager and the runtime: starting a task takes dozens of loop iterations, which it speeds
+        # up.
         uvloop.run(_run(paths, settings), loop_factory=GrpcUvloop)
     except* SwarmError as group:
         failure = group

@@ -174,7 +174,7 @@ class NativeMember:
             self._journal.close()
 
     async def leave(self) -> None:
-        """Take this node out of its cluster as far as managers can be reached, and clean up here in any case."""
+        """Leave the cluster: notify the managers if they are reachable, and clean up locally in any case."""
         await self._member.announce_leave(self._leave_group)
         await self._agent.remove_everything()
 

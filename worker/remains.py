@@ -52,7 +52,7 @@ async def _remove(paths: NodePaths) -> dict[str, Any]:
 def main() -> None:
     """Entry point: JSON options on standard input, JSON result on standard output."""
     repair_timeouts()
-    one_shot.run(lambda paths, _: asyncio.run(_remove(paths)), description="remove what a worker has left behind")
+    one_shot.run(lambda paths, _: asyncio.run(_remove(paths)), description="clean up after a worker")
 
 
 if __name__ == "__main__":

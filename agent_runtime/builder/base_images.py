@@ -50,7 +50,7 @@ class BaseImages:
 
     async def _find_local(self, base: BaseImageRef) -> LocalImage | None:
         if "/" not in base.reference:
-            return await self._store.resolve(base.reference)  # an id, which no registry knows
+            return await self._store.resolve(base.reference)  # an image ID, which cannot be pulled
         with suppress(NotFound):
             image = await self._store.resolve(base.reference)
             if not self._pulls and image.config.get("architecture") in (base.platform.architecture, None, ""):

@@ -40,7 +40,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Builder:
-    """What all builds of a daemon share."""
+    """The state shared by all builds of a daemon."""
 
     store: ImageStore
     parts: RuntimeComponents
@@ -143,7 +143,7 @@ class _Stages:
         elif stage.base is not None:
             result = await self._result(stage.base)
         for step in stage.steps:
-            # A step is not shown as running while it only waits for its files.
+            # Do not show a step as running while it is only waiting for its files.
             for origin, _ in reads_of(step.action):
                 with _with_step_location(step):
                     await self._tree(origin)

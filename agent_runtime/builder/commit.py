@@ -80,8 +80,8 @@ class Committer:
         async with self.folders.scratch() as scratch, aclosing(flattened(layers, scratch)) as chunks:
             async for chunk in chunks:
                 yield chunk
-        # Files that vanish are left out of the archive, so it would only look complete if the container was removed
-        # meanwhile.
+        # Files that vanish are skipped, so if the container was removed meanwhile, the archive would wrongly look
+        # complete.
         self.parts.inventory.entry(container_id)
 
     async def commit(self, request: pb.CommitContainerRequest) -> pb.BuildResult:
@@ -154,7 +154,7 @@ class Committer:
                 else spool(chunks, file)
             )
             with file.open("rb") as archive:
-                # An empty tar is nothing but zeros.
+                # An empty tar archive consists only of zeros.
                 if not is_archive(archive) and (not file.stat().st_size or any(archive.read(512))):
                     raise InvalidArgument(
                         "the file to import is not a tar archive",

@@ -53,7 +53,7 @@ class BuildHandlers:
         if self._running:
             await asyncio.wait(self._running, timeout=_SHUTDOWN_SECONDS)
         for task in self._running:
-            task.cancel()  # the next daemon cleans up what it leaves
+            task.cancel()  # the next daemon cleans up any leftovers
 
     async def build(self, inputs: AsyncIterator[pb.BuildInput]) -> AsyncGenerator[pb.BuildOutput]:
         first = await anext(inputs, pb.BuildInput())

@@ -84,9 +84,7 @@ class LayerWriter:
 
 
 async def _pack(staged: StagedLayer, chunks: Callable[[int], Iterator[TarChunk]]) -> str:
-    """Return a new layer's diff id. The disk writes a large layer while it is hashed, which leaves little to the sync
-    that must follow.
-    """
+    """Return a new layer's diff id. A large layer is written back while it is hashed, which speeds up the sync."""
     loop, is_large_or_packed = asyncio.get_running_loop(), asyncio.Event()
 
     def counted(upper: int) -> Iterator[TarChunk]:

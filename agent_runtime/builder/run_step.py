@@ -38,7 +38,7 @@ async def binds_of(step: Run, tools: BuildEnvironment) -> list[tuple[Tree, str]]
 
 
 def bind_digests(binds: Sequence[tuple[Tree, str]], scratch: Path) -> list[str]:
-    """Return a digest for each. Blocks."""
+    """Return a digest for each bind mount. Blocking."""
     digests = []
     for tree, path in binds:
         with opened(tree, scratch) as root:
@@ -119,8 +119,7 @@ class Runner:
             limits=request.limits,
             tuning=request.tuning if request.HasField("tuning") else None,
             ulimits=request.ulimits,
-            # A log loses nothing however slow the client is, but it is a file on disk, and scripts do print their
-            # secrets.
+            # A log loses nothing even if the client is slow. But it is a file on disk, and scripts may print secrets.
             log_driver=types_pb2.LogDriver(name="none") if run_mounts.has_secrets else _STEP_LOG,
             network_namespace=network.network_namespace,
             dns_servers=network.dns_servers,

@@ -27,7 +27,7 @@ async def forwarded_agent(
 ) -> AsyncIterator[None]:
     with socket.socket(socket.AF_UNIX) as listener:
         with closing_descriptor(os.open(path.parent, DIRECTORY)) as folder:
-            listener.bind(f"/proc/self/fd/{folder}/{path.name}")  # a socket's path may have 107 bytes
+            listener.bind(f"/proc/self/fd/{folder}/{path.name}")  # a socket path is limited to 107 bytes
         os.chown(path, *owner)
         path.chmod(mode)
         listener.listen()

@@ -161,8 +161,8 @@ def command_line(config: pb.ContainerConfig, image: Mapping[str, Any]) -> tuple[
     argv = argv_of(config, image)
     if not argv or not argv[0]:
         raise InvalidArgument(
-            f"nothing to run: neither the service nor the image {config.image} gives a command",
-            remedy="Give one: `pyswarm service create ... IMAGE COMMAND`, or `command:` in the stack file.",
+            f"no command specified: neither the service nor the image {config.image} defines one",
+            remedy="Specify one: `pyswarm service create ... IMAGE COMMAND`, or `command:` in the stack file.",
         )
     for word in argv:
         _no_nul(word, "an argument")
@@ -192,7 +192,7 @@ def hostname_of(container_id: str, config: pb.ContainerConfig) -> str:
 
 
 def limits_of(limits: types.Resources) -> Limits:
-    """Raises InvalidArgument for limits that no container could have."""
+    """Raises InvalidArgument for invalid limits."""
     if limits.nano_cpus < 0 or limits.memory_bytes < 0 or limits.pids < 0:
         raise InvalidArgument("resource limits cannot be negative", remedy="Use 0 for no limit.")
     if 0 < limits.memory_bytes < MEMORY_LIMIT_MIN_BYTES:
@@ -212,13 +212,13 @@ def _resources(limits: Limits) -> Resources:
 
 
 def _rlimits(host: HostInfo) -> tuple[Rlimit, ...]:
-    # A high soft limit slows programs that close every possible descriptor: they raise it themselves.
+    # A high soft limit slows programs that close every possible descriptor. Programs that need more raise it.
     hard = min(defaults.NOFILE_HARD, host.nofile_hard)
     return (Rlimit("RLIMIT_NOFILE", min(defaults.NOFILE_SOFT, hard), hard), Rlimit("RLIMIT_CORE", 0, 0))
 
 
 def _with_ulimits(spec: Spec, wanted: Sequence[Ulimit | types.Ulimit]) -> Spec:
-    """Return the spec with these ulimits, of which later ones win. Raises InvalidArgument for an unknown one."""
+    """Return the spec with these ulimits; the last of each name wins. Raises InvalidArgument for an unknown name."""
     limits = {limit.type: limit for limit in spec.process.rlimits}
     for limit in wanted:
         name = f"RLIMIT_{limit.name.upper()}"
@@ -335,7 +335,7 @@ def _absolute(path: str, what: str) -> str:
     _no_nul(path, what)
     if not path.startswith("/"):
         raise InvalidArgument(f"{what} {path!r} is not an absolute path", remedy="Start it with `/`.")
-    # normpath keeps two leading slashes, which POSIX lets mean something else.
+    # normpath keeps two leading slashes, to which POSIX allows a special meaning.
     return "/" + posixpath.normpath(path).lstrip("/")
 
 

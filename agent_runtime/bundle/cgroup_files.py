@@ -78,7 +78,7 @@ def v1_ignored(memory: MemoryLimit, read_file: Callable[[str], str]) -> list[str
 
 
 def cpu_weight(shares: int) -> int:
-    """Return the v2 weight for v1 shares: 2..262144 onto 1..10000 with 1024 at 100, by the kernel's new formula."""
+    """Map v1 shares (2..262144, default 1024) to a v2 weight (1..10000, default 100) with the newer formula."""
     if shares <= 2:
         return 1
     if shares >= 262_144:
@@ -88,13 +88,13 @@ def cpu_weight(shares: int) -> int:
 
 
 def io_weight(weight: int) -> int:
-    """Return the v2 weight for a v1 one: 10..1000 onto 1..10000."""
+    """Map a v1 weight (10..1000) to a v2 weight (1..10000)."""
     return 1 + (weight - 10) * 9999 // 990
 
 
 def _v1_memory(memory: MemoryLimit, before: int) -> list[Setting]:
     limits = []
-    swap = memory.swap or min(0, memory.limit)  # no limit for memory leaves none for both together
+    swap = memory.swap or min(0, memory.limit)  # unlimited memory implies unlimited memory plus swap
     if memory.limit:
         limits.append(v1_memory_limit(memory.limit))
     if swap:
@@ -111,7 +111,7 @@ def _v1_memory(memory: MemoryLimit, before: int) -> list[Setting]:
         )
         if value is not None
     ]
-    if memory.kernel:  # gone from kernels since 5.16
+    if memory.kernel:  # removed in Linux 5.16
         others.append(Setting("memory", _KERNEL_LIMIT, str(memory.kernel), optional=True))
     return [*limits, *others]
 
@@ -134,7 +134,7 @@ def _v1_cpu(cpu: CpuLimit, period_before: int) -> list[Setting]:
     if cpu.quota:
         bandwidth.append(v1_cpu_quota(cpu.quota))
     if cpu.period < period_before:
-        bandwidth.reverse()  # the old quota in a shorter period may be more than the cgroup above allows
+        bandwidth.reverse()  # with a shorter period, the old quota may exceed the parent cgroup's
     return [
         *_if_given("cpu.shares", cpu.shares or None),
         *_if_given("cpu.rt_period_us", cpu.realtime_period or None),
@@ -172,7 +172,7 @@ def _pids(resources: Resources) -> list[Setting]:
 
 def _v1_block_io(block_io: BlockIO) -> list[Setting]:
     settings = []
-    if block_io.weight:  # CFQ's blkio.weight is gone from kernels since 5.0: BFQ has its own, where it is loaded
+    if block_io.weight:  # Linux 5.0 removed CFQ's blkio.weight; BFQ has its own file, if it is loaded
         settings.append(Setting("blkio", "blkio.bfq.weight", str(block_io.weight), optional=True))
     for each in block_io.weight_device:
         value = f"{each.major}:{each.minor} {each.weight}"

@@ -90,7 +90,7 @@ def compile_container(
     _scheduling(w, spec.process)
     _personality(w, spec)
     if spec.process.args[0] == defaults.INIT_POINT:
-        # Otherwise a signal that arrives before the init blocks them is lost, and a stop would wait in vain.
+        # Otherwise a signal that arrives before the init blocks it is lost, and a stop would time out.
         block_signals(w)
     hold = (
         StartBarrier(handover.slot("sync"), handover.slot("go"))
@@ -124,7 +124,7 @@ def _assemble_rootfs(
         mounting.write(name, mount)
     for name in handover.all_of("file"):
         rootfs.bind_over(name.removeprefix("file "), handover.slot(name))
-    rootfs.dev = rootfs.dev or own_dev  # the container's own /dev, under the host's, still has a null to read from
+    rootfs.dev = rootfs.dev or own_dev  # the container's own /dev, hidden by the host's, still has a null device
     if spec.process.terminal:
         if "stdout" in handover:
             rootfs.bind_console(handover.slot("stdout"))

@@ -54,7 +54,7 @@ class JoinHandover:
 def compile_join(
     process: Process, handover: JoinHandover, *, namespaces: int, seccomp: Filter, preserved: int
 ) -> Program:
-    """Return the program of an exec of the OCI command line: any process, any namespaces, a terminal of its own."""
+    """Return the start program for `pyswarm-oci exec`, which allows any process, namespaces and terminal."""
     w = Writer()
     w.call(
         "fcntl", handover.report, n.F_DUPFD_CLOEXEC, CONSOLE_MASTER + 1, label="keep the report pipe",

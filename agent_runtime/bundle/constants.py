@@ -15,7 +15,7 @@ SCHEDULER_FLAGS = {
 }  # fmt: skip
 PERSONALITIES = {"LINUX": 0x0, "LINUX32": 0x8}
 PERSONALITY_FLAGS: dict[str, int] = {}
-"""The specification names none."""
+"""Empty, because the specification defines no flags."""
 NAMESPACES = ("pid", "network", "mount", "ipc", "uts", "user", "cgroup", "time")
 SECCOMP_ACTIONS = (
     "SCMP_ACT_KILL", "SCMP_ACT_KILL_PROCESS", "SCMP_ACT_KILL_THREAD", "SCMP_ACT_TRAP", "SCMP_ACT_ERRNO",

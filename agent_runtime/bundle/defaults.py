@@ -21,7 +21,7 @@ CGROUP_V2_MOUNT = Mount("/sys/fs/cgroup", "cgroup2", "cgroup", ("ro", "nosuid", 
 MASKED_PATHS, READONLY_PATHS = confinement.MASKED_PATHS, confinement.READONLY_PATHS
 
 SYSCTL = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": "0 2147483647"}
-"""So that a process without root may listen on port 80 and send pings, inside its own network namespace."""
+"""Let non-root processes listen on ports such as 80 and send pings, inside their own network namespace."""
 
 MAKE_SOURCE, TOP_ONLY = "x-make-source", "x-top-only"
 """Options of the daemon's bind mounts: create a missing source directory; do not apply `ro` to submounts."""

@@ -30,7 +30,7 @@ _MISSING = (errno.ENOENT, errno.ENOTDIR, errno.EACCES)
 
 
 def reset_signals(w: Writer) -> None:
-    """Undo what Python did to signals."""
+    """Restore the default handling of the signals that Python ignores."""
     default_action = w.block(bytes(32))
     for signal in _RESET_SIGNALS:
         w.call("rt_sigaction", signal, default_action, 0, 8, label="reset signals")
@@ -204,7 +204,7 @@ def _drop_privileges(w: Writer, process: Process, *, for_filter: bool) -> None:
     bounding = frozenset(sets.bounding)
     for name, number in capabilities.NUMBERS.items():
         if name not in bounding:
-            # EINVAL: this kernel is too old to know it.
+            # EINVAL: this kernel is too old to know this capability.
             w.call("prctl", n.PR_CAPBSET_DROP, number, 0, 0, 0, label=f"drop {name}", tolerated=((errno.EINVAL, 0),))
     user = process.user
     if user.uid and (for_filter or sets.effective or sets.permitted or sets.inheritable):
@@ -282,7 +282,7 @@ class ProgramSteps:
 
     @classmethod
     def after_wait(cls, program: Program) -> "ProgramSteps":
-        """Return the few steps that are left to a child that waits for its start."""
+        """Return the steps that a held child still has to run after its start."""
         at = next(at for at, operation in enumerate(program.operations) if operation.label == WAIT_LABEL)
         return cls(at, cls.of(program).steps[at:])
 

@@ -45,7 +45,7 @@ def hosts(hostname: str, extra: Sequence[str], domainname: str = "") -> str:
         lines.append(f"{address.strip('[]')}\t{name}\n")
     own = f"127.0.1.1\t{hostname}\n" if not any(line.split("\t")[1] == f"{hostname}\n" for line in lines) else ""
     text = own + "".join(lines)
-    if domainname:  # in front, where `hostname --fqdn` looks
+    if domainname:  # first, because `hostname --fqdn` uses the first name
         text = text.replace(f"\t{hostname}\n", f"\t{hostname}.{domainname} {hostname}\n")
     return _LOOPBACK + text
 
@@ -109,7 +109,7 @@ def _is_ndots(option: str) -> bool:
     return option.startswith("ndots:")
 
 
-@lru_cache(maxsize=32)  # parsing addresses is slow, and every start asks about the same ones
+@lru_cache(maxsize=32)  # parsing addresses is slow, and every start parses the same ones
 def _reachable_address(server: str, machines_resolver: str) -> str:
     """Return the address at which containers reach a DNS server of the host, or "" if they cannot (they
     have no IPv6).

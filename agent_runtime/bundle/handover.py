@@ -41,7 +41,7 @@ class Handover:
 
 
 def of_daemon(spec: Spec, *, cgroup_files: int, has_stdin: bool, files: Sequence[str] = ()) -> Handover:
-    """Return what the daemon opens. The spawner knows the first three by position, and keeps the output open."""
+    """Return the daemon's descriptors. The spawner finds the first three by position, and keeps the output open."""
     names = ["rootfs", "stdout", "stderr", *_of_spec(spec, cgroup_files)]
     names += [f"mounts[{index}]" for index, mount in enumerate(spec.mounts) if is_mounted_by_daemon(spec, mount)]
     names += [f"file {path}" for path in files]
@@ -51,7 +51,7 @@ def of_daemon(spec: Spec, *, cgroup_files: int, has_stdin: bool, files: Sequence
 
 
 def of_command_line(spec: Spec, *, cgroup_files: int, in_user_namespace: bool = False) -> Handover:
-    """Return what the OCI command line opens. `in_user_namespace`: it is in one itself."""
+    """Return the OCI CLI's descriptors. `in_user_namespace`: the CLI itself runs in a user namespace."""
     names = ["rootfs", "report", "go", "sync", *_of_spec(spec, cgroup_files)]
     if in_user_namespace or is_in_user_namespace(spec):
         names += [f"device {device.path}" for device in devices(spec)]
@@ -92,6 +92,6 @@ def is_in_user_namespace(spec: Spec) -> bool:
 
 
 def devices(spec: Spec) -> tuple[Device, ...]:
-    """Return the device nodes of a container: its own, and those every container has."""
+    """Return the device nodes of a container: the configured ones and the defaults."""
     own = {device.path for device in spec.linux.devices}
     return (*(node for node in _DEFAULT_NODES if node.path not in own), *spec.linux.devices)

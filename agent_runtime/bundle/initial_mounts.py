@@ -15,7 +15,7 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.program import Slot, Writer
 
 _ROOTFS_POINT, _EMPTY_POINT = "/rootfs", "/empty"
-"""Directories that the spawner's file system has, to attach a rootfs and an empty file system to."""
+"""Mount points in the spawner's file system, for a rootfs and for an empty file system."""
 
 
 class InitialMounts(Protocol):
@@ -31,7 +31,7 @@ class InitialMounts(Protocol):
         """Attach the rootfs."""
 
     def mount(self, rootfs: RootfsWriter, mount: Mount) -> Slot:
-        """Mount a file system of the container's own; return its slot."""
+        """Mount a new file system for the container, and return its slot."""
 
     def hide(self, rootfs: RootfsWriter) -> None:
         """Apply the masked paths."""

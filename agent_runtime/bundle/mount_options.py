@@ -46,7 +46,7 @@ class Propagation:
 
 @dataclass(frozen=True)
 class MountOptions:
-    """`data` is for the file system; `recursive` attributes hold for mounts below as well."""
+    """`data` is passed to the file system; `recursive` attributes also apply to submounts."""
 
     attributes: Attributes
     recursive: Attributes
@@ -65,13 +65,13 @@ class MountOptions:
 
 
 def parse(options: Sequence[str]) -> MountOptions:
-    """Sort out the options of one mount; the later of two that contradict each other wins."""
+    """Parse the options of one mount. Of two conflicting options, the later one wins."""
     return _parse(tuple(options))
 
 
 @lru_cache(maxsize=256)
 def _parse(options: tuple[str, ...]) -> MountOptions:
-    """Cached: every start asks about the same few default mounts."""
+    """Cached, because every start parses the same few default mounts."""
     plain, recursive = Attributes(), Attributes()
     propagation: Propagation | None = None
     own, data = set(), []
@@ -93,13 +93,13 @@ def _parse(options: tuple[str, ...]) -> MountOptions:
 
 
 def known() -> set[str]:
-    """Return every option that is not the file system's."""
+    """Return the generic options, which are not passed to the file system."""
     recursive = {f"r{name}" for name in (*_SET, *_CLEAR, *_PROPAGATION)}
     return {*_SET, *_CLEAR, *_PROPAGATION, *_RUNTIME_OPTIONS, *recursive}
 
 
 def propagation_named(name: str) -> Propagation:
-    """Return what `shared`, `rslave` and the like stand for; raises KeyError."""
+    """Return the propagation mode for a name such as `shared` or `rslave`. Raises KeyError."""
     if name in _PROPAGATION:
         return Propagation(_PROPAGATION[name], recursive=False)
     return Propagation(_PROPAGATION[name.removeprefix("r")], recursive=True)
@@ -107,7 +107,7 @@ def propagation_named(name: str) -> Propagation:
 
 def _with(attributes: Attributes, option: str) -> Attributes:
     if option in _ATIMES:
-        # The three exclude each other: whichever was set must be cleared.
+        # The three are mutually exclusive, so the previous one must be cleared.
         kept = attributes.set & ~n.MOUNT_ATTR_ATIME
         return Attributes(kept | _SET[option], attributes.clear | n.MOUNT_ATTR_ATIME)
     if option in _SET:

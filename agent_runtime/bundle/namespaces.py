@@ -45,10 +45,10 @@ def enter_namespaces(w: Writer, spec: Spec, handover: Handover) -> None:
         w.call("setresgid", 0, 0, 0, label="become root of the user namespace")
         w.call("setresuid", 0, 0, 0, label="become root of the user namespace")
     w.field = "linux.namespaces"
-    if "go" in handover:  # after the last change of the user, which would undo it
+    if "go" in handover:  # after the last change of user, which would reset it
         w.call("prctl", n.PR_SET_PDEATHSIG, _SIGKILL, 0, 0, 0, label="set the parent-death signal")
     if "cgroup" in types and not types["cgroup"].path:
-        # After joining: the container shall see its own cgroup as the root.
+        # Do this after joining, so that the container sees its own cgroup as the root.
         w.call("unshare", n.CLONE_NEWCGROUP, label="enter a cgroup namespace")
     if "network" in types and not types["network"].path:
         _loopback_up(w)

@@ -1,6 +1,6 @@
 """Cache of the daemon's start programs: the containers of a service differ in little more than their host names. Pure.
 
-Compiling one takes a third of a millisecond, as long as the kernel needs for many of its steps. A cached program has a
+Compiling one takes a third of a millisecond, which is as long as many of its steps take to run. A cached program has a
 placeholder for the host name, also in the HOSTNAME variable. It does not depend on the source of the network namespace
 or of passed mounts either.
 """
@@ -37,7 +37,7 @@ def program_for(
 ) -> Program:
     """Return the start program for one of the daemon's containers; see `compile_container`.
 
-    One that `has_secrets` is not cached, because the cache would hold them long after their task has ended.
+    A program that `has_secrets` is not cached, because the cache would hold them long after their task has ended.
     """
     hostname_line = f"{_VARIABLE}{spec.hostname}"
     env = tuple(f"{_VARIABLE}{_PLACEHOLDER}" if line == hostname_line else line for line in spec.process.env)

@@ -252,7 +252,7 @@ class RootfsWriter:
         )  # fmt: skip
 
     def hide(self, paths: Sequence[str], empty_point: str) -> None:
-        """Cover files with the container's own /dev/null and directories with what `attach_empty` has attached."""
+        """Mask files with the container's /dev/null, and directories with the empty one from `attach_empty`."""
         w, clone = self._w, n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC
         null, empty = w.text("null"), w.text(empty_point)
         assert self.dev is not None, "there is no /dev of the container's own"
@@ -275,7 +275,7 @@ class RootfsWriter:
         return empty
 
     def hide_by(self, covers: Mapping[str, Slot], empty: Slot) -> None:
-        """Cover files with the detached mounts of `covers`, and directories with what `attach_here` has returned."""
+        """Mask files with the detached mounts in `covers`, and directories with the result of `attach_here`."""
         w = self._w
         flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH
         for path, null in covers.items():

@@ -118,7 +118,7 @@ class Hooks(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
 
 
 class Spec(msgspec.Struct, frozen=True, rename="camel"):
-    """One container, wholly described. `annotations` carries labels."""
+    """The complete configuration of a container. `annotations` carries its labels."""
 
     process: Process = Process()
     root: Root = Root()
@@ -132,7 +132,6 @@ class Spec(msgspec.Struct, frozen=True, rename="camel"):
 
 
 def encode(spec: Spec) -> bytes:
-    """Return the spec as config.json."""
     return msgspec.json.encode(spec)
 
 

@@ -18,7 +18,7 @@ CONSOLE_MASTER = 900
 
 
 def open_terminal(w: Writer, rootfs: RootfsWriter, process: Process, sync: Slot, terminals: Slot | None) -> None:
-    """Open a terminal of the container's own and make it the standard streams and /dev/console."""
+    """Open a terminal inside the container, and use it for the standard streams and /dev/console."""
     w.field = "process.terminal"
     master, slave = w.new_slot(), w.new_slot()
     flags = os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC
@@ -30,7 +30,7 @@ def open_terminal(w: Writer, rootfs: RootfsWriter, process: Process, sync: Slot,
 
 
 def take_terminal(w: Writer, process: Process, master: Slot, slave: Slot) -> None:
-    """Make the terminal whose `master` is open the controlling one and the standard streams."""
+    """Use the terminal of `master` as the controlling terminal and for the standard streams."""
     w.call("ioctl", master, n.TIOCSPTLCK, w.block(bytes(4)), label="unlock the terminal")
     w.call(
         "ioctl", master, n.TIOCGPTPEER, os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC, label="open the terminal", save=slave

@@ -67,14 +67,14 @@ def needs_separate_cgroup(tuning: Tuning) -> bool:
 
 
 def updated(old: Tuning, given: Tuning) -> Tuning:
-    """Return `old` with what is given; as in Docker, 0 leaves a setting as it is. Raises InvalidArgument."""
+    """Return `old` with the update applied. As in Docker, 0 means unchanged. Raises InvalidArgument."""
     if given.cgroup_parent not in ("", old.cgroup_parent):
         raise InvalidArgument("a container's cgroup parent cannot be changed", remedy="Make another container.")
     return replace(old, **{member: value for member, value in asdict(given).items() if value})
 
 
 def check_kernel(tuning: Tuning, lacks: Collection[str], available: Mapping[str, str]) -> None:
-    """Raise InvalidArgument, in Docker's words, for what this machine cannot do. `available`: its cpus and mems."""
+    """Raise InvalidArgument, in Docker's words, for unsupported settings. `available`: this host's cpus and mems."""
     if (tuning.cpu_realtime_runtime_us or tuning.cpu_realtime_period_us) and kernel_support.REAL_TIME in lacks:
         raise InvalidArgument(
             "Your kernel does not support CPU real-time scheduler",

@@ -33,7 +33,7 @@ def resolve(wanted: str, passwd: str, group: str, added: Sequence[str] = ()) -> 
     else:
         raise InvalidArgument(
             f"unable to find user {name}: no matching entry in the image's passwd file",
-            remedy="Name a user of the image, or give its number.",
+            remedy="Specify a user that exists in the image, or a numeric UID.",
         )
     groups = list(_rows(group, 3))
     more = {_group(name, groups) for name in added}
@@ -82,7 +82,7 @@ def _group(name: str, rows: list[list[str]]) -> int:
         return _number(name, "group")
     raise InvalidArgument(
         f"unable to find group {name}: no matching entry in the image's group file",
-        remedy="Name a group of the image, or give its number.",
+        remedy="Specify a group that exists in the image, or a numeric GID.",
     )
 
 

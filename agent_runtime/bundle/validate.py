@@ -22,7 +22,7 @@ LARGEST_ID = 2**32 - 2
 _U64, _I32 = 2**64 - 1, 2**31 - 1
 _LONGEST_NAME = 64
 _LONGEST_TEXT = 131_071
-"""The longest argument or variable that execve takes."""
+"""The longest argument or variable that execve accepts."""
 
 
 class InvalidConfig(InvalidArgument):
@@ -41,7 +41,7 @@ def reject(field: str, problem: str) -> NoReturn:
 
 
 def validate(spec: Spec) -> None:
-    """Raise InvalidConfig for the first thing that is wrong outside `linux`."""
+    """Raise InvalidConfig for the first invalid field outside `linux`."""
     major = spec.oci_version.split(".")[0]
     if major != "1":
         reject("ociVersion", f"{spec.oci_version!r} is not a 1.x version of the specification")
@@ -85,9 +85,9 @@ def validate_process(process: Process, *, at: str = "process") -> None:
 
 
 def grantable(sets: Capabilities, ours: frozenset[str]) -> tuple[Capabilities, list[str]]:
-    """Return the sets without what does not exist or we do not hold, and a warning for each such name.
+    """Return the sets without unknown or unavailable capabilities, and a warning for each of those.
 
-    The specification wants a warning, not an error. An ambient capability must be permitted and inheritable.
+    The specification requires a warning, not an error. An ambient capability must be permitted and inheritable.
     """
     names = ("bounding", "effective", "permitted", "inheritable", "ambient")
     wanted = {name: getattr(sets, name) for name in names}
@@ -167,7 +167,7 @@ def _hooks(spec: Spec) -> None:
 
 
 def text(field: str, value: str, *, empty: bool = True) -> None:
-    """Refuse what no system call could take."""
+    """Reject a string that cannot be passed to a system call."""
     if not value and not empty:
         reject(field, "is missing")
     if "\0" in value:

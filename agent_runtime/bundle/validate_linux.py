@@ -34,7 +34,7 @@ _WRITE_NOTIFY_PROBLEM = (
 
 
 def validate_linux(spec: Spec) -> None:
-    """Raise InvalidConfig for the first thing that is wrong in `linux`."""
+    """Raise InvalidConfig for the first invalid field in `linux`."""
     linux = spec.linux
     _namespaces(linux)
     _devices(linux)
@@ -141,7 +141,7 @@ def _sysctl(key: str, value: str, kinds: set[str]) -> None:
 
 
 def validate_resources(resources: Resources, *, at: str = "linux.resources") -> None:
-    """Raise InvalidConfig for limits that no cgroup takes."""
+    """Raise InvalidConfig for limits that no cgroup accepts."""
     for index, rule in enumerate(resources.devices):
         field = f"{at}.devices[{index}]"
         one_of(f"{field}.type", rule.type, ("a", "b", "c"))

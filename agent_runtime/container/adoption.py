@@ -51,7 +51,7 @@ class Adoption:
         self._tasks = tasks
 
     def adopt(self, discoveries: Iterable[Discovery]) -> None:
-        """Take over what the previous daemon left. Call once, after the spawner is connected."""
+        """Adopt the previous daemon's containers. Call once, after the spawner is connected."""
         for discovery in discoveries:
             entry = Entry(
                 self._persistent_volumes.with_mount_details(discovery.record),
@@ -122,7 +122,7 @@ class Adoption:
                     self._cgroups.kill(name)
                     self._cgroups.remove(name)
                 except OSError as error:
-                    # A process stuck in the kernel must not keep us from serving all others.
+                    # A process stuck in the kernel must not prevent the daemon from serving the other containers.
                     log.error("cannot remove a left-over cgroup", container=name, error=error)
 
     def on_spawner_lost(self) -> None:
@@ -143,4 +143,6 @@ class Adoption:
         try:
             await self._spawner.connect()
         except (SwarmError, OSError) as error:
-            log.error("cannot start a spawner; the next container will try again", error=error)
+            log.error(
+                "failed to start the container monitor (spawner); retrying at the next container start", error=error
+            )

@@ -20,7 +20,7 @@ log = get_logger(__name__)
 
 PARSER_TIMEOUT_SECONDS = 30.0
 RETRY_SECONDS = 60.0
-"""How long containers start without running a parser that has failed."""
+"""After the parser has failed, containers start without retrying it for this long."""
 
 
 class AppArmorProfiles:
@@ -32,7 +32,7 @@ class AppArmorProfiles:
         self._daemon_profile = confining_profile(host.label_of("self")) if self.is_enabled else ""
         self._lock = threading.Lock()
         self._has_loaded = False
-        """Until this daemon has loaded the profile, the kernel may have another release's text."""
+        """Until this daemon has loaded the profile, the kernel may have another release's version of it."""
         self._load_failure: AppArmorObstacle | None = None
         self._retry_at = 0.0
         self._logged_obstacle: AppArmorObstacle | None = None

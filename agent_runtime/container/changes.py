@@ -69,7 +69,7 @@ class StartAborted(ResetForRestart, frozen=True):
 
 
 class Renamed(StateChange, frozen=True):
-    """It has another name."""
+    """It was renamed."""
 
     config: pb.ContainerConfig
 
@@ -87,8 +87,6 @@ class Paused(StateChange, frozen=True):
 
 
 class Unpaused(StateChange, frozen=True):
-    """Its processes are resumed."""
-
     paused: bool = False
 
 
@@ -103,8 +101,6 @@ class OomKilled(StateChange, frozen=True):
 
 
 class LimitsUpdated(StateChange, frozen=True):
-    """Its limits were updated."""
-
     limits: types.Resources
     tuning: types.Tuning | None = None
 

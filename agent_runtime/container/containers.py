@@ -42,7 +42,7 @@ _NOT_STARTED = 128
 
 
 class Containers:
-    """`tasks` owns what containers need in the background; it must outlive every call."""
+    """`tasks` owns the containers' background work, and must outlive every call."""
 
     def __init__(
         self,
@@ -160,7 +160,8 @@ class Containers:
         entry = self._inventory.find(container_id)
         if entry is not None and not entry.record.matches_request(config):
             raise AlreadyExists(
-                f"container {container_id} exists with another config", remedy="Remove it first, or use another id."
+                f"container {container_id} already exists with a different configuration",
+                remedy="Remove it first, or use another id.",
             )
         return entry
 
@@ -244,7 +245,7 @@ class Containers:
             return entry.record.to_message()
 
     async def wait(self, container_id: str) -> pb.Container:
-        """Return when the container has stopped. Raises NotFound if it is removed meanwhile, or was never there."""
+        """Wait until the container has stopped. Raises NotFound if it does not exist or is removed meanwhile."""
         entry = self._inventory.entry(container_id)
         await entry.ended.wait()
         if entry.record.outcome is None:

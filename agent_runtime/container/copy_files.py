@@ -51,7 +51,7 @@ class FileCopier:
                 return await run_to_completion(partial(_stat, root, request))
 
     async def read(self, request: pb.FileRequest) -> AsyncGenerator[bytes]:
-        """Yield the tar of a file, or of a directory with all that is in it. Raises NotFound, FailedPrecondition."""
+        """Yield a tar archive of a file or a directory tree. Raises NotFound, FailedPrecondition."""
         async with self._root(request.id) as root:
             chunks = _in_chunks(_packed(root, request))
             try:
@@ -84,9 +84,7 @@ class FileCopier:
 
     @asynccontextmanager
     async def _root(self, container_id: str, *, to_write: bool = False) -> AsyncIterator[int]:
-        """Yield a container's root directory. One without processes stays locked meanwhile, so its removal
-        has to wait.
-        """
+        """Yield a container's root directory. A stopped container stays locked meanwhile, which delays its removal."""
         opened: list[int] = []
         try:
             async with self._locks.locked(container_id) as entry:
@@ -124,11 +122,11 @@ class FileCopier:
 
 
 async def _root_of_running(entry: Entry, opened: list[int]) -> int | None:
-    """Return the root directory of a container whose first process runs, or waits for its start; None without one."""
+    """Return the root directory of a running or held container, or None if it has no process."""
     pidfd = entry.pidfd if entry.held is None else entry.held.pidfd
     if pidfd is None:
         return None
-    opened.append(os.dup(pidfd))  # ours is closed when it ends
+    opened.append(os.dup(pidfd))  # the original is closed when the container exits
     try:
         return await run_to_completion(partial(view_of_process, opened[0], opened))
     except ProcessLookupError:
@@ -222,7 +220,7 @@ def _in_chunks(parts: Iterator[bytes]) -> Generator[bytes]:
 
 
 def _unpack(root: int, record: ContainerRecord, request: pb.WriteFilesRequest, archive: IO[bytes]) -> None:
-    item = _open(root, f"{request.path}/", follow=True)  # it is there, and a directory
+    item = _open(root, f"{request.path}/", follow=True)  # it exists and is a directory
     os.close(item)
     copying = CopyOptions(request.replaces_kinds, _user_of(record, root) if request.as_its_user else None)
     with decompressed(archive) as tar:
@@ -230,7 +228,7 @@ def _unpack(root: int, record: ContainerRecord, request: pb.WriteFilesRequest, a
 
 
 def _user_of(record: ContainerRecord, root: int) -> tuple[int, int] | None:
-    """Return the user and group that a container names, if it does. Raises InvalidArgument."""
+    """Return the container's configured user and group, if any. Raises InvalidArgument."""
     wanted = record.config.user or record.created.image.get("User")
     if not wanted:
         return None

@@ -85,7 +85,7 @@ def bind_source(mount: Mount) -> int:
         why = "this node has no such path" if error.errno == errno.ENOENT else os.strerror(error.errno or 0)
         raise FailedPrecondition(
             f"cannot mount {mount.source} on {mount.destination}: {why}",
-            remedy="Create the directory on this node first, or place the service where it exists.",
+            remedy="Create the directory on this node first, or constrain the service to nodes that have it.",
         ) from error
     try:
         propagation = options.propagation.flag if options.propagation else n.MS_PRIVATE

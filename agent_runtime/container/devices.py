@@ -28,8 +28,9 @@ _NEEDLESS_HOOKS = frozenset({"chmod", "enable-cuda-compat", "disable-device-node
 
 @dataclass
 class DeviceSet:
-    """`nodes` and `mounts` are by their paths in the container, as `links` are; `rules` are lines of the devices
-    cgroup; `libraries` are directories that the dynamic linker has to search."""
+    """`nodes`, `mounts` and `links` are keyed by their paths in the container. `rules` are device cgroup rules, and
+    `libraries` are directories that the dynamic linker has to search.
+    """
 
     nodes: dict[str, Device] = field(default_factory=dict)
     rules: list[str] = field(default_factory=list)
@@ -46,9 +47,9 @@ class DeviceSet:
 
 
 def find(wanted: Confinement, root: Path) -> DeviceSet:
-    """Return what a container gets on the node below `root`. Raises FailedPrecondition."""
+    """Resolve a container's devices on the node whose root directory is `root`. Raises FailedPrecondition."""
     device_set = DeviceSet()
-    for rule in wanted.device_rules:  # a v1 hierarchy takes `a` for every device, whatever numbers follow
+    for rule in wanted.device_rules:  # cgroup v1 treats `a` as all devices and ignores the numbers after it
         device_set.rules += [f"{kind}{rule[1:]}" for kind in ("bc" if rule[0] == "a" else rule[0])]
     if wanted.privileged:
         device_set.nodes.update({node.path: node for node in _devices_below("/dev", "/dev")})
@@ -72,7 +73,7 @@ def _devices_at(source: str, target: str) -> list[Device]:
     if not nodes:
         raise FailedPrecondition(
             f'error gathering device information while adding custom device "{source}": {why}',
-            remedy="Name a device of this node, or place the service where it exists.",
+            remedy="Specify a device that exists on this node, or constrain the service to nodes that have it.",
         )
     return nodes
 
@@ -126,12 +127,12 @@ def _emulate_hook(hook: cdi.Hook, device_set: DeviceSet) -> None:
     elif task not in _NEEDLESS_HOOKS:
         raise FailedPrecondition(
             f"CDI device injection failed: the hook {hook.path} {task} is not supported",
-            remedy="Describe the device without it, by device nodes, mounts and variables.",
+            remedy="Remove the hook from the CDI spec, and use only device nodes, mounts and environment variables.",
         )
 
 
 def _library_names(device_set: DeviceSet) -> Iterator[tuple[str, str]]:
-    """Yield the links that ldconfig would make: it has made the same beside the libraries on the node."""
+    """Yield the links that ldconfig would create, by reading those it created next to the node's libraries."""
     mounted = {mount.source: mount.destination for mount in device_set.mounts.values() if ".so" in mount.source}
     for folder in sorted({Path(source).parent for source in mounted}):
         for link in folder.glob("*.so.*"):

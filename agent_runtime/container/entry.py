@@ -115,7 +115,7 @@ class Entry:
             self._attached_clients = None
 
     def size_terminal(self) -> None:
-        """Give its terminal, if it has one, the size that was asked for."""
+        """Apply the requested size to its terminal, if it has one."""
         size = (self._attached_clients and self._attached_clients.size) or self.record.config.console_size
         if self.terminal is not None and size.rows and size.columns:
             self.terminal.resize(size.rows, size.columns)
@@ -175,7 +175,7 @@ class Entry:
         return self._target.taps.listen()
 
     def open_stdin(self) -> int | None:
-        """Return a descriptor to write its input to, which is the caller's to close; None: it has none."""
+        """Return a descriptor for writing to its stdin, or None if it has none. The caller must close it."""
         if not self.record.config.open_stdin:
             return None
         if self.terminal is not None:
@@ -204,7 +204,7 @@ class Entry:
         self._target.close()
 
     def close(self) -> None:
-        """The container has stopped, or is gone."""
+        """Release its resources once the container has stopped or been removed."""
         self.close_output()
         self._close_pidfd()
         self.detach_clients(self.record.outcome)

@@ -112,6 +112,6 @@ class Events:
                 except TimeoutError:
                     return
                 yield event.to_message()
-            raise Unavailable("events came faster than they were read", remedy="Reconnect with --since.")
+            raise Unavailable("the client is reading events too slowly", remedy="Reconnect with --since.")
         finally:
             self._listeners.pop(queue, None)

@@ -93,7 +93,11 @@ class ExitHandler:
         try:
             await self._spawner.release(container_id)
         except SwarmError as error:
-            log.info("failed to release the container: the spawner has died", container=container_id, error=error)
+            log.info(
+                "failed to release the container: the container monitor (spawner) has died",
+                container=container_id,
+                error=error,
+            )
 
     async def _finalize(self, entry: Entry) -> None:
         """Save an exited container's last output, exit code and OOM kills, then remove its cgroup."""
@@ -112,7 +116,7 @@ class ExitHandler:
             oom_killed=entry.record.oom_kills > 0,
             error=_exit_error(status, record) or entry.stop_reason,
         )
-        # The record of the spawner is enough where the container is about to be removed.
+        # The spawner's exit record suffices if the container is about to be removed.
         self._end(entry, outcome, write=record is None or not entry.remove_on_exit)
         await self._launcher.discard_cgroup(container_id)
         await self._release(container_id)
@@ -134,7 +138,7 @@ class ExitHandler:
             entry.close()
 
     def on_oom_kill(self, container_id: str, kills: int) -> None:
-        """The kernel has killed a process of a container for its memory limit, `kills` in all."""
+        """Handle an OOM kill in a container. `kills` is the total so far."""
         entry = self._inventory.entry(container_id)
         try:
             self._state.write_oom_kills(container_id, kills)
@@ -152,4 +156,8 @@ def _is_from_failed_start(entry: Entry) -> bool:
 def _exit_error(status: int | None, record: ExitRecord | None) -> str:
     if record is not None and record.failure is not None:
         return f"it could not be started: {os.strerror(record.failure[1])}"
-    return "its exit status was lost: the spawner died and this kernel keeps none" if status is None else ""
+    return (
+        "its exit status was lost: the container monitor (spawner) died, and this kernel cannot report it"
+        if status is None
+        else ""
+    )

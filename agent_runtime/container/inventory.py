@@ -57,7 +57,6 @@ class Inventory:
         self._entries[entry.record.id] = entry
 
     def add(self, entry: Entry) -> None:
-        """Add a newly created container."""
         self._entries[entry.record.id] = entry
         self._watchers.publish(entry.record)
         self.events.emit("create", entry.record)
@@ -81,7 +80,7 @@ class Inventory:
         return transition.action
 
     def drop(self, entry: Entry) -> None:
-        """Forget a container that is gone."""
+        """Forget a removed container."""
         del self._entries[entry.record.id]
         self._watchers.publish(entry.record, removed=True)
         self.events.emit("destroy", entry.record)
@@ -92,7 +91,7 @@ class Inventory:
         return [entry.record.to_message() for entry in self]
 
     def listed(self) -> pb.ListContainersResponse:
-        """Return the same as `all`, as one message, at a fifth of the cost."""
+        """Return the same data as `all` in a single message, which is five times faster."""
         response = pb.ListContainersResponse()
         for entry in self:
             response.containers.add().MergeFromString(entry.serialized)
@@ -103,11 +102,11 @@ class Inventory:
         return self._watchers.subscribe(self.all)
 
     def running(self) -> list[ContainerRecord]:
-        """Return the records of the containers that run or are paused."""
+        """Return the records of running and paused containers."""
         return [entry.record for entry in self if entry.record.is_alive]
 
     def joinable(self, container_id: str) -> tuple[ContainerRecord, int]:
-        """Return a running container's record and a pidfd of its first process, which is the caller's to close."""
+        """Return a running container's record and a pidfd of its main process. The caller must close the pidfd."""
         entry = self.entry(container_id)
         action_for(entry.record, Request.JOIN)
         assert entry.pidfd is not None, "it runs"

@@ -45,7 +45,7 @@ class CannotStart(Exception):
         self.remedy = cause.remedy if isinstance(cause, SwarmError) else None
         self.node_condition = _node_condition_of(cause)
         if self.node_condition and not self.remedy:
-            self.remedy = "The node is at fault, not the container: run `pyswarm doctor` on it."
+            self.remedy = "This is a problem with the node, not the container: run `pyswarm doctor` on it."
 
 
 class Launcher:
@@ -67,7 +67,7 @@ class Launcher:
 
     async def hold(self, entry: Entry) -> None:
         """Prepare a container up to its execve. Errors are only logged here; the start retries and reports them."""
-        # File systems are mounted for containers that start, not for those that may one day.
+        # Mount file systems only at the start, since a created container may never be started.
         config = entry.record.config
         if (
             not self._spawner.hands_over_gates
@@ -109,7 +109,7 @@ class Launcher:
             prepared.close()
 
     async def start(self, entry: Entry) -> Started:
-        """Let a created container run its program; return once it was executed. Raises CannotStart."""
+        """Start a created container, and return once its program has been executed. Raises CannotStart."""
         if entry.has_remote_log:
             await self._connect_log(entry)
         started = None if entry.held is None else await self._start_held(entry, entry.held)
@@ -143,7 +143,11 @@ class Launcher:
         try:
             await self._spawner.drop(container_id)
         except SwarmError as error:
-            log.info("the spawner has died, and the held container with it", container=container_id, error=error)
+            log.info(
+                "the container monitor (spawner) has died, along with a container that was waiting to start",
+                container=container_id,
+                error=error,
+            )
         await self.discard_cgroup(container_id)
 
     async def _connect_log(self, entry: Entry) -> None:
@@ -163,7 +167,7 @@ class Launcher:
         started_at = self._clock.now()
         with closing(held.gate):
             try:
-                # Read before it writes anything: the order of data that waits in two pipes is lost.
+                # Start reading before it writes anything: data that waits in two pipes loses its relative order.
                 if not entry.reads_output:
                     entry.open_output(self._clock, held.terminal)
                 # Record it before it can exit, so that the next daemon knows about it.
@@ -200,7 +204,7 @@ class Launcher:
             stdin = entry.attached_clients.open_input() if record.input_can_end else None
             prepare = partial(self._preparer.prepare, record, spec, held=held, stdin=stdin)
             if record.config.fs_group:
-                # Applying it to a large volume takes minutes, for which no other start or exec may wait.
+                # Applying fs_group to a large volume takes minutes, and must not block other starts or execs.
                 prepared = await run_in_dedicated_thread(prepare, name="fs-group")
             else:
                 prepared = await asyncio.to_thread(prepare)
@@ -258,7 +262,7 @@ def _cannot_start(steps: ProgramSteps, name: str, error: BaseException) -> Canno
     if isinstance(error, StartFailed):
         if error.index >= 0:
             return CannotStart(*explain_failure(steps, name, error.index, error.errno), error)
-        return CannotStart(f"cannot clone the container: {os.strerror(error.errno)}", 128, error)
+        return CannotStart(f"cannot create the container's process: {os.strerror(error.errno)}", 128, error)
     if isinstance(error, TimeoutError):
         return CannotStart(f"the container did not start within {START_SECONDS:.0f} s", 128, error)
     return CannotStart(f"cannot start the container: {error}", 128, error)

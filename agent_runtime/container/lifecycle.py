@@ -85,7 +85,7 @@ TRANSITIONS: Mapping[tuple[Phase, type[StateChange]], Transition | Ignored] = {
     (Phase.ENDING, LimitsUpdated): Ignored(),
     (Phase.ENDING, HealthChecked): Ignored(),
     (Phase.STOPPED, ResetForRestart): Transition(Phase.CREATED),
-    # Its start took too long, and was given up.
+    # Its start timed out and was abandoned.
     (Phase.STOPPED, HasExited): Ignored(Action.RELEASE),
     (Phase.STOPPED, Paused): Ignored(),
     (Phase.STOPPED, Unpaused): Ignored(),
@@ -153,7 +153,7 @@ _PAUSED = Refusal("container {} is paused", "Unpause it first.")
 _PAUSED_ALREADY = Refusal("container {} is paused already", "Unpause it.")
 _NOT_PAUSED = Refusal("container {} is not paused", "Pause it first.")
 _NO_LIMITS = Refusal("container {} has ended", "The limits of an exited container cannot be updated.")
-_RAN_ALREADY = Refusal("container {} has run already", "Create a new one: containers run once.")
+_RAN_ALREADY = Refusal("container {} has already run", "Create a new one: this container cannot be restarted.")
 _ATTACH_STOPPED = Refusal("you cannot attach to a stopped container", "Start it first.")
 _ATTACH_PAUSED = Refusal("you cannot attach to a paused container", "Unpause it first.")
 

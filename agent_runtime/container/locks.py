@@ -25,7 +25,7 @@ class ContainerLocks:
         self._tasks = tasks
         self._operations: set[asyncio.Task[Any]] = set()
         self._frozen_volumes: dict[asyncio.Event, frozenset[str]] = {}
-        """By the event that is set when their freeze ends."""
+        """Keyed by the event that is set when their freeze ends."""
 
     @asynccontextmanager
     async def locked(self, container_id: str) -> AsyncIterator[Entry]:
@@ -37,7 +37,7 @@ class ContainerLocks:
 
     @contextmanager
     def delaying_writers(self, volume_names: frozenset[str]) -> Iterator[None]:
-        """Have the starts of containers that would write to these volumes wait until the block ends."""
+        """Within this context, delay the start of any container that would write to these volumes."""
         thawed = asyncio.Event()
         self._frozen_volumes[thawed] = volume_names
         try:

@@ -34,7 +34,7 @@ class _Watched:
     """How many kills have been reported."""
     timer: asyncio.TimerHandle | None = None
     quiet_until: float = 0.0
-    """By the loop's clock."""
+    """In event loop time."""
     eventfd: int | None = None
     watch: int | None = None
     recheck_delays: list[float] = field(default_factory=list)
@@ -60,7 +60,7 @@ class OomWatch:
         watched.timer = self._loop.call_later(WATCH_DELAY_SECONDS, self._begin, name, watched)
 
     def forget(self, name: str) -> None:
-        """Watch a container no longer; one that is not watched is left alone."""
+        """Stop watching a container. Does nothing if it is not watched."""
         watched = self._watched.pop(name, None)
         if watched is None:
             return
@@ -75,7 +75,7 @@ class OomWatch:
             try:
                 self._inotify.remove(watched.watch)
             except OSError as error:
-                if error.errno != errno.EINVAL:  # gone with its cgroup
+                if error.errno != errno.EINVAL:  # already removed with its cgroup
                     raise
 
     def close(self) -> None:
@@ -99,7 +99,7 @@ class OomWatch:
                 self._loop.add_reader(watched.eventfd, self._on_v1_event, name, watched)
         except OSError as error:
             if error.errno == errno.ENOENT:
-                return  # it has just ended
+                return  # the container has just exited
             log.warning(
                 "cannot watch for OOM kills; they will be reported only when the container exits",
                 container=name,

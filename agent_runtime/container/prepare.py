@@ -78,8 +78,8 @@ class Prepared:
 
 @dataclass(frozen=True)
 class BuildStepExtras:
-    """What a build step's container has besides its config: variables that are never written to disk, and factories,
-    keyed by mount source, for bind mounts that have no path on this host.
+    """Additions to a build step's container config: variables that are never written to disk, and factories, keyed by
+    mount source, for bind mounts that have no path on this host.
     """
 
     env: tuple[str, ...] = ()
@@ -329,7 +329,7 @@ class Preparer:
             return mounts.overlay(layers, f"{folder}/upper", f"{folder}/work", at=f"{folder}/rootfs", lasts=is_durable)
         except FileNotFoundError as error:
             raise NotFound(
-                f"a layer of the image {record.config.image} is gone from this node",
+                f"a layer of the image {record.config.image} is missing on this node",
                 remedy=f"Remove the container and pull the image again: `pyswarm image pull {record.config.image}`.",
             ) from error
 
@@ -391,7 +391,7 @@ def _handed_over(spec: Spec, given: Handover) -> dict[str, Mount]:
 
 
 def memory_file(calls: SyscallBatch, content: bytes) -> int:
-    """Open a file in memory with this content."""
+    """Open an in-memory file with this content."""
     file = calls.call("memfd_create", b"program", n.MFD_CLOEXEC)
     calls.call("write", file, content, len(content), least=len(content))
     return file

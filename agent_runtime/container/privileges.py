@@ -76,7 +76,7 @@ class PrivilegeSetup:
         custom.parent_for(self._cgroups, tuning.cgroup_parent)
 
     def make_cgroup(self, container_id: str, config: pb.ContainerConfig) -> node_devices.DeviceSet:
-        """Make a container's cgroup; return the devices that it may use there. Raises SwarmError, OSError."""
+        """Create a container's cgroup, and return the devices that it may use. Raises SwarmError, OSError."""
         wanted, tuning = from_message(config.confinement, Confinement), from_message(config.tuning, Tuning)
         devices, limits = node_devices.find(wanted, Path(self._host.root)), limits_of(config.limits)
         if wanted.privileged or devices.rules or tuned.needs_separate_cgroup(tuning):

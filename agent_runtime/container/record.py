@@ -43,7 +43,7 @@ class Phase(Enum):
 
 
 class ExitRecord(msgspec.Struct, frozen=True):
-    """What the spawner wrote when the container ended; `failure` (operation, errno) if it never reached execve."""
+    """The spawner's record of the container's exit. `failure` is (operation, errno) if it never reached execve."""
 
     status: int
     finished_at: float
@@ -78,7 +78,7 @@ class PreviousRun(msgspec.Struct, frozen=True):
 
 
 class Created(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What is fixed at creation: the image as it was then, and the request."""
+    """The data that is fixed at creation: the request, and the image at that time."""
 
     created_at: float
     image_id: str
@@ -102,7 +102,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     limits: types.Resources | None = None
     """Limits that were updated since; None: those of the request."""
     tuning: types.Tuning | None = None
-    """Likewise for its tuning."""
+    """Tuning that was updated since; None: that of the request."""
     paused: bool = False
     oom_kills: int = 0
     """How many OOM kills have been detected in it."""
@@ -113,7 +113,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     """A stop of this restartable container was requested during this run."""
     mounts: tuple[pb.EffectiveMount, ...] = ()
     etc_directory: str = ""
-    """Where the files behind its /etc/hosts, /etc/hostname and /etc/resolv.conf are, once it has been started."""
+    """The directory with its /etc/hosts, /etc/hostname and /etc/resolv.conf, once it has been started."""
     apparmor_profile: str = ""
     """The profile that its latest start applied."""
 
@@ -262,7 +262,7 @@ def with_network(config: pb.ContainerConfig, network: pb.StartContainerInRequest
 
 
 def check_id(container_id: str) -> None:
-    """Raise InvalidArgument unless the id can name a directory and a cgroup."""
+    """Raise InvalidArgument unless the id is valid as a directory and cgroup name."""
     if not _ID.fullmatch(container_id):
         raise InvalidArgument(
             f"invalid container id {container_id!r}",

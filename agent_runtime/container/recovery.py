@@ -45,7 +45,7 @@ def classify(stored: StoredContainer, *, alive: bool, owned: bool, machine: str)
         return RecoveredState.LOST, "the machine went down while it was running"
     if alive or owned:
         return RecoveredState.RUNNING, ""
-    return RecoveredState.LOST, "it ended while neither daemon nor spawner was there: its exit status was lost"
+    return RecoveredState.LOST, "its exit status was lost: it exited while the runtime and container monitor were down"
 
 
 def discover(stored: list[StoredContainer], *, owned: Set[str], machine: str) -> list[Discovery]:

@@ -17,7 +17,7 @@ MAX_PENDING = 256
 """Above this many pending directories, callers have to wait, so that the disk cannot fill up."""
 
 _DELAY_SECONDS = 0.003
-"""Lets the response to the removal leave first: erasing would compete with it for the GIL and for a processor."""
+"""Lets the removal's response be sent first: erasing would compete with it for the GIL and the CPU."""
 
 
 class BackgroundEraser:
@@ -58,4 +58,8 @@ def _erase(batch: list[str]) -> None:
             finally:
                 os.close(directory)
         except OSError as error:
-            log.error("failed to erase a removed directory; the next daemon will retry", path=discarded, error=error)
+            log.error(
+                "failed to delete a removed container's directory; retrying when the runtime restarts",
+                path=discarded,
+                error=error,
+            )

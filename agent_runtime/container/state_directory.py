@@ -59,7 +59,7 @@ _TUNING_FILE = "tuning.pb"
 
 
 class ProcessRecord(msgspec.Struct, frozen=True):
-    """What the spawner wrote when it cloned the container. `machine`: common.procfs.machine_identity()."""
+    """The spawner's record of cloning the container. `machine`: common.procfs.machine_identity()."""
 
     pid: int
     start_ticks: int
@@ -139,7 +139,7 @@ class StateDirectory:
         calls.write_file(folder, b"container.json", msgspec.json.encode(record.created), flags=os.O_CREAT, mode=0o644)
         for name in (b"upper", b"work"):
             calls.call("mkdirat", folder, name, 0o755)
-        # Overlayfs shows / as the upper layer has it: as in the image, whatever the daemon's umask is.
+        # Overlayfs takes the owner and mode of / from the upper layer, so copy the image's, ignoring the umask.
         owner, group, mode = _root_of(record.created.layers)
         if owner or group:
             calls.call("fchownat", folder, b"upper", owner, group, 0)

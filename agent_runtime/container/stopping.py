@@ -18,7 +18,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 log = get_logger(__name__)
 
 KILL_SECONDS = 30.0
-"""How long SIGKILL may take: longer means a process stuck in the kernel."""
+"""Timeout for SIGKILL. A process that takes longer is stuck in the kernel."""
 
 
 class ContainerStopper:
@@ -67,7 +67,7 @@ class ContainerStopper:
         return entry.record.to_message()
 
     async def kill(self, container_id: str, signal_name: str) -> pb.Container:
-        """Send a signal to the container's first process; SIGKILL kills all of it, also one that is paused."""
+        """Send a signal to the container's main process. SIGKILL kills all its processes, even if it is paused."""
         entry = self._inventory.entry(container_id)
         number = parse_signal(signal_name or "SIGKILL")
         action_for(entry.record, Request.SIGNAL)
@@ -119,5 +119,5 @@ class ContainerStopper:
             try:
                 signal.pidfd_send_signal(entry.pidfd, number)
             except ProcessLookupError:
-                return  # it is ending; its exit is on the way
+                return  # the process is exiting, which will be reported shortly
             self._inventory.events.emit("kill", entry.record, signal=number)

@@ -41,7 +41,6 @@ class ContainerUpdater:
         return await self._locks.run_locked(container_id, pause)
 
     async def unpause(self, container_id: str) -> pb.Container:
-        """Resume a paused container."""
 
         async def unpause(entry: Entry) -> None:
             action_for(entry.record, Request.UNPAUSE)
@@ -67,7 +66,7 @@ class ContainerUpdater:
             self._inventory.events.emit("pause" if frozen else "unpause", entry.record)
 
     async def update(self, request: pb.UpdateContainerRequest) -> pb.Container:
-        """Change the limits that are given; a container that was not started yet will start with them."""
+        """Update the given limits. A container that has not started yet will start with them."""
 
         async def update(entry: Entry) -> None:
             action_for(entry.record, Request.LIMIT)
@@ -80,7 +79,7 @@ class ContainerUpdater:
         return await self._locks.run_locked(request.id, update)
 
     async def update_network(self, request: pb.UpdateContainerNetworkRequest) -> pb.Container:
-        """Update /etc/hosts and /etc/resolv.conf of a running container. Its config stays that of its start."""
+        """Update /etc/hosts and /etc/resolv.conf of a running container, without changing its config."""
 
         async def update(entry: Entry) -> None:
             if not entry.record.is_alive:

@@ -19,13 +19,13 @@ def with_variables(process: Process, config: pb.ContainerConfig) -> Process:
     secrets = {variable.name: _read(variable) for variable in config.secret_variables}
     lines, args = tuple(config.env), process.args
     if config.expand_variables:
-        # The container's own words come last. Those of its image and of the init are not expanded.
+        # The container's own arguments come last. Those from its image and the init are not expanded.
         first = len(args) - len(config.entrypoint) - len(config.args)
         lines, own = expand_command(lines, args[first:], secrets)
         args = (*args[:first], *own)
     env = {line.partition("=")[0]: line for line in process.env}
     env |= {name: f"{name}={value}" for name, value in secrets.items()}
-    # Of several lines for one name the last counts, and a bare NAME has unset it already.
+    # The last line for a name wins, and a bare NAME has already unset it.
     last = {line.partition("=")[0]: line for line in lines}
     env |= {name: line for name, line in last.items() if line != name}
     return replace(process, args=args, env=tuple(env.values()))

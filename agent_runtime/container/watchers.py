@@ -16,7 +16,7 @@ class Watchers:
         self._pending: set[_Subscription] = set()
 
     def publish(self, record: ContainerRecord, *, removed: bool = False) -> None:
-        """A container has changed, or is gone."""
+        """Notify subscribers that a container has changed or was removed."""
         if self._pending:
             container = record.to_message(removed=removed)
             for subscription in self._pending:

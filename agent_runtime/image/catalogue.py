@@ -110,7 +110,8 @@ class Catalogue:
     def look_up(self, wanted: str) -> str:
         """Return the manifest digest of the image to run or show for a name or id. Raises NotFound, InvalidArgument.
 
-        A tag that only tasks have pulled is stored as TAG@DIGEST, once for each version. It means the latest to arrive.
+        A tag that only tasks have pulled is stored as TAG@DIGEST, once for each version. The bare tag resolves to the
+        most recently pulled one.
         """
         try:
             return self.find(wanted)[0]
@@ -246,7 +247,7 @@ class Catalogue:
         """Return whether a manifest, its config and all its layers are present and intact."""
         try:
             self._documents(digest)
-        except (OSError, WrongDigest, InvalidArgument):  # the last for an index, which is stored beside manifests
+        except (OSError, WrongDigest, InvalidArgument):  # InvalidArgument: the blob is an index
             return False
         return all(self._layers.has(chain) for chain in self._info[digest].chains)
 

@@ -27,9 +27,7 @@ def read_config(data: bytes, what: str) -> dict[str, Any]:
         raise InvalidArgument(f"the config of {what} is malformed: {problem}", remedy=_REMEDY)
     system = document.get("os") or "linux"
     if system != "linux":
-        raise FailedPrecondition(
-            f"{what} is made for {system}, and this node runs linux", remedy="Use an image that is made for linux."
-        )
+        raise FailedPrecondition(f"{what} is built for {system}, but this node runs linux", remedy="Use a linux image.")
     return normalised(document)
 
 

@@ -30,7 +30,7 @@ class ContentStore:
         return self._directory / check_digest(digest).removeprefix("sha256:")
 
     def is_intact(self, digest: str) -> bool:
-        """Whether a small blob is here and undamaged."""
+        """Whether a small blob is present and intact."""
         try:
             self.read(digest)
         except (OSError, WrongDigest):

@@ -39,7 +39,7 @@ class ActiveDownloads:
         return next(iter(self._images.get(digest, ())), None)
 
     def spool(self, diff_id: str) -> Spool | None:
-        """Return the download of a layer that is furthest along. One without data may never get any."""
+        """Return the most advanced download of a layer. A download that has no data yet may never get any."""
         begun = [each for each in self._layers.get(diff_id, ()) if each.size]
         return max(begun, key=lambda each: each.size, default=None)
 

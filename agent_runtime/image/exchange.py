@@ -252,7 +252,9 @@ def _verified_documents(sent: pb.ImageDocuments, digest: str, what: str) -> Imag
     _check(sent.config, manifest.config.digest, f"the config of {what}")
     stack = diff_ids(read_config(sent.config, what), what)
     if len(stack) != len(manifest.layers):
-        raise InvalidArgument(f"the config of {what} lists {len(stack)} layers, its manifest {len(manifest.layers)}")
+        raise InvalidArgument(
+            f"the config of {what} lists {len(stack)} layers, but its manifest lists {len(manifest.layers)}"
+        )
     return ImageDocuments(sent.index, sent.manifest, sent.config, tuple(stack), nested)
 
 

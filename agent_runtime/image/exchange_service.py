@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class ExchangeService(layers_pb2_grpc.LayerExchangeServicer):
-    """`serves`: whether this node's settings let others read from it."""
+    """`serves`: whether this node's settings allow peers to read from it."""
 
     def __init__(self, exchange: Callable[[], "Exchange"], *, serves: bool) -> None:
         self._exchange = exchange
@@ -35,7 +35,7 @@ class ExchangeService(layers_pb2_grpc.LayerExchangeServicer):
                 yield step
 
     async def AddLayer(self, request_iterator: AsyncIterator[pb.LayerChunk], context: Any) -> pb.AddLayerResponse:
-        """For the worker of an earlier release, which sends the layer without being asked."""
+        """Used by workers of an earlier release, which send the layer unrequested."""
         async with aclosing(self._exchange().receive_layer(aiter(request_iterator))) as steps:
             if not any([step.is_stored async for step in steps]):
                 raise OutOfSequence("another pull has taken over the transfer of the layer", remedy="Send it again.")

@@ -30,7 +30,7 @@ class ImageInfo:
 
     @property
     def is_compressed(self) -> bool:
-        """Whether its layers came compressed, as registries keep them."""
+        """Whether its layers arrived compressed, as registries store them."""
         return self.blobs != self.diff_ids
 
 
@@ -67,7 +67,7 @@ def _exposed_tcp_ports(config: Mapping[str, Any]) -> list[int]:
 
 
 def _healthcheck(config: Mapping[str, Any]) -> types_pb2.HealthConfig | None:
-    """Return the image's HEALTHCHECK, as Docker builds it into the config: times in nanoseconds."""
+    """Return the image's HEALTHCHECK. Docker stores its durations in nanoseconds."""
     healthcheck = config["config"].get("Healthcheck")
     if not isinstance(healthcheck, Mapping) or not isinstance(healthcheck.get("Test"), list):
         return None

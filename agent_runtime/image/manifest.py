@@ -1,4 +1,4 @@
-"""Read manifests, indexes and image configs (pure): what an image consists of, and which platform's it is."""
+"""Parse manifests, indexes and image configs to find an image's layers and platform. Pure."""
 
 import hashlib
 import platform
@@ -21,9 +21,9 @@ INDEX_TYPES = (
 )
 INDEX_DEPTH_MAX = 4
 INDEXES_MAX = 16
-"""How many indexes are read in all to find one manifest."""
+"""Maximum total number of indexes that are read to find one manifest."""
 _MALFORMED = (KeyError, TypeError, ValueError, AttributeError)
-"""What reading a document of the wrong shape raises."""
+"""The exceptions that parsing a malformed document raises."""
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
 _VARIANTS = {"amd64": ("", "v1", "v2", "v3", "v4"), "arm64": ("", "v8"), "arm": ("v7", "", "v6", "v5")}
@@ -54,7 +54,7 @@ def is_digest(text: str) -> bool:
 
 
 def check_digest(text: object) -> str:
-    """Return a digest if it is a well-formed SHA-256 one. Raises InvalidArgument: it becomes a file's name."""
+    """Return the digest if it is valid SHA-256, and so safe as a file name. Raises InvalidArgument."""
     if not isinstance(text, str) or not is_digest(text):
         raise InvalidArgument(
             f"{str(text)[:80]!r} is not a sha256 digest", remedy="Only SHA-256 digests are supported."
@@ -86,7 +86,7 @@ def follow_indexes(digest: str, documents: Mapping[str, bytes], what: str, platf
 
     Return the digests of the indexes that were read, followed by the manifest's. If the last digest is not in
     `documents`, it may be another index: the caller adds that document and calls again. Raises InvalidArgument, and
-    NotFound naming the platforms that there are.
+    NotFound listing the available platforms.
     """
     indexes: list[str] = []
     offered: set[str] = set()
@@ -108,14 +108,14 @@ def follow_indexes(digest: str, documents: Mapping[str, bytes], what: str, platf
         offered |= platforms
         pending += [(entry.digest, depth + 1) for entry in reversed(fitting)]
     raise NotFound(
-        f"{what} is not made for linux/{_architecture_and_variant(platform_name)[0]}",
+        f"{what} is not built for linux/{_architecture_and_variant(platform_name)[0]}",
         remedy=f"It is available for {', '.join(sorted(offered))} only.",
         reason=Reason.NO_MATCHING_PLATFORM,
     )
 
 
 def _fitting_entries(index: Mapping[str, Any], what: str, platform_name: str) -> tuple[list[Descriptor], set[str]]:
-    """Return the entries that fit a platform, the best first, and all platforms that the index names."""
+    """Return the entries that match a platform, best first, and all platforms in the index."""
     wanted, best = _architecture_and_variant(platform_name)
     known = (*([best] if best else []), *_VARIANTS.get(wanted, ()))
     offered, fitting = set(), []
@@ -139,7 +139,7 @@ def _architecture_and_variant(platform_name: str) -> tuple[str, str]:
 
 
 def read_manifest(data: bytes, what: str) -> Manifest:
-    """Return an image manifest. Raises InvalidArgument, FailedPrecondition for the ancient schema 1."""
+    """Return an image manifest. Raises InvalidArgument, and FailedPrecondition for the obsolete schema 1."""
     document = read_json(data, f"the manifest of {what}")
     if document.get("schemaVersion") != 2:
         raise FailedPrecondition(f"the manifest of {what} is of an unsupported schema", remedy="Push the image again.")

@@ -18,7 +18,7 @@ log = get_logger(__name__)
 
 
 class ImageOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`digests` are REPOSITORY@DIGEST as registries have the image, the latest last: an index's, where there is one."""
+    """`digests` are the image's REPOSITORY@DIGEST names, latest last. The digest is the index's if there is one."""
 
     digests: tuple[str, ...] = ()
     tagged_at: float = 0.0
@@ -30,7 +30,10 @@ class ImageOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def indexes(self) -> set[str]:
-        """The digests alone. Where one is not the manifest's, it is that of an index, which is kept as a blob."""
+        """The digests without repositories.
+
+        Any that is not the manifest's belongs to an index, which is kept as a blob.
+        """
         return {name.partition("@")[2] for name in self.digests}
 
 
@@ -40,7 +43,7 @@ _USE_SECONDS = 3600.0
 
 
 class Origins:
-    """By the digest of an image's manifest."""
+    """Image origins, keyed by manifest digest."""
 
     def __init__(self, file: Path, images: Collection[str]) -> None:
         self._file = file
@@ -57,11 +60,11 @@ class Origins:
         return self._origins.get(image, _UNKNOWN)
 
     def find(self, name: str) -> str | None:
-        """Return the image that a registry has as REPOSITORY@DIGEST."""
+        """Return the image known as REPOSITORY@DIGEST."""
         return next((image for image, origin in self._origins.items() if name in origin.digests), None)
 
     def add(self, image: str, name: str, *, nested_indexes: Iterable[str] = ()) -> None:
-        """Note that a registry has an image as REPOSITORY@DIGEST."""
+        """Record that an image is available as REPOSITORY@DIGEST."""
         origin = self.of(image)
         digests = (*(each for each in origin.digests if each != name), name)
         nested = tuple(sorted({*origin.nested_indexes, *nested_indexes}))

@@ -36,7 +36,7 @@ class References:
         return self._digests.get(name)
 
     def digests(self) -> set[str]:
-        """Return every image there is."""
+        """Return the manifest digests of all images."""
         return set(self._digests.values())
 
     def by_digest(self) -> dict[str, list[str]]:
@@ -52,7 +52,7 @@ class References:
         return tuple(sorted(n for n, d in self._digests.items() if d == digest and not n.startswith(_NAMELESS)))
 
     def pinned(self, name: str) -> tuple[str, ...]:
-        """Return the names that are `name` with a digest."""
+        """Return the stored names of the form `name`@DIGEST."""
         return tuple(sorted(known for known in self._digests if known.startswith(f"{name}@")))
 
     def tagged(self, repository: str) -> tuple[str, ...]:
@@ -114,6 +114,6 @@ class References:
 
 
 def _with_needed_nameless(references: dict[str, str]) -> dict[str, str]:
-    """Return the references without those nameless ones whose image has a name."""
+    """Return the references without the placeholders of images that have a real name."""
     named = {digest for name, digest in references.items() if not name.startswith(_NAMELESS)}
     return {n: d for n, d in references.items() if not (n.startswith(_NAMELESS) and d in named)}

@@ -115,7 +115,7 @@ class Spool:
         return f"{self._prefix}.{number}"
 
     def move_cursor(self, reader: "SpoolReader", segment: int | None) -> None:
-        """Note that a reader has reached a segment, or with None that it is closed, and delete what nobody needs."""
+        """Record a reader's current segment (None if it is closed), and delete the segments that no reader needs."""
         with self._lock:
             if segment is None:
                 del self._cursors[reader]

@@ -78,7 +78,7 @@ class ImageStore:
         self._catalogue = Catalogue(directory, self._content, self._layers)
         self._references = self._catalogue.references
         self._puller = Puller(self._content, self._layers, self._catalogue.is_complete, self._catalogue.has_recipes)
-        # One pull of a reference at a time: the second finds the first one's work done.
+        # One pull per reference at a time, so that a second one reuses the result of the first.
         self._pulling = KeyedLocks()
         self._pull_progress = SharedProgress()
         self._adding = 0
@@ -104,13 +104,12 @@ class ImageStore:
     # Reading
 
     async def resolve(self, reference_or_id: str) -> LocalImage:
-        """Return an image that is here. Raises NotFound."""
+        """Return a local image. Raises NotFound."""
         if reference_or_id in self.writer.temporary_images:
             return self.writer.temporary_images[reference_or_id]
         return self._catalogue.image(self._catalogue.look_up(reference_or_id))
 
     async def images(self) -> list[pb.Image]:
-        """Return every image, by id."""
         return self._catalogue.images()
 
     async def detailed(self, wanted: str, *, with_sizes: bool) -> list[pb.Image]:
@@ -118,14 +117,14 @@ class ImageStore:
         return await self._catalogue.detailed(wanted, with_sizes=with_sizes)
 
     async def layer_sizes(self, reference_or_id: str) -> list[int]:
-        """Return how much is in the files of each layer of an image, the lowest first. Raises NotFound."""
+        """Return the total file size of each layer of an image, lowest first. Raises NotFound."""
         info = self._catalogue.info(self._catalogue.look_up(reference_or_id))
         return await run_to_completion(lambda: list(map(self._layers.size, info.chains, info.diff_ids)))
 
     async def save(self, wanted: Sequence[str]) -> AsyncGenerator[bytes]:
-        """Yield an archive of images: by name with that name, of a repository with all its tags, by id without.
+        """Yield an archive of images. A name saves that tag, a repository all its tags, and an id no tag.
 
-        Raises NotFound, also for a layer that an earlier version has unpacked; WrongDigest for one that is damaged.
+        Raises NotFound, also for a layer that an earlier version unpacked, and WrongDigest for a damaged layer.
         """
         async with self._gc_paused():
             chunks = rechunked(save_images(self._catalogue, self._layers, wanted))
@@ -171,7 +170,7 @@ class ImageStore:
             if digest is not None and not self._is_present(digest, with_recipes):
                 digest = None
             if digest is None and wanted.digest and self._is_present(wanted.digest, with_recipes):
-                digest = wanted.digest  # it is here by another name
+                digest = wanted.digest  # it is already present under another name
                 self._references.point([str(wanted)], digest, for_a_task=for_a_task)
             if digest is None:
                 progress(pb.PullProgress(status=f"Pulling from {wanted.name}"))
@@ -203,7 +202,7 @@ class ImageStore:
         return self._catalogue.is_complete(digest) and (not with_recipes or self._catalogue.has_recipes(digest))
 
     async def resolve_digest(self, reference: str, login: pb.RegistryLogin | None = None) -> str:
-        """Return the digest that a reference stands for in its registry now; nothing is pulled.
+        """Return the digest that a reference currently resolves to in its registry, without pulling.
 
         Raises InvalidReference, NotFound, PermissionDenied, Unavailable.
         """
@@ -213,7 +212,7 @@ class ImageStore:
         return await self._read_remote(wanted, partial(inspect.resolve_tag, wanted=wanted), login, is_lookup=True)
 
     async def describe_remote(self, reference: str, login: pb.RegistryLogin) -> pb.RemoteImage:
-        """Return what a registry has by this name. Raises as `resolve_digest` does."""
+        """Describe the image with this name in its registry. Raises the same errors as `resolve_digest`."""
         wanted = parse_reference(reference)
         return await self._read_remote(
             wanted, partial(self._remote_images.describe, wanted=wanted), login, is_lookup=True
@@ -230,7 +229,7 @@ class ImageStore:
         await self._read_remote(wanted, lambda registry: registry.check_manifest_exists(wanted.digest))
 
     async def check_login(self, registry: str, login: str) -> None:
-        """Raise PermissionDenied if a registry does not take a login (`user:password` in base64); also Unavailable."""
+        """Raise PermissionDenied if a registry rejects a login (`user:password` in base64); also Unavailable."""
         async with Registry(ImageReference(registry, ""), self._web, login=Login(login)) as client:
             await client.check_login()
 
@@ -271,7 +270,7 @@ class ImageStore:
         return Registry(wanted, self._web, login=credentials, on_status=on_status, reads=tuple(reads), is_push=is_push)
 
     async def load(self, chunks: AsyncIterator[bytes]) -> list[LocalImage]:
-        """Take the images of a `docker save` or OCI layout archive.
+        """Load the images from a `docker save` or OCI layout archive.
 
         Raises InvalidArgument, BadLayer, WrongDigest, ResourceExhausted; images before the faulty one are kept.
         """
@@ -306,7 +305,9 @@ class ImageStore:
         """
         reference = parse_reference(wanted)
         if reference.digest:
-            raise InvalidReference(f"cannot push {wanted}: it is a digest reference", remedy="Name it by its tag.")
+            raise InvalidReference(
+                f"cannot push {wanted}: it is a digest reference", remedy="Push it by its tag instead."
+            )
         if compression not in ("gzip", "zstd"):
             raise InvalidArgument(f"layers cannot be compressed with {compression}", remedy="Use gzip or zstd.")
         names = self._references.tagged(reference.name) if all_tags else (str(reference),)
@@ -319,7 +320,7 @@ class ImageStore:
         if before is None:
             raise NotFound(
                 f"no such image on this node: {target.familiar}",
-                remedy=f"Give an image this name: `pyswarm image tag IMAGE {target.familiar}`.",
+                remedy=f"Tag an image with this name first: `pyswarm image tag IMAGE {target.familiar}`.",
                 reason=Reason.IMAGE_NOT_FOUND,
             )
 
@@ -338,7 +339,7 @@ class ImageStore:
         return Pushed(target.tag, digest, len(manifest), before)
 
     async def tag(self, source: str, target: str) -> None:
-        """Give an image one more name, taking it from the image that has it.
+        """Add a name to an image. If another image has that name, it loses it.
 
         Raises NotFound, InvalidReference, ResourceExhausted.
         """
@@ -353,8 +354,8 @@ class ImageStore:
             try:
                 yield
             except (ResourceExhausted, asyncio.CancelledError):
-                # What a failed addition has completed is normally kept for the next attempt, but not when the disk is
-                # full or the caller has cancelled.
+                # The completed parts of a failed addition are normally kept for the next attempt, but not if the disk
+                # is full or the caller has cancelled.
                 self._has_garbage = True
                 raise
 
@@ -382,8 +383,8 @@ class ImageStore:
     ) -> tuple[list[str], list[str]]:
         """Untag an image and, with its last name, delete it. Return (untagged names, deleted ids).
 
-        Raises NotFound; and FailedPrecondition unless `force` for an id with several names and for an image that a
-        container uses (`in_use` is asked by id), which even then only loses its names.
+        Raises NotFound. Without `force`, raises FailedPrecondition for an id with several names, and for an image that
+        a container uses (`in_use` is called with its id). With `force`, an image in use only loses its names.
         """
         digest, named = self._catalogue.find(self._catalogue.pinned(reference) or reference)
         image = self._catalogue.info(digest).listed

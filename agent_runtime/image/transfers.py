@@ -30,7 +30,7 @@ class TransferState:
     is_unpacking: bool = False
 
     def after(self, received_bytes: int, now: float) -> "TransferState":
-        """Return the state once `received_bytes` have arrived in all."""
+        """Return the state after a total of `received_bytes` have arrived."""
         if not self.received_bytes or received_bytes - self.window_bytes >= WINDOW_BYTES:
             return replace(self, received_bytes=received_bytes, window_at=now, window_bytes=received_bytes)
         return replace(self, received_bytes=received_bytes)

@@ -165,7 +165,7 @@ def wait_for_quota_scan(directory: Path) -> None:
 def set_limit(path: Path, limit_bytes: int) -> None:
     """Limit the extents that a subvolume refers to; 0 removes the limit. Snapshots do not inherit it."""
     arguments = struct.pack("=QQQ24x", subvolume_info(path).id, _LIMIT_MAX_RFER, limit_bytes or _U64_MAX)
-    # Linux 6.1 charges the transaction to the subvolume that is called, which fails if that one is at its limit.
+    # Linux 6.1 charges the transaction to the ioctl's subvolume, which fails if that is at its limit.
     _ioctl(path.parent, _QGROUP_LIMIT, arguments)
 
 

@@ -13,7 +13,7 @@ from pyswarm.agent_runtime.kernel.syscalls import raw_syscall
 
 try:
     from pyswarm.agent_runtime.kernel import _unlocked
-except ImportError:  # there was no compiler when this was installed
+except ImportError:  # no compiler was available at installation
     HAS_NATIVE = False
 else:
     HAS_NATIVE = True
@@ -22,7 +22,7 @@ Call = tuple[int | bytes, ...]
 """Number, smallest result that is a success, tolerated errno (0: none), arguments."""
 
 _FIRST_RESULT = 1 << 62
-"""An argument from here on stands for the result of an earlier call."""
+"""Argument values from this one up refer to the result of an earlier call."""
 _OPENING = frozenset(n.SYS[name] for name in ("openat", "openat2", "open_tree", "fsopen", "fsmount", "memfd_create"))
 _OPENAT, _WRITE, _CLOSE = n.SYS["openat"], n.SYS["write"], n.SYS["close"]
 
@@ -36,15 +36,13 @@ class SyscallBatch:
         self._calls: list[Call] = []
 
     def call(self, name: str, *arguments: int | bytes, least: int = 0, tolerated: int = 0) -> int:
-        """Add a call. Strings end at their first NUL. A tolerated failure has the result -errno, and the
-        batch goes on.
-        """
+        """Add a call. Strings end at their first NUL. A tolerated failure returns -errno, and the batch continues."""
         calls = self._calls
         calls.append((n.SYS[name], least, tolerated, *arguments))
         return _FIRST_RESULT + len(calls) - 1
 
     def close(self, descriptor: int, *, tolerated: int = 0) -> None:
-        """Close what an earlier call has opened."""
+        """Close a descriptor that an earlier call opened."""
         self._calls.append((_CLOSE, 0, tolerated, descriptor))
 
     def write_file(
@@ -60,7 +58,7 @@ class SyscallBatch:
         calls.append((_CLOSE, 0, unopened, file))
 
     def make(self, *, native: bool = HAS_NATIVE) -> "BatchResults":
-        """Make all calls. Raises OSError naming the first that fails; nothing that was opened is left open then."""
+        """Run all calls. On a failure, close the opened descriptors and raise an OSError that names the call."""
         results = make_calls(self._calls) if native else make_in_python(self._calls)
         last = len(results) - 1
         if results and results[last] < 0 and -results[last] != self._calls[last][2]:
@@ -72,7 +70,7 @@ class SyscallBatch:
         return BatchResults(results)
 
     def _left_open(self, results: list[int]) -> list[int]:
-        """Return what the calls that were made have opened and not closed."""
+        """Return the descriptors that the executed calls opened and did not close."""
         made = self._calls[: len(results)]
         closed = {call[3] for call in made if call[0] == _CLOSE}
         return [
@@ -100,7 +98,7 @@ class BatchResults:
 
 
 def close_all(descriptors: Iterable[int]) -> None:
-    """Close descriptors of our own, each once."""
+    """Close each of these descriptors once."""
     calls = SyscallBatch()
     for descriptor in dict.fromkeys(descriptors):
         calls.close(descriptor)
@@ -108,13 +106,13 @@ def close_all(descriptors: Iterable[int]) -> None:
 
 
 def make_calls(calls: list[Call]) -> list[int]:
-    """Make calls in C, up to the first that fails."""
+    """Run calls in C, up to the first that fails."""
     results: list[int] = _unlocked.make_calls(calls)
     return results
 
 
 def make_in_python(calls: list[Call]) -> list[int]:
-    """Do the same by ctypes."""
+    """Like `make_calls`, but with ctypes."""
     results: list[int] = []
     for number, least, tolerated, *arguments in calls:
         resolved = [

@@ -30,7 +30,8 @@ DEFAULT: frozenset[str] = frozenset(
 def effective(add: Sequence[str], drop: Sequence[str]) -> frozenset[str]:
     """Return the set a container gets. `ALL` stands for every capability; names may lack `CAP_` and be lower case.
 
-    A capability both added and dropped is dropped, except that naming one beats `ALL`. Raises InvalidArgument.
+    A capability both added and dropped is dropped, but an explicit name takes precedence over `ALL`. Raises
+    InvalidArgument.
     """
     added, dropped = {_normal(name) for name in add}, {_normal(name) for name in drop}
     chosen = set(NAMES) if "ALL" in added else set() if "ALL" in dropped else set(DEFAULT)

@@ -86,6 +86,6 @@ def copy_attributes(old: int, new: int) -> None:
         try:
             os.setxattr(new, name, os.getxattr(old, name))
         except OSError as error:
-            if error.errno != errno.EOPNOTSUPP:  # a tmpfs keeps no attributes of users before Linux 6.6
+            if error.errno != errno.EOPNOTSUPP:  # before Linux 6.6, tmpfs has no user xattrs
                 raise
     os.utime(new, ns=(status.st_atime_ns, status.st_mtime_ns))

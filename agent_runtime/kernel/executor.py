@@ -35,7 +35,7 @@ from pyswarm.agent_runtime.kernel.program_format import (
 
 try:
     from pyswarm.agent_runtime.kernel import _executor
-except ImportError:  # there was no compiler when this was installed, or it is for another architecture
+except ImportError:  # not compiled at installation, or compiled for another architecture
     HAS_NATIVE = False
 else:
     HAS_NATIVE = True
@@ -222,21 +222,21 @@ def _clone_in_python(
         FAILURE.pack_into(failure, 0, index, errno)
         _syscall(n.SYS["write"], slots[REPORT_INDEX], failure_address, FAILURE.size, 0, 0, 0)
         _syscall(n.SYS["exit_group"], 127, 0, 0, 0, 0, 0)
-        os.abort()  # a filter of the container's own may not let us end
+        os.abort()  # a custom seccomp filter may forbid exiting
     if pid < 0:
         raise OSError(clone_errno, f"clone3: {os.strerror(clone_errno)}")
     return pid
 
 
 def _pid_namespace_of_children(descriptor: int) -> None:
-    """Choose the pid namespace of children yet to be cloned. Raises OSError."""
+    """Set the pid namespace for future children. Raises OSError."""
     if _syscall(n.SYS["setns"], descriptor, n.CLONE_NEWPID, 0, 0, 0, 0) != 0:
         number = ctypes.get_errno()
         raise OSError(number, f"setns: {os.strerror(number)}")
 
 
 def _run(calls: list[_Call], slots: list[int]) -> tuple[int, int]:
-    """Make the calls; return (index, errno) of the first that failed. A program that succeeds never comes back."""
+    """Run the calls, and return (index, errno) of the first that fails. Does not return on success."""
     get_errno, syscall = ctypes.get_errno, _syscall
     at, end, tries = 0, len(calls), 0
     while at < end:

@@ -30,7 +30,7 @@ _ONLY_EXITS: Final = ((0x20, 0, 0, _EVENT_AT), (0x15, 0, 1, socket.htonl(_EXIT))
 
 
 class ExitEvents:
-    """Raises OSError where there is no connector, or not for us."""
+    """Raises OSError if the connector is missing or unavailable in our namespaces."""
 
     def __init__(self) -> None:
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, _NETLINK_CONNECTOR)
@@ -53,7 +53,7 @@ class ExitEvents:
         return self._socket.fileno()
 
     def read(self) -> Iterator[tuple[int, int]]:
-        """Yield (pid, wait status) of every process whose first thread has ended since."""
+        """Yield (pid, wait status) for every process whose main thread has exited since the last call."""
         while True:
             try:
                 message = self._socket.recv(4096)

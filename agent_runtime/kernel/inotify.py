@@ -26,11 +26,11 @@ class Inotify:
         self.descriptor = syscalls.syscall("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
 
     def add(self, path: Path) -> int:
-        """Watch a file for changes; return its watch. Raises OSError: ENOSPC, there may be no more watches."""
+        """Watch a file for changes, and return the watch descriptor. Raises OSError (ENOSPC at the watch limit)."""
         return syscalls.syscall("inotify_add_watch", self.descriptor, os.fsencode(path), n.IN_MODIFY)
 
     def remove(self, watch: int) -> None:
-        """Watch a file no longer. Raises OSError: EINVAL, the kernel has ended it because the file is gone."""
+        """Remove a watch. Raises OSError (EINVAL if the kernel removed it along with the file)."""
         syscalls.syscall("inotify_rm_watch", self.descriptor, watch)
 
     def changed(self) -> set[int]:

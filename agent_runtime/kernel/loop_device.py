@@ -53,7 +53,7 @@ def _find(file: FileIO, name: str) -> FileIO | None:
                 if identity == (status.st_dev, status.st_ino):
                     return FileIO(device.name)
         except OSError as error:
-            if error.errno not in (errno.ENOENT, errno.ENXIO, errno.ENODEV):  # it has no file, or is losing it
+            if error.errno not in (errno.ENOENT, errno.ENXIO, errno.ENODEV):  # it has no backing file, or is detaching
                 raise
     return None
 

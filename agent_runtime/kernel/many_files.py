@@ -12,7 +12,7 @@ from pyswarm.agent_runtime.kernel import small_files
 
 try:
     from pyswarm.agent_runtime.kernel import _unlocked
-except ImportError:  # there was no compiler when this was installed
+except ImportError:  # no compiler was available at installation
     HAS_NATIVE = False
 else:
     HAS_NATIVE = True

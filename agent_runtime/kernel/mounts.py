@@ -27,9 +27,9 @@ def overlay(
     """Return a detached overlay mount; `lower` is lowest first.
 
     When a normal overlay is unmounted, the kernel syncs the whole file system that holds `upper`, including other
-    writers' data, so a container's exit would wait for the disk. Unless it `lasts`, the overlay is therefore volatile:
-    neither unmounting nor syncing it flushes anything. Such an `upper` may be mounted again if the host has not gone
-    down since, or if its content does not matter.
+    writers' data, so a container's exit would wait for the disk. Unless `lasts` is set, the overlay is therefore
+    volatile: neither unmounting nor syncing it flushes anything. Such an `upper` may be mounted again if the host has
+    not gone down since, or if its content does not matter.
 
     Kernels before 6.5 cannot take many layers through fsconfig. There the overlay is briefly mounted at the directory
     `at` and cloned from it. Raises OSError.
@@ -59,7 +59,7 @@ def _overlay_detached(lower: Sequence[Path | str], upper: Path | str, work: Path
 
 
 def _clear_volatile_mark(calls: SyscallBatch, work: Path | str) -> None:
-    """Remove the mark by which the kernel refuses to mount a volatile overlay twice."""
+    """Remove the marker that makes the kernel refuse to mount a volatile overlay twice."""
     mark = os.fsencode(f"{work}/work/incompat/volatile")
     calls.call("unlinkat", n.AT_FDCWD, mark + b"/dirty", 0, tolerated=errno.ENOENT)
     calls.call("unlinkat", n.AT_FDCWD, mark, n.AT_REMOVEDIR, tolerated=errno.ENOENT)
@@ -70,7 +70,7 @@ def _set(context: int, key: str, value: Path | str) -> None:
 
 
 def new(kind: str, options: Sequence[str], attributes: int) -> int:
-    """Return a detached file system of its own with options such as `size=64k` and `MOUNT_ATTR_*`. Raises OSError."""
+    """Return a new detached file system, with options such as `size=64k` and `MOUNT_ATTR_*`. Raises OSError."""
     context = syscall("fsopen", kind.encode(), n.FSOPEN_CLOEXEC)
     try:
         for option in options:
@@ -91,7 +91,7 @@ def _overlay_legacy(
     calls = SyscallBatch()
     _clear_volatile_mark(calls, work)
     calls.make()
-    # Short names through our own descriptors: the options of mount(2) must fit one page.
+    # Use short paths through our own descriptors: the options of mount(2) must fit in one page.
     descriptors = [os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC) for path in (*reversed(lower), upper, work)]
     try:
         at.mkdir(exist_ok=True)
@@ -118,7 +118,7 @@ def clone_tree(path: Path, *, recursive: bool = True) -> int:
 
 
 def clone_beneath(folder: str, path: str, *, recursive: bool = True) -> int:
-    """Return `clone_tree` of a path in a folder. Raises OSError: EXDEV if a link, whenever it was made, leads out."""
+    """Return `clone_tree` of a path in a folder. Raises OSError (EXDEV if a symlink leads outside it)."""
     top = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         target = openat2(top, path, os.O_PATH | os.O_CLOEXEC, resolve=n.RESOLVE_BENEATH | n.RESOLVE_NO_MAGICLINKS)
@@ -142,8 +142,9 @@ def set_attributes(tree: int, attributes: int, *, propagation: int = n.MS_PRIVAT
 def change(
     tree: int, *, add: int = 0, remove: int = 0, propagation: int = 0, recursive: bool = False, id_map: int = 0
 ) -> None:
-    """Change the attributes and the propagation of a detached tree, or of all mounts in it. `id_map` is a descriptor
-    of the user namespace whose ids its files shall be seen with. Raises OSError."""
+    """Change the attributes and the propagation of a detached tree, or of all mounts in it. `id_map` is a descriptor of
+    the user namespace for an id-mapped mount. Raises OSError.
+    """
     block = struct.pack("=4Q", add | (n.MOUNT_ATTR_IDMAP if id_map else 0), remove, propagation, id_map)
     flags = n.AT_EMPTY_PATH | (n.AT_RECURSIVE if recursive else 0)
     syscall("mount_setattr", tree, b"", flags, block, len(block))

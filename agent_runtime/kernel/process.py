@@ -33,12 +33,12 @@ def start_ticks(pid: int) -> int | None:
         text = small_files.read(f"/proc/{pid}/stat")
     except (FileNotFoundError, ProcessLookupError):
         return None
-    # The command name in parentheses may hold anything, spaces and parentheses too.
+    # The command name in parentheses may itself contain spaces and parentheses.
     return int(text.rpartition(b")")[2].split()[19])
 
 
 def open_pidfd(process: ProcessId) -> int | None:
-    """Return a pidfd of exactly this process, or None when it is gone (a reaped one, or a pid used again)."""
+    """Return a pidfd of exactly this process, or None if it was reaped or its pid was reused."""
     try:
         descriptor = os.pidfd_open(process.pid)
     except OSError as error:
@@ -69,7 +69,7 @@ def kernel_version() -> tuple[int, int]:
 
 
 def exit_status_of(pidfd: int) -> int | None:
-    """Return the wait status of a process whose pidfd was opened while it lived; None while it is not reaped yet.
+    """Return the wait status through a pidfd opened while the process was alive; None until it is reaped.
 
     Raises OSError when the kernel cannot report it.
     """

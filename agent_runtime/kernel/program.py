@@ -62,8 +62,7 @@ class Operation(NamedTuple):
 class Program:
     """Operations and their data, ready to be encoded; `labels` name what each operation does.
 
-    `tables` are the operations and pointers as they are encoded: those of programs that differ in their data alone are
-    encoded once.
+    `tables` are the encoded operations and pointers. Programs that differ only in their data share them.
     """
 
     clone_flags: int
@@ -121,20 +120,20 @@ class Writer:
         return Slot(self._slots - 1)
 
     def text(self, value: str | bytes) -> Data:
-        """Place a NUL-terminated string; equal strings share their place."""
+        """Add a NUL-terminated string to the data block. Equal strings are stored once."""
         raw = (value.encode("utf-8", "surrogateescape") if isinstance(value, str) else value) + b"\0"
         if raw not in self._known:
             self._known[raw] = self.block(raw)
         return self._known[raw]
 
     def block(self, value: bytes) -> Data:
-        """Place bytes, aligned to 8."""
+        """Add bytes to the data block, aligned to 8."""
         self._data.extend(bytes(-len(self._data) % 8))
         self._data.extend(value)
         return Data(len(self._data) - len(value))
 
     def strings(self, values: Sequence[str]) -> Data:
-        """Place a NULL-terminated array of strings, as argv and envp are."""
+        """Add a NULL-terminated array of strings, such as argv or envp."""
         texts = [self.text(value) for value in values]
         array = self.block(bytes(8 * (len(texts) + 1)))
         self._pointers.extend((array.offset + 8 * at, text.offset) for at, text in enumerate(texts))
@@ -154,8 +153,9 @@ class Writer:
         tolerated: tuple[tuple[int, int], ...] = (),
         least: int = 0,
     ) -> None:
-        """Append one call. `skip` jumps over that many operations when it succeeds; `tolerated` lists up to three
-        (errno, skip) pairs that are no failure. A result below `least` is one: EPIPE."""
+        """Append one call. On success, the next `skip` operations are skipped. `tolerated` lists up to three (errno,
+        skip) pairs that do not count as failures. A result below `least` fails with EPIPE.
+        """
         assert len(tolerated) <= 3
         slot = NO_SLOT if save is None else save.index
         encoded = _encode(name, arguments, slot, skip, tolerated, least)

@@ -1,6 +1,6 @@
 """The binary format of start programs: program.py writes it, and executor.py and `_executor.c` read it (pure).
 
-It is apart from program.py because the spawner must not import dataclasses, which take a fifth of its memory. The
+It is separate from program.py because the spawner must not import dataclasses, which take a fifth of its memory. The
 encoding suits an interpreter without memory management (ctypes or C): fixed-size operations, one block of data, and a
 relocation table for the pointers inside that block.
 
@@ -30,7 +30,7 @@ OPERATION = struct.Struct("=iHH6sH6q12s")
 EXPECTED = struct.Struct("=6H")
 POINTER = struct.Struct("=II")
 FAILURE = struct.Struct("=II")
-"""What a child that fails reports: index of the operation, errno."""
+"""The record that a failing child reports: the operation's index, and errno."""
 OPENING_TRIES = 1000
 """When resolving `..` below a restricted root, openat2 fails with EAGAIN if any process on the host mounts or renames
 anything meanwhile, so it has to be retried.
@@ -40,7 +40,7 @@ READY = b"R"
 
 
 class Kind(IntEnum):
-    """What an argument of an operation is."""
+    """The type of an operation's argument."""
 
     NUMBER = 0
     DATA = 1

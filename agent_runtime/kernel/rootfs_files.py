@@ -21,7 +21,7 @@ _MAX_SYMLINKS = 40
 
 
 def read_file(root: int, path: str) -> str:
-    """Return a small text file's content, "" if it is missing or no regular file. Raises OSError when too large."""
+    """Return a small text file's content, or "" if it is missing or not regular. Raises OSError if it is too large."""
     try:
         # O_PATH only: opening a FIFO in the image could block, and opening a device node would reach a host device.
         descriptor = openat2(root, path, os.O_PATH | os.O_CLOEXEC, resolve=_RESOLVE)
@@ -73,8 +73,9 @@ def _read_link(root: int, path: str) -> str:
 
 
 def write_files(root: int, folder: str, contents: Mapping[str, str], links: Mapping[str, str] = {}) -> None:
-    """Replace files of a directory of the rootfs, making that if need be; a symbolic link is replaced as well. `links`
-    are made where there is nothing."""
+    """Replace files or symlinks in a directory of the rootfs, creating the directory if necessary. `links` are created
+    only if their names do not exist yet.
+    """
     try:
         _write_files(root, folder, contents, links)
     except FileNotFoundError:
@@ -94,7 +95,7 @@ def _write_files(root: int, folder: str, contents: Mapping[str, str], links: Map
         path, data = os.fsencode(name), content.encode()
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
         file = calls.call("openat", parent, path, flags, 0o644)
-        calls.call("fchmod", file, 0o644)  # whatever our umask is
+        calls.call("fchmod", file, 0o644)  # regardless of the umask
         if data:
             calls.call("write", file, data, len(data), least=len(data))
         calls.close(file)

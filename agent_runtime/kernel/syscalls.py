@@ -1,7 +1,7 @@
 """Raw system calls by ctypes, raising OSError with the call's name.
 
-Neither decides nor remembers anything. Standard library only (the spawner imports it). Calls the library has
-(`os.pidfd_open`, `signal.pidfd_send_signal`, `os.memfd_create`) are not repeated here.
+Stateless. Standard library only (the spawner imports it). Calls the library has (`os.pidfd_open`,
+`signal.pidfd_send_signal`, `os.memfd_create`) are not repeated here.
 """
 
 import ctypes
@@ -16,7 +16,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 _syscall = _libc.syscall
 _syscall.restype = ctypes.c_long
 _STATFS_BYTES = 256
-"""More than any architecture's."""
+"""Larger than `struct statfs` on any architecture."""
 
 
 def syscall(name: str, *arguments: int | bytes | None) -> int:
@@ -63,7 +63,7 @@ def mount(source: str, target: str | os.PathLike[str], kind: str, flags: int, da
 
 
 def unmount(target: str | os.PathLike[str]) -> None:
-    """Detach the mount at `target` now; the kernel lets go of it when its last user does."""
+    """Unmount `target` lazily: the kernel frees the mount when its last user is gone."""
     syscall("umount2", os.fsencode(target), n.MNT_DETACH)
 
 
@@ -73,7 +73,7 @@ def exchange(first: os.PathLike[str], second: os.PathLike[str]) -> None:
 
 
 def syncfs(descriptor: int) -> None:
-    """Bring everything written to a descriptor's file system to its disk."""
+    """Flush the file system that contains a descriptor to disk."""
     syscall("syncfs", descriptor)
 
 
@@ -86,7 +86,7 @@ def ioctl(descriptor: int, request: int, arguments: bytes) -> bytes:
 
 
 def statfs_kind(descriptor: int) -> int:
-    """Return which kind of file system a descriptor is of, as statfs(2) lists them."""
+    """Return the file system type of a descriptor, as listed in statfs(2)."""
     buffer = ctypes.create_string_buffer(_STATFS_BYTES)
     if _libc.fstatfs(descriptor, buffer) != 0:
         number = ctypes.get_errno()

@@ -28,11 +28,11 @@ Property = tuple[str, tuple[str, Any]]
 
 
 class UnitExists(Exception):
-    """There is a unit of this name already."""
+    """A unit with this name already exists."""
 
 
 class NoSuchUnit(Exception):
-    """There is no unit of this name, any more or yet."""
+    """No unit with this name exists."""
 
 
 class SystemdError(FailedPrecondition):
@@ -43,7 +43,7 @@ class SystemdError(FailedPrecondition):
 
 
 class Manager:
-    """A connection to the systemd of the machine, or of the user who calls."""
+    """A connection to the system's or the calling user's systemd."""
 
     def __init__(self, *, of_user: bool = False) -> None:
         """Raises Unavailable when there is no bus."""
@@ -74,7 +74,7 @@ class Manager:
         self._socket.close()
 
     def start_scope(self, name: str, processes: Sequence[int], properties: Sequence[Property]) -> None:
-        """Make a scope around running processes; returns when they are in it. Raises UnitExists, Refused."""
+        """Create a scope for running processes, and wait until they are in it. Raises UnitExists, Refused."""
         rule = "type='signal',interface='org.freedesktop.systemd1.Manager',member='JobRemoved'"
         bus = ("org.freedesktop.DBus", "/org/freedesktop/DBus", "org.freedesktop.DBus")
         self._call("AddMatch", "s", (rule,), to=bus)
@@ -102,12 +102,12 @@ class Manager:
         self._call("SetUnitProperties", "sba(sv)", (name, True, list(properties)))
 
     def stop(self, name: str) -> None:
-        """Have a unit end; nothing happens when it has. Raises Refused."""
+        """Stop a unit. Does nothing if it is already stopped. Raises Refused."""
         with suppress(NoSuchUnit):
             self._call("StopUnit", "ss", (name, "replace"))
 
     def cgroup(self) -> str:
-        """Return the path of the cgroup below which this systemd makes its own: "" for the machine's."""
+        """Return this systemd instance's root cgroup: "" for the system instance."""
         about = ("org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.DBus.Properties")
         ((_, path),) = self._call("Get", "ss", ("org.freedesktop.systemd1.Manager", "ControlGroup"), to=about)
         return str(path)

@@ -20,7 +20,7 @@ _UNSUPPORTED = (errno.ENOTTY, errno.EOPNOTSUPP, errno.EINVAL)
 
 
 def mark_top_directory(folder: Path) -> bool:
-    """Let subdirectories yet to be made be spread apart (`chattr +T`); return whether the file system knows of that.
+    """Set `chattr +T`, which spreads out future subdirectories. Return whether the file system supports it.
 
     Raises OSError. Needs to own the directory.
     """

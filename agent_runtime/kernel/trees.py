@@ -15,7 +15,7 @@ from pathlib import Path
 
 try:
     from pyswarm.agent_runtime.kernel import _unlocked
-except ImportError:  # there was no compiler when this was installed
+except ImportError:  # no compiler was available at installation
     HAS_NATIVE = False
 else:
     HAS_NATIVE = True
@@ -31,7 +31,7 @@ def directory_descriptor(directory: Path) -> Iterator[int]:
 
 
 def remove_tree(folder: str, *, native: bool = HAS_NATIVE) -> None:
-    """Remove a directory with all that is in it, however deep, following no symbolic link. Raises OSError."""
+    """Remove a directory tree of any depth, without following symlinks. Raises OSError."""
     if native:
         try:
             _unlocked.remove_tree(folder)

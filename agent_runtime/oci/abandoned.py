@@ -15,7 +15,7 @@ from pyswarm.agent_runtime.oci.status import STOPPED, oci_state
 
 
 def clean(root: StateRoot, container_id: str, warn: Callable[[str], None]) -> bool:
-    """Remove an abandoned claim of this id and all that belongs to it; return whether there was one. Raises OSError."""
+    """Remove an abandoned claim on this id with its resources, and return whether there was one. Raises OSError."""
     with root.abandoned(container_id) as container:
         if container is None:
             return False

@@ -33,7 +33,7 @@ _V2_CONTROLLERS_TO_ENABLE = ("cpu", "cpuset", "io", "memory", "pids", "hugetlb",
 
 
 def path_of(wanted: str, container_id: str) -> str:
-    """Return the container's path below the top of every hierarchy."""
+    """Return the container's cgroup path, relative to the root of each hierarchy."""
     if wanted.startswith("/"):
         path = PurePosixPath(wanted)
         parts = path.parts[1:]
@@ -63,8 +63,8 @@ class ContainerCgroup:
         if not path:
             raise FailedPrecondition(
                 f"cannot {verb}: the container has no cgroup",
-                remedy="Create it where the user has a delegated subtree of cgroup v2: systemd-run --user --scope "
-                "-p Delegate=yes.",
+                remedy="Create the container in a delegated cgroup v2 subtree: systemd-run --user --scope -p "
+                "Delegate=yes.",
             )
         return cls.of(path)
 
@@ -81,8 +81,7 @@ class ContainerCgroup:
         return folders
 
     def make(self, resources: Resources) -> None:
-        """Make it and set its limits. Raises InvalidConfig, SwarmError, OSError; what was made is the caller's to
-        remove."""
+        """Create the cgroup and set its limits. Raises InvalidConfig, SwarmError, OSError; the caller must clean up."""
         layout = self.cgroups.layout
         if not layout.hierarchies:
             return
@@ -103,7 +102,7 @@ class ContainerCgroup:
         self._default_devices(resources)
 
     def apply(self, resources: Resources) -> None:
-        """Write limits. Raises InvalidConfig where this machine cannot have one, OSError."""
+        """Write the limits. Raises OSError, and InvalidConfig for a limit that this machine does not support."""
         layout, before = self.cgroups.layout, self.current_limits()
         settings = [s for s in cgroup_files.v1_files(resources, before) if s.controller in layout.v1]
         settings += [s for s in cgroup_files.v2_files(resources, before) if not self._is_in_v1(s.controller)]
@@ -166,7 +165,7 @@ class ContainerCgroup:
         )
 
     def _read(self, top: Path | None, file: str) -> str:
-        """Return what a file of the container's holds, "" where there is none."""
+        """Return the content of one of the container's cgroup files, or "" if it is missing."""
         try:
             return (top / self.path / file).read_text().strip() if top else ""
         except FileNotFoundError:
@@ -213,7 +212,7 @@ class ContainerCgroup:
         return pids - {0}
 
     def remove(self) -> None:
-        """Remove it and what the container made below it. Raises OSError while processes are left."""
+        """Remove the cgroup and its descendants. Raises OSError if they still have processes."""
         for folder in self.folders().values():
             for inner in _tree(folder)[:-1]:
                 with suppress(FileNotFoundError):
@@ -231,7 +230,7 @@ class ContainerCgroup:
             for parent in parents[: names.index(OWN_PARENT) + 1]:
                 try:
                     os.rmdir(top / parent)
-                except OSError as error:  # in use by another container, or gone with one
+                except OSError as error:  # in use by another container, or removed with one
                     if error.errno not in (errno.EBUSY, errno.ENOTEMPTY, errno.ENOENT):
                         raise
 
@@ -248,7 +247,7 @@ def _enable_controllers(folder: Path) -> None:
     available = (folder / "cgroup.controllers").read_text().split()
     enabled = (folder / "cgroup.subtree_control").read_text().split()
     for name in _V2_CONTROLLERS_TO_ENABLE:
-        # What lies above a delegated subtree is not ours to change: then the limit's file is missing.
+        # Cgroups above a delegated subtree are not writable. The limit's file will then be missing.
         if name in available and name not in enabled and os.access(folder / "cgroup.subtree_control", os.W_OK):
             try:
                 (folder / "cgroup.subtree_control").write_text(f"+{name}")

@@ -35,14 +35,14 @@ def choose_path(wanted: str, container_id: str, resources: Resources) -> str:
     if limits := requested_limits(resources):
         raise InvalidConfig(
             "linux.resources",
-            f"no cgroup is delegated to this user, so no limits can be set ({', '.join(limits)}): leave it out, or run "
-            "on cgroup v2 in a unit of the user's own: systemd-run --user --scope -p Delegate=yes",
+            f"no cgroup is delegated to this user, so no limits can be set ({', '.join(limits)}): remove the limits, "
+            "or run on cgroup v2 in a systemd user scope: systemd-run --user --scope -p Delegate=yes",
         )
     return NONE
 
 
 def folders_to_join(cgroup: ContainerCgroup, wanted: Sequence[str], first_process: int) -> dict[str, Path]:
-    """Return the directories that another process of a container is to join, as `ContainerCgroup.folders` does.
+    """Return the directories that an exec process must join, as `ContainerCgroup.folders` does.
 
     `wanted` names cgroups below the container's own: `PATH`, or `CONTROLLER[,CONTROLLER]:PATH` in v1 hierarchies.
     Raises InvalidArgument.
@@ -73,13 +73,13 @@ def own_path(lines: Iterable[str]) -> str:
 
 
 def requested_limits(resources: Resources) -> list[str]:
-    """Return the files of all limits but those for devices, which an ordinary user cannot make anyway. Pure."""
+    """Return the files of all limits except device rules, which an unprivileged user cannot set anyway. Pure."""
     files = [*cgroup_files.v2_files(resources), *cgroup_files.v1_files(resources)]
     return sorted({setting.file for setting in files if setting.controller != "devices"})
 
 
 def _may_make(folder: Path) -> bool:
-    """Whether a directory could be made, and processes moved from here to there."""
+    """Whether we may create this cgroup and move processes into it."""
     parent = folder.parent
     while not parent.exists():
         parent = parent.parent

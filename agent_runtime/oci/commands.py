@@ -100,7 +100,8 @@ def _creation(arguments: argparse.Namespace) -> CreateOptions:
             os.set_inheritable(number, True)
         except OSError as error:
             raise InvalidArgument(
-                f"descriptor {number} is not open", remedy="Give --preserve-fds the number of descriptors from 3 on."
+                f"descriptor {number} is not open",
+                remedy="Set --preserve-fds to the number of open descriptors, counting from descriptor 3.",
             ) from error
     return CreateOptions(
         id=arguments.id, bundle=arguments.bundle, console_socket=arguments.console_socket,

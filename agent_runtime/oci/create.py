@@ -48,7 +48,7 @@ _LARGEST_CONFIG_BYTES = 16 * 1024 * 1024
 
 @dataclass(frozen=True)
 class CreateOptions:
-    """What the command line asks for. `keep_terminal` takes the container's terminal instead of a console socket."""
+    """The command-line options. `keep_terminal` receives the container's terminal instead of a console socket."""
 
     id: str
     bundle: Path
@@ -63,7 +63,7 @@ class CreateOptions:
     entered: bool = False
     """We are in the container's user namespace already (`rootless.py`)."""
     by_systemd: bool = False
-    """`linux.cgroupsPath` names a scope, which systemd makes."""
+    """`linux.cgroupsPath` names a scope that systemd creates."""
 
 
 def load(path: Path, warn: Callable[[str], None]) -> Spec:
@@ -101,7 +101,7 @@ def decode(content: bytes) -> Spec:
 
 
 def grantable_capabilities() -> frozenset[str]:
-    """Return the capabilities that we can hand on."""
+    """Return the capabilities that this process can grant."""
     return own_capabilities("CapPrm") & own_capabilities("CapBnd")
 
 
@@ -116,7 +116,7 @@ def create(root: StateRoot, wanted: CreateOptions, warn: Callable[[str], None]) 
         terminal.check_console_socket(wanted.console_socket)
     if not spec.process.terminal and wanted.console_socket:
         raise InvalidArgument(
-            "--console-socket is given, and process.terminal is not set", remedy="Omit the flag or set the field."
+            "--console-socket is given, but process.terminal is not set", remedy="Omit the flag or set the field."
         )
     resources, unit = spec.linux.resources, None
     if wanted.by_systemd:
@@ -255,7 +255,7 @@ class _Creator:
 
     def _kill(self, child: Child) -> None:
         with suppress(ProcessLookupError):
-            os.kill(child.pid, signal.SIGKILL)  # ours and not reaped yet: the pid is still its own
+            os.kill(child.pid, signal.SIGKILL)  # our child and not yet reaped, so the pid cannot have been reused
         with suppress(ChildProcessError):
             os.waitpid(child.pid, 0)
 
@@ -264,7 +264,7 @@ def seccomp_filter(seccomp: Seccomp | None, cache: Path) -> Filter:
     """Return the compiled filter of a config.json. Raises InvalidConfig."""
     if seccomp is None:
         return NO_FILTER
-    from pyswarm.agent_runtime.kernel.seccomp import oci_config  # the library takes its time to load
+    from pyswarm.agent_runtime.kernel.seccomp import oci_config  # imported lazily: libseccomp is slow to load
 
     try:
         code = oci_config.filter_of(seccomp, cache)

@@ -48,7 +48,7 @@ def example_spec() -> Spec:
 
 
 def write_spec(bundle: Path, *, rootless: bool) -> None:
-    """Write config.json, `rootless` for the ordinary user who calls. Raises AlreadyExists."""
+    """Write config.json; with `rootless`, for the calling user. Raises AlreadyExists."""
     spec = rootless_spec(example_spec()) if rootless else example_spec()
     config = _without_empty(msgspec.to_builtins(spec))
     # The specification requires these fields, and scripts edit them in place.

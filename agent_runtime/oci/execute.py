@@ -46,7 +46,7 @@ _NAMESPACES = {
 
 @dataclass(frozen=True)
 class ExecOptions:
-    """`process_file` replaces everything about the process but what is changed on the command line."""
+    """`process_file` replaces the whole process configuration, except for what the command line overrides."""
 
     args: tuple[str, ...]
     process_file: str = ""
@@ -138,7 +138,7 @@ def process_of(spec: Spec, wanted: ExecOptions) -> Process:
     else:
         if not wanted.args:
             raise InvalidArgument("no command to execute", remedy="Name a program, or a --process file.")
-        # The first process's limits and priority are the container's; its terminal and size are its own.
+        # The exec inherits the main process's limits and priority, but not its terminal or size.
         process = msgspec.structs.replace(spec.process, args=wanted.args, terminal=wanted.tty, console_size=None)
     process = msgspec.structs.replace(
         process,
@@ -175,7 +175,7 @@ def _join(
     terminals: list[int],
     stack: ExitStack,
 ) -> int:
-    """Clone the child into the container and see it execute; returns its pid."""
+    """Clone the child into the container, wait for its execve, and return its pid."""
 
     def close_later(descriptor: int) -> int:
         stack.callback(os.close, descriptor)
@@ -231,12 +231,12 @@ def _join(
 
 
 def _foreign_namespaces(pid: int) -> int:
-    """Return the flags of the namespaces in which a process is and we are not."""
+    """Return the clone flags of the namespaces that a process does not share with us."""
     flags = 0
     for name, flag in _NAMESPACES.items():
         try:
             if os.readlink(f"/proc/{pid}/ns/{name}") != os.readlink(f"/proc/self/ns/{name}"):
                 flags |= flag
         except FileNotFoundError:
-            continue  # a kernel without that kind
+            continue  # this kernel lacks that namespace type
     return flags

@@ -73,7 +73,7 @@ def clone(
 
 
 def _time_namespace(spec: Spec) -> ExitStack:
-    """Let the next child be born in a time namespace of its own, if the spec wants one."""
+    """Create the next child in a new time namespace, if the spec requests one."""
     stack = ExitStack()
     if not any(namespace.type == "time" and not namespace.path for namespace in spec.linux.namespaces):
         return stack
@@ -91,7 +91,7 @@ def _time_namespace(spec: Spec) -> ExitStack:
 
 
 def set_from_outside(child: Child, spec: Spec) -> None:
-    """Do what only the machine's root may do to the child, while it waits at its gate."""
+    """Apply the settings that need the host's root to the child, while it waits at its gate."""
     own_user = any(each.type == "user" and not each.path for each in spec.linux.namespaces)
     if own_user:
         try:
@@ -139,7 +139,7 @@ def synchronize(
             explain_report(os.read(report, FAILURE.size), steps, process)
             if until_executed:
                 return
-            raise StartFailed("the container's first process was killed while it was created", 1)
+            raise StartFailed("the container's first process was killed during creation", 1)
 
 
 def explain_report(data: bytes, steps: Sequence[ProgramStep], process: Process, *, first: int = 0) -> None:

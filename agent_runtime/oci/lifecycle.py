@@ -167,7 +167,7 @@ def resume(root: StateRoot, container: Container) -> None:
 
 
 def forward_signals(pid: int) -> None:
-    """From now on pass signals on to a child of ours instead of ending by them. Call before waiting for anything."""
+    """Forward signals to our child from now on, instead of exiting on them. Call before any wait."""
 
     def forward(number: int, _frame: object) -> None:
         with suppress(ProcessLookupError):
@@ -178,7 +178,7 @@ def forward_signals(pid: int) -> None:
 
 
 def wait_for(pid: int) -> int:
-    """Wait for our child's end; returns its wait status."""
+    """Wait for our child to exit, and return its wait status."""
     while True:
         reaped, status = os.waitpid(-1, 0)  # also reaps orphans that were reparented to us
         if reaped == pid:

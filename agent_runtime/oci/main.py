@@ -1,7 +1,7 @@
 """`pyswarm-oci`: the OCI runtime command line, with runc's commands and flags.
 
 Errors go to stderr and, optionally, to a log in the format that containerd and conmon read. It uses argparse rather
-than click: an engine starts the runtime several times per container, so import time matters.
+than click: a container engine starts the runtime several times per container, so import time matters.
 """
 
 import argparse

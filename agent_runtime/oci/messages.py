@@ -36,5 +36,4 @@ class Messages:
 
 
 def timestamp() -> str:
-    """Return the current time in RFC 3339 format."""
     return datetime.datetime.fromtimestamp(SYSTEM_CLOCK.now(), datetime.UTC).isoformat().replace("+00:00", "Z")

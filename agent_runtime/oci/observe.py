@@ -86,7 +86,7 @@ def _compact(value: Any) -> str:
 
 
 def seconds_of(text: str) -> float:
-    """Return the length of `500ms`, `5s`, `1m`. Raises InvalidArgument."""
+    """Parse a duration such as `500ms`, `5s` or `1m` into seconds. Raises InvalidArgument."""
     number = text.rstrip("hms")
     try:
         seconds = float(number) * _UNITS[text.removeprefix(number)]

@@ -121,8 +121,9 @@ def open_all(
     opened: OpenDescriptors,
     own: Path,
 ) -> None:
-    """Open everything but the pipes. `own` is a directory that is there as long as the container. Raises InvalidConfig
-    naming the field, OSError."""
+    """Open everything but the pipes. `own` is a directory that exists for the container's lifetime. Raises
+    InvalidConfig naming the field, OSError.
+    """
     with in_its_mount_namespace(spec):
         opened.add("rootfs", _rootfs(rootfs, spec.linux.rootfs_propagation))
         _open_sources(spec, bundle, opened)
@@ -192,7 +193,7 @@ def _copy_up(mount: Mount, rootfs: int) -> int:
     """
     options = mount_options.parse(mount.options)
     attributes = options.attributes.set | options.recursive.set
-    # Written to before it may become read-only.
+    # Fill it before it is made read-only.
     tree = mounts.new("tmpfs", options.data, attributes & ~n.MOUNT_ATTR_RDONLY)
     try:
         copy_directory(
@@ -271,7 +272,7 @@ def _map_ids(tree: int, uids: Sequence[IdMapping], gids: Sequence[IdMapping], *,
 
 
 def user_namespace(uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> int:
-    """Return a new user namespace with these ids, held by nothing but the descriptor."""
+    """Return a descriptor of a new user namespace with these ID mappings. No process is in it."""
     ready_read, ready_write = os.pipe2(os.O_CLOEXEC)
     done_read, done_write = os.pipe2(os.O_CLOEXEC)
     child = os.fork()

@@ -152,7 +152,7 @@ def without_user_namespace(spec: Spec) -> Spec:
 
 
 def rootless_spec(spec: Spec) -> Spec:
-    """Return an example for the user who calls: with all ids that are granted, and no limits."""
+    """Return an example spec for the calling user, with all subordinate IDs mapped and no limits."""
     uids, gids = _mappings(os.getuid(), Path("/etc/subuid")), _mappings(os.getgid(), Path("/etc/subgid"))
     linux = msgspec.structs.replace(
         spec.linux,
@@ -161,7 +161,7 @@ def rootless_spec(spec: Spec) -> Spec:
         gid_mappings=gids,
         resources=runtime_spec.Resources(),
     )
-    # The group of terminals, as every other, has to be one that is mapped.
+    # The terminal group must be mapped, like any other group.
     mounts = tuple(
         msgspec.structs.replace(mount, options=tuple(each for each in mount.options if not each.startswith("gid=")))
         for mount in spec.mounts

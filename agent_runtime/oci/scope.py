@@ -31,7 +31,7 @@ _SETS = {"cpuset.cpus": "AllowedCPUs", "cpuset.mems": "AllowedMemoryNodes"}
 
 @dataclass(frozen=True)
 class Scope:
-    """`of_user`: it belongs to the systemd of the user who calls."""
+    """`of_user`: the scope belongs to the calling user's systemd instance."""
 
     name: str
     slice: str
@@ -53,7 +53,7 @@ def scope_of(wanted: str, container_id: str, *, of_user: bool = False) -> Scope:
 
 
 def folder_of(slice_name: str) -> str:
-    """Return where a slice lies below its manager's cgroup: a-b.slice is in a.slice. Pure."""
+    """Return a slice's path below its manager's cgroup: a-b.slice is in a.slice. Pure."""
     words = slice_name.removesuffix(".slice").split("-")
     if words == ["", ""]:  # -.slice, the root
         return ""
@@ -93,7 +93,7 @@ def _mask(numbers: str) -> bytes:
 
 
 def cgroup_path_of(scope: Scope) -> str:
-    """Return the path of a scope's cgroup. Raises FailedPrecondition where systemd makes no such cgroups."""
+    """Return the path of a scope's cgroup. Raises FailedPrecondition without systemd and cgroup v2."""
     layout = cgroup_layout.detect(cgroup_layout.V1_EVERY_CONTROLLER)
     if not systemd.RUNTIME_DIRECTORY.is_dir() or layout.v1 or layout.unified is None:
         raise FailedPrecondition(
@@ -110,7 +110,7 @@ def cgroup_path_of(scope: Scope) -> str:
 
 @contextmanager
 def started(scope: Scope, resources: Resources) -> Iterator[None]:
-    """Make the scope; it ends with the last process in it, of which we are one until the end of this context."""
+    """Create the scope, and keep a process in it during this context. It ends when its last process exits."""
     wait, end = os.pipe2(os.O_CLOEXEC)
     placeholder = os.fork()
     if placeholder == 0:
@@ -121,7 +121,7 @@ def started(scope: Scope, resources: Resources) -> Iterator[None]:
             ("Description", ("s", f"container {scope.name.removesuffix('.scope')}")),
             ("Slice", ("s", scope.slice)),
             ("Delegate", ("b", True)),
-            # The engine that calls us stops containers at shutdown, and tracks failed ones itself.
+            # The container engine that calls us stops containers at shutdown, and tracks failed ones itself.
             ("DefaultDependencies", ("b", False)),
             ("CollectMode", ("s", "inactive-or-failed")),
             *properties(cgroup_files.v2_files(resources)),
@@ -147,7 +147,7 @@ def _run_placeholder(wait: int, end: int) -> None:
 
 
 def _start(manager: systemd.Manager, name: str, process: int, wanted: list[systemd.Property]) -> None:
-    """Start a scope; one of the same name whose container has just ended is given time to go."""
+    """Start a scope. If one with this name is left from a container that just exited, wait for its removal."""
     deadline = time.monotonic() + _LEFT_OVER_SECONDS
     while True:
         try:
@@ -158,7 +158,7 @@ def _start(manager: systemd.Manager, name: str, process: int, wanted: list[syste
                 raise FailedPrecondition(
                     f"unit {name} already exists", remedy=f"See what runs in it: systemctl status {name}."
                 ) from error
-        time.sleep(0.05)  # it goes when systemd has seen its cgroup empty
+        time.sleep(0.05)  # systemd removes it once it sees the empty cgroup
 
 
 def forget(name: str, warn: Callable[[str], None]) -> None:

@@ -72,7 +72,7 @@ class StateRoot:
 
     @contextmanager
     def claim(self, container: Container) -> Iterator[Path]:
-        """Take an id, and hold it; yields its new directory. Raises InvalidArgument, AlreadyExists."""
+        """Reserve an id, and yield its new directory. Raises InvalidArgument, AlreadyExists."""
         if not is_id(container.id):
             raise InvalidArgument(
                 f"invalid container id {container.id!r}", remedy="Use letters, digits, `_`, `+`, `-` and `.`."
@@ -95,7 +95,7 @@ class StateRoot:
 
     @contextmanager
     def abandoned(self, container_id: str) -> Iterator[Container | None]:
-        """Hold an id whose creator was killed before it was done; yields what it was creating, None: there is none."""
+        """Lock an id whose creator was killed, and yield what it was creating. Yields None if it is not abandoned."""
         held = -1
         if is_id(container_id) and self.folder(container_id).is_dir():
             with self._claims_lock():
@@ -139,7 +139,7 @@ class StateRoot:
         return self.folder(container_id) / "claim.json"
 
     def hooks_begun(self, container_id: str) -> Path:
-        """A file that is there once a hook may have run."""
+        """A marker file that exists once a hook may have run."""
         return self.folder(container_id) / "hooks-begun"
 
     def save(self, container: Container) -> None:
@@ -189,7 +189,7 @@ def is_id(text: str) -> bool:
 
 
 def _decode_claim(container_id: str, content: bytes) -> Container:
-    """An empty or torn claim is that of a creator that had made nothing else yet."""
+    """An empty or torn claim means that its creator had not created anything else yet."""
     try:
         return msgspec.json.decode(content, type=Container)
     except msgspec.DecodeError:

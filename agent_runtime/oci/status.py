@@ -13,7 +13,7 @@ CREATING, CREATED, RUNNING, PAUSED, STOPPED = "creating", "created", "running", 
 
 
 def is_alive(process: ProcessId) -> bool:
-    """Return whether this very process is there and has not ended, reaped or not."""
+    """Return whether this exact process is still running. A zombie does not count."""
     if start_ticks(process.pid) != process.start_ticks:
         return False
     try:

@@ -25,7 +25,7 @@ _CHUNK = 65536
 
 
 def fetch(pidfd: int) -> int:
-    """Return our copy of a child's terminal, having made sure that it is one (an image could put a file there)."""
+    """Return a copy of a child's terminal, after checking that it is one: an image could put a file there."""
     master = syscall("pidfd_getfd", pidfd, CONSOLE_MASTER, 0)
     status = os.fstat(master)
     if not stat.S_ISCHR(status.st_mode) or status.st_rdev != _PTMX:

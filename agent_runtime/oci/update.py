@@ -59,7 +59,7 @@ def update(root: StateRoot, container: Container, arguments: argparse.Namespace,
 
 
 def wanted_resources(arguments: argparse.Namespace) -> Resources:
-    """Return what the command line asks for. Raises InvalidConfig, InvalidArgument."""
+    """Return the resources requested on the command line. Raises InvalidConfig, InvalidArgument."""
     if arguments.resources:
         try:
             path = arguments.resources

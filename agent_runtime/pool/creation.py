@@ -74,7 +74,7 @@ def _local_data(local: Volumes, volume: pb.JobVolume) -> Path | None:
     mark = local.root / name / CONVERTED
     if not volume.pool.is_conversion and path_exists(mark) and mark.read_text() != volume.pool.volume_id:
         raise FailedPrecondition(
-            f"this node's local volume {name} may be outdated: it was converted to an earlier cluster volume",
+            f"this node's local volume {name} may be outdated: it was previously converted to a cluster volume",
             remedy=f"To start empty, run `pyswarm volume rm {name}` on that node. To use its files, delete {mark}.",
         )
     return local.directory(name) if path_exists(local.directory(name)) else None

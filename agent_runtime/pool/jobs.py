@@ -1,6 +1,6 @@
 """Run the jobs of cluster volumes that involve neither a peer nor a backup repository.
 
-This module validates, locks, and keeps containers away; `transitions.py` has the steps on disk.
+This module validates, locks, and blocks container starts; `transitions.py` has the steps on disk.
 """
 
 from pathlib import Path
@@ -31,7 +31,7 @@ class PoolJobs:
         self._exclusion = exclusion
 
     async def run(self, job: pb.VolumeJob) -> pb.VolumeJobResult:
-        """Return once the job's effect is durable. Raises Unavailable while a running container is in the way."""
+        """Return once the job's effect is durable. Raises Unavailable while a running container uses a volume."""
         _validate(job)
         pool, pause_seconds = self._pool, 0.0
         await pool.ensure_metadata_space()
@@ -102,7 +102,7 @@ class PoolJobs:
                 await self._pool.on_disk(f"seal volume {volume.name}", transitions.seal, directory, job.operation_id)
 
     async def _activate(self, job: pb.VolumeJob) -> None:
-        """Check every volume before any is changed. Those that are done may be in use already."""
+        """Check every volume before changing any. Volumes that are already activated may be in use."""
         pool, volumes = self._pool, await self._directories(job)
         changing = [
             volume.name

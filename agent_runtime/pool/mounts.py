@@ -63,7 +63,7 @@ class PoolMounts:
             self.pool.close()
 
     def check_allowed(self, config: pb.ContainerConfig) -> None:
-        """Raise InvalidArgument if a container that is no task's has a cluster volume."""
+        """Raise InvalidArgument if a standalone container mounts a cluster volume."""
         for mount in filter(self._local.is_in_pool, config.mounts):
             is_task = TASK_LABEL in config.labels and not config.keeps_volumes
             if not is_task and not is_plugin_installed(CLUSTER):
@@ -108,12 +108,12 @@ class PoolMounts:
         for directory, record in records.items():
             if record.sealed_by:
                 raise FailedPrecondition(
-                    f"volume {name} is sealed, because it is being moved to another node",
+                    f"volume {name} cannot be mounted while it is being moved to another node",
                     remedy=f"Wait for the move, or cancel it: `pyswarm volume cancel {name}`.",
                 )
             if record.active_copy_id:
                 return directory.active_copy()
-        # Before cluster volumes existed, a plugin could have this driver's name. Its volumes stay its own.
+        # Before cluster volumes existed, a plugin could have this driver's name. Its volumes still belong to it.
         if self._local.is_in_pool(mount):
             if records or not is_plugin_installed(CLUSTER):
                 raise no_active_copy(name)

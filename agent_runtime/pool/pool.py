@@ -44,7 +44,7 @@ class Pool:
         self.storage = storage
         self.root = storage.root
         self._tasks = tasks
-        # Its own, so that a stalled pool delays no container start, and image pulls prolong no freeze.
+        # A separate thread pool, so that a stalled disk does not delay container starts, nor pulls a freeze.
         self._threads = ThreadPoolExecutor(_THREADS_MAX, "pool")
         self._is_open = False
         self._is_closed = False
@@ -73,7 +73,7 @@ class Pool:
             monitor.cancel()
 
     async def on_disk(self, action: str, step: Callable[..., T], *arguments: object) -> T:
-        """Run a blocking step to its end, even if cancelled. An error begins with "failed to `action`"."""
+        """Run a blocking step to completion, even if cancelled. Error messages begin with "failed to `action`"."""
         with disk_errors(action, self.root):
             return await run_in(self._threads, partial(step, *arguments))
 
@@ -282,4 +282,8 @@ def _erase(path: Path) -> None:
     try:
         delete_tree(path)
     except OSError as error:
-        log.error("failed to erase temporary files in the volume pool; the next runtime will", path=path, error=error)
+        log.error(
+            "failed to erase temporary files in the volume pool; retrying when the runtime restarts",
+            path=path,
+            error=error,
+        )

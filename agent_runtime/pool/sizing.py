@@ -31,7 +31,7 @@ def metadata_growth_bytes(*, metadata_free_bytes: int, disk_bytes: int, disk_fre
 def growth_bytes(space: PoolSpace, needed_bytes: int) -> int:
     """Return the growth after which `needed_bytes` and some headroom are free, as far as the disk allows.
 
-    The headroom takes the writes until the next check. It is small only while the pool is nearly empty.
+    The headroom absorbs the writes until the next check. It is small only while the pool is nearly empty.
     """
     used_bytes = space.size_bytes - space.free_bytes
     headroom_bytes = max(used_bytes // 4, min(_HEADROOM_BYTES_MAX, _HEADROOM_BYTES_MIN + 2 * used_bytes))

@@ -1,4 +1,4 @@
-"""Take snapshots of the active copies of a set of volumes, all of one moment, under a short freeze."""
+"""Take point-in-time consistent snapshots of the active copies of several volumes, under a short freeze."""
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -26,7 +26,7 @@ class _Snapshot(NamedTuple):
 
     @property
     def unfinished(self) -> Path:
-        """Beside the destination, because a read-only subvolume cannot change its directory."""
+        """Next to the destination, because a read-only subvolume cannot be moved to another directory."""
         return self.destination.with_name(UNFINISHED + self.destination.name)
 
 
@@ -41,7 +41,8 @@ class Snapshotter:
     async def take(self, destinations: Mapping[VolumeDirectory, Path]) -> float:
         """Take durable, read-only snapshots, and return for how many seconds containers were frozen.
 
-        Existing destinations are replaced. If all exist after a crash, they are of one moment. Raises SwarmError.
+        Existing destinations are replaced. If all exist after a crash, they are from the same point in time. Raises
+        SwarmError.
         """
         await self._pool.ensure_metadata_space()
         snapshots = await self._pool.on_disk("take a snapshot", _plan, destinations)
@@ -50,15 +51,15 @@ class Snapshotter:
         try:
             for _ in range(_ATTEMPTS):
                 await self._pool.on_disk(action, _delete_unfinished, snapshots)
-                await self._pool.on_disk(action, btrfs.sync, self._pool.root)  # leaves little to write in the freeze
+                await self._pool.on_disk(action, btrfs.sync, self._pool.root)  # leaves less to write during the freeze
                 is_consistent, freeze = await self._attempt(action, snapshots)
                 pause_seconds += freeze.pause_seconds
                 if is_consistent:
                     await self._pool.on_disk(action, _publish, snapshots, self._pool.root)
                     return pause_seconds
             raise FailedPrecondition(
-                f"failed to {action}: in {_ATTEMPTS} attempts, a container was stopped or the snapshots took longer "
-                f"than the {self._freeze_seconds_max:g} s for which containers may be frozen",
+                f"failed to {action} after {_ATTEMPTS} attempts: a container was stopped, or the snapshots exceeded "
+                f"the {self._freeze_seconds_max:g} s limit for freezing containers",
                 remedy="Try again when the node's disk is less busy.",
             )
         except BaseException:
@@ -70,9 +71,9 @@ class Snapshotter:
         return await self._pool.on_disk("compare a volume with its snapshot", _is_unchanged, directory, snapshot)
 
     async def _attempt(self, action: str, snapshots: Sequence[_Snapshot]) -> tuple[bool, Freeze]:
-        """Return whether the snapshots were taken and are of one moment.
+        """Return whether the snapshots were taken and are all from the same point in time.
 
-        The ioctls cannot be interrupted, so they go on after an early thaw. A single snapshot is atomic even then.
+        The ioctls cannot be interrupted, so they continue after an early thaw. A single snapshot is atomic even then.
         """
         work, freeze, stayed_frozen = None, Freeze(), False
         try:

@@ -1,4 +1,4 @@
-"""The pool's file system: a preallocated file on a loop device, or a btrfs mount of the administrator's. Blocking."""
+"""The pool's file system: a preallocated file on a loop device, or an existing btrfs mount. Blocking."""
 
 import errno
 import os
@@ -88,7 +88,7 @@ class PoolFile:
 
     def space(self) -> PoolSpace:
         size_bytes, _, free_bytes = shutil.disk_usage(self.root)
-        # statfs counts as free what dirty pages will take, which can be gigabytes.
+        # statfs reports as free the space that dirty pages will need, which can be gigabytes.
         pending_bytes = self._allocation("data/bytes_may_use", "data/bytes_reserved")
         allocated_bytes = self._allocation("data/disk_total", "metadata/disk_total", "system/disk_total")
         return PoolSpace(
@@ -111,7 +111,7 @@ class PoolFile:
     def _extend(self, space: PoolSpace, added_bytes: int) -> None:
         if not added_bytes:
             return
-        # From the file system's size rather than the file's, so that failed attempts do not add up.
+        # Start from the file system's size rather than the file's, so that failed attempts do not add up.
         with self._image.open("r+b") as file:
             os.posix_fallocate(file.fileno(), space.size_bytes, added_bytes)
             os.fsync(file)
@@ -146,7 +146,9 @@ class PoolFile:
         status = self._image.stat()
         missing_bytes = status.st_size - status.st_blocks * 512
         if missing_bytes > self._growable_bytes():
-            log.warning("the volume pool has holes; it becomes read-only if its disk fills up", path=self._image)
+            log.warning(
+                "the volume pool's file is sparse; the pool becomes read-only if its disk fills up", path=self._image
+            )
         elif missing_bytes > 0:
             with self._image.open("r+b") as file:
                 os.posix_fallocate(file.fileno(), 0, status.st_size)
@@ -205,7 +207,7 @@ class DedicatedPool:
         btrfs.enable_quotas(self.root)
 
     def unmount(self) -> None:
-        """The mount is the administrator's."""
+        """Does nothing: the administrator owns the mount."""
 
     def space(self) -> PoolSpace:
         disk = shutil.disk_usage(self.root)

@@ -1,7 +1,7 @@
 """Change which copy of a volume is active, and whether it is sealed. Blocking.
 
 Every step can be repeated after a crash. The record allows mounts only while the copy is writable and has its limit.
-Only an activation in a later epoch lifts a seal. `jobs.py` keeps containers and other jobs away.
+Only an activation in a later epoch lifts a seal. `jobs.py` locks out containers and other jobs.
 """
 
 from collections.abc import Iterable

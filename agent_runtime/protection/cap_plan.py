@@ -1,7 +1,8 @@
-"""Decide the limits that keep several cgroups within one cap together (pure).
+"""Split one total limit (the cap) among several cgroups. Pure.
 
 Most nodes have a single cgroup for all containers, whose limit is the cap. Containers with devices, privileges or a
-cgroup parent of their own have no common ancestor with it, so each such cgroup gets what the others leave.
+cgroup parent of their own have no common ancestor with it, so each such cgroup gets the part of the cap that the others
+do not use.
 """
 
 from collections.abc import Sequence
@@ -17,7 +18,7 @@ class CgroupUsage:
     """Processes, or bytes that the kernel cannot reclaim."""
     limit: int = UNLIMITED
     ceiling: int = UNLIMITED
-    """A limit that somebody else has asked for, which is never exceeded."""
+    """A limit set by the user or an administrator, which is never exceeded."""
 
 
 def plan_limits(cap: int, cgroups: Sequence[CgroupUsage]) -> list[int]:
@@ -32,6 +33,6 @@ def _limit(cap: int, cgroup: CgroupUsage, *, used_by_others: int) -> int:
     if target >= min(cgroup.limit, cgroup.used + headroom):
         return target
     if cgroup.limit > cap and cgroup.used > headroom:
-        # These containers started before the cap existed. It waits until they fit under it.
+        # These containers started before the cap existed. It is applied once their usage is below it.
         return cgroup.limit
     return min(cgroup.limit, cgroup.used + headroom)

@@ -74,7 +74,7 @@ class ContainerCaps:
                 )
 
     def enforce(self) -> None:
-        """Bring the limits in line with the caps. A failure is logged: containers run without a cap, too."""
+        """Update the limits to match the caps. A failure is only logged, since containers can run without a cap."""
         with self._lock:
             for controller in self._controllers:
                 try:
@@ -123,7 +123,7 @@ class ContainerCaps:
         return {controller.mount / top: ceiling for top, ceiling in ceilings.items()}
 
     def _top_of(self, place: str) -> str:
-        """Return the cgroup to limit for a container. Under a parent that belongs to the user, that is its own."""
+        """Return the cgroup to limit for a container. Under a user-specified parent, that is the container's own."""
         return next(
             (top for top in (self._cgroups.parent, self._cgroups.separate_parent) if place.startswith(f"{top}/")), place
         )
@@ -132,13 +132,13 @@ class ContainerCaps:
         if is_deferred and resource not in self._deferred:
             self._deferred.add(resource)
             log.warning(
-                "containers already use the system's reserve; they will be capped once they use less",
+                "containers already use resources reserved for the system; they are capped once they use less",
                 resource=resource,
                 cap=self._caps[resource],
             )
         elif not is_deferred and resource in self._deferred:
             self._deferred.remove(resource)
-            log.info("containers are capped now", resource=resource, cap=self._caps[resource])
+            log.info("applied the total limit for all containers", resource=resource, cap=self._caps[resource])
 
 
 def _controllers(layout: Layout) -> tuple[Controller, Controller]:

@@ -23,7 +23,7 @@ log = get_logger(__name__)
 
 OOM_SCORE_ADJ: Final = -500
 CPU_WEIGHT: Final = 1000
-"""Ten times the default, which all containers together have. `pyswarmd.service` has the same two values."""
+"""Ten times the default weight, which all containers share. `pyswarmd.service` has the same two values."""
 
 _UNMANAGED = re.compile(r"/|/init|/user\.slice(/user-\d+\.slice(/session-\w+\.scope)?)?").fullmatch
 """Cgroups that a process is in only by default. `/init` is from `Cgroups.enable_controllers`."""
@@ -85,7 +85,7 @@ class DaemonPriority:
                 small_files.write_kernel_file(cgroup / "cgroup.procs", b"%d" % pid)
 
     def _is_supervised(self) -> bool:
-        """A runtime that was started by hand leaves itself and its neighbours as they are."""
+        """A manually started runtime changes neither itself nor the other daemons."""
         return os.getpid() in self._daemon_pids()
 
     def _daemon_pids(self) -> Iterator[int]:

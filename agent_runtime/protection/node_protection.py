@@ -33,7 +33,7 @@ class NodeProtection:
         self.priority = DaemonPriority(paths, cgroups, protected_bytes=capacity.memory_bytes - available.memory_bytes)
 
     async def run(self, spawner_pid: Callable[[], int | None]) -> None:
-        """Restore whatever is changed. Runs until cancelled."""
+        """Periodically restore any changed settings. Runs until cancelled."""
         while True:
             for _ in range(CHECK_SECONDS):
                 await asyncio.sleep(max(1.0, self.caps.cgroup_count / _CGROUPS_READ_PER_SECOND))

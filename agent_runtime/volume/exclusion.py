@@ -1,4 +1,4 @@
-"""Keep containers away from volumes while a job seals, replaces or converts them."""
+"""Lock containers out of volumes while a job seals, replaces or converts them."""
 
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
@@ -45,7 +45,7 @@ class ContainerExclusion:
                     f"volume {name} is in use by the running container {entry.record.config.name or container_id}",
                     remedy="Stop that container, then try again.",
                 )
-            # A container that waits for its start has its mounts already. It is prepared again when it starts.
+            # A held container already has its mounts, so discard it. It is prepared again when it starts.
             await self._launcher.discard_held(entry)
             if entry.record.outcome is not None:
                 await entry.cleaned.wait()  # in a shared PID namespace, processes outlive the main one until then

@@ -56,7 +56,7 @@ def file_system_of(options: Mapping[str, str], address_of: Callable[[str], str])
     if kind in _NFS | _CIFS:
         data = _with_address([*_implied(kind, data), *data], _server_of(source, is_nfs=kind in _NFS), address_of)
     if attributes & n.MOUNT_ATTR_RDONLY:
-        data.append("ro")  # of the file system, not of this mount alone: a disk that cannot be written to needs it
+        data.append("ro")  # applies to the superblock, not just this mount; a read-only disk needs it
     return FileSystem(kind, source, tuple(data), attributes)
 
 
@@ -96,7 +96,7 @@ def remedy_for(wanted: FileSystem, number: int) -> str:
     """Return the remedy for a mount that failed with this errno."""
     kind = wanted.kind
     if not kind:
-        return "Create the directory on this node first, or place the service where it exists."
+        return "Create the directory on this node first, or constrain the service to nodes that have it."
     if number == errno.ENODEV:
         package = _CLIENTS.get(kind)
         module = "nfs" if kind in _NFS else "cifs" if kind in _CIFS else kind
@@ -117,5 +117,7 @@ def remedy_for(wanted: FileSystem, number: int) -> str:
         version = "nfsvers=4" if kind in _NFS else "vers=3.0"
         return f"Correct the volume's options: o={version} chooses a version. Some need {package} on this node."
     if _VERSIONS["nfs"] in wanted.options:
-        return "Check that the server is running and reachable from this node. One without NFS 3 needs o=nfsvers=4."
+        return (
+            "Check that the server is running and reachable from this node. A server without NFS 3 needs o=nfsvers=4."
+        )
     return "Check that the server is running and reachable from this node."

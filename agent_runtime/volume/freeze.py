@@ -1,7 +1,7 @@
-"""Freeze the containers that write to some volumes, so that a backup reads what a power cut would have left.
+"""Freeze the containers that write to a set of volumes, so that a backup is crash-consistent.
 
 A freeze is an ordinary pause: users see it, and a stop or an unpause ends it. The caller then gets `FreezeBroken`, and
-must not count what it has read. If the daemon is killed, the next one thaws the containers (`container/adoption.py`).
+must discard what it has read. If the daemon is killed, the next one thaws the containers (`container/adoption.py`).
 """
 
 import asyncio
@@ -106,8 +106,8 @@ class VolumeFreezer:
             if not limit.expired():
                 raise
             raise FailedPrecondition(
-                f"the backup of {', '.join(sorted(names))} did not finish within the {self._seconds_max:g} s "
-                "for which containers may be frozen",
+                f"the backup of {', '.join(sorted(names))} did not finish within the {self._seconds_max:g} s limit "
+                "for freezing containers",
                 remedy="Check the speed of the disk and of the backup target, or back up without a freeze: --live.",
             ) from None
 

@@ -28,7 +28,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 log = get_logger(__name__)
 
 MOUNT_SECONDS = 30.0
-"""How long a container waits for a file system: half of what its start may take."""
+"""How long a container waits for a mount: half of its start timeout."""
 
 
 class MountedVolumes:
@@ -146,7 +146,7 @@ class MountedVolumes:
     def _mount(self, name: str, origin: VolumeOrigin, container_id: str) -> None:
         holders = self._holders.get(name, set())
         if container_id not in holders:
-            return  # it has given up waiting
+            return  # the caller has timed out
         others = sorted(holders - {container_id})
         is_other = self._volumes.origin_of(name) != origin
         point = self._mounted_at(name)

@@ -16,7 +16,7 @@ class VolumeOrigin(NamedTuple):
 
     @property
     def is_mounted(self) -> bool:
-        """Whether something is mounted as the volume while containers have it; else it is a directory of the node."""
+        """Whether the volume is a file system that is mounted while in use, rather than a plain directory."""
         return bool(self.driver or self.options)
 
 

@@ -88,7 +88,7 @@ def _open(directory: int, path: str, flags: int) -> int | None:
 
 
 def _path_of(descriptor: int) -> str:
-    """fchmod and fchown refuse an O_PATH descriptor, and opening a FIFO or socket in earnest would block or fail."""
+    """fchmod and fchown reject an O_PATH descriptor, and really opening a FIFO or socket would block or fail."""
     return f"/proc/self/fd/{descriptor}"
 
 

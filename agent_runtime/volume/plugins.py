@@ -49,7 +49,7 @@ class Plugins:
             self._checked_call(origin.driver, "VolumeDriver.Create", {"Name": name, "Opts": dict(origin.options)})
 
     def mount(self, name: str, origin: VolumeOrigin) -> str:
-        """Return the directory of this node in which the volume is."""
+        """Mount a volume, and return its directory on this node."""
         self.create(name, origin)
         response = self._checked_call(origin.driver, "VolumeDriver.Mount", {"Name": name, "ID": self._id})
         directory = response.get("Mountpoint")
@@ -80,7 +80,7 @@ class Plugins:
         except FileNotFoundError:
             raise FailedPrecondition(
                 f"this node has no volume plugin {driver}: there is no {path}",
-                remedy="Install it here and start it, or place the service where it runs.",
+                remedy="Install and start it on this node, or constrain the service to nodes that run it.",
             ) from None
         except (OSError, http.client.HTTPException, msgspec.MsgspecError) as error:
             raise _failure(driver, f"did not respond to {what}: {error or type(error).__name__}") from error

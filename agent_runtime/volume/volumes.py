@@ -119,7 +119,6 @@ class Volumes:
         return [volume for name in names if (volume := self.find(name)) is not None]
 
     def origin_of(self, name: str) -> VolumeOrigin:
-        """Return where a volume comes from."""
         return self._origins.get(name, DIRECTORY)
 
     def is_in_pool(self, mount: types.Mount) -> bool:
@@ -133,7 +132,7 @@ class Volumes:
         seal = f"{self.root}/{name}/{SEAL}"
         if os.access(seal, os.F_OK):
             raise FailedPrecondition(
-                f"volume {name} is sealed, because it is being moved to another node",
+                f"volume {name} cannot be mounted while it is being moved to another node",
                 remedy=f"Wait for the move, or cancel it: `pyswarm volume cancel {name}`. If this node has left the "
                 f"cluster, delete {seal}.",
             )
@@ -150,7 +149,7 @@ class Volumes:
             )
 
     def check_not_lost(self, name: str) -> None:
-        """Raise FailedPrecondition if a container would get an empty volume in the place of a service's data."""
+        """Raise FailedPrecondition if a container would get an empty volume instead of a service's lost data."""
         if self.required is not None and (service := self.required.lost_to(name)):
             raise FailedPrecondition(
                 f"volume {name} had data of service {service}, and is no longer on this node",
@@ -159,19 +158,21 @@ class Volumes:
             )
 
     def mount_points(self) -> dict[str, Path]:
-        """Return where file systems are mounted as volumes while containers have them, by name."""
+        """Return the mount points of the volumes that are backed by a file system, by name."""
         root = Path(os.path.realpath(self.root))  # as the kernel reports mounts
         return {name: root / name / DATA for name in tuple(self._origins)}
 
     def create(self, name: str, labels: Mapping[str, str], origin: VolumeOrigin = DIRECTORY) -> Volume:
-        """Make a volume, or return the one that has the name. Raises InvalidArgument for what cannot be one,
-        AlreadyExists for one that has other options."""
+        """Create a volume, or return the existing one. Raises InvalidArgument for an invalid name or options, and
+        AlreadyExists if the existing one has different options.
+        """
         check_volume_name(name)
         with self._lock:
             volume = self._create(name, labels, origin)
         if origin.is_mounted and volume.origin != origin:
             raise AlreadyExists(
-                f"volume {name} exists with other options", remedy=f"Remove it first: `pyswarm volume rm {name}`."
+                f"volume {name} already exists with different options",
+                remedy=f"Remove it first: `pyswarm volume rm {name}`.",
             )
         return volume
 
@@ -234,7 +235,7 @@ class Volumes:
         try:
             self.directory(name).rmdir()
         except FileNotFoundError:
-            return  # no container has had it
+            return  # no container has mounted it
         except OSError as error:
             if error.errno == errno.EBUSY:
                 raise FailedPrecondition(
@@ -243,7 +244,7 @@ class Volumes:
                 ) from error
 
     def erase(self, temporary: Path) -> None:
-        """Remove all that was in a volume: it may be large."""
+        """Delete a removed volume's files, which may take a long time."""
         remove_tree(str(temporary))
 
     def populate(self, directory: Path, rootfs: int, target: str, *, copy: bool, sync: bool = False) -> None:
@@ -261,7 +262,7 @@ class Volumes:
         if name:
             self.check_unsealed(name)
         if is_mounted:
-            with self._populate_lock:  # this may take as long as the server does
+            with self._populate_lock:  # this may block on a slow server
                 populate_mounted(directory, rootfs, target, mark=mark)
             return
         with self._lock:
@@ -271,7 +272,7 @@ class Volumes:
                 self._fill(directory, rootfs, target, copy=copy, sync=sync)
 
     def _node_mark(self, name: str) -> str:
-        """Return a mark that differs between the nodes that mount a volume, and is the same for the next daemon."""
+        """Return an identifier that is unique to this node and stable across daemon restarts."""
         volume = self.find(name)
         identity = f"{os.uname().nodename} {volume.created_at if volume else self._mark}"
         return f"{zlib.crc32(os.fsencode(identity)):08x}"

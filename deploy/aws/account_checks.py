@@ -1,6 +1,6 @@
-"""Preflight checks of account settings that let a stack start, and then keep its machines from launching.
+"""Preflight checks for account settings that let a stack be created but prevent its machines from launching.
 
-Each raises for a setting that is known to be in the way, and returns a warning if the setting cannot be read.
+Each check raises if a setting is known to block the launch, and returns a warning if it cannot read the setting.
 """
 
 import json
@@ -17,7 +17,7 @@ _KEY_ACTIONS = "kms:Encrypt, kms:Decrypt, kms:ReEncrypt*, kms:GenerateDataKey*, 
 
 
 def free_plan_warnings(api: AwsApi, sizes: Sequence[str], *, processor: str) -> list[str]:
-    """Raise if the account is on the free plan, and a size is not among the few that the plan may launch."""
+    """Raise if the account is on the free plan and that plan cannot launch one of the sizes."""
     try:
         if api.call("freetier", "get_account_plan_state")["accountPlanType"] != "FREE":
             return []
@@ -42,7 +42,7 @@ def free_plan_warnings(api: AwsApi, sizes: Sequence[str], *, processor: str) -> 
 
 
 def disk_key_warnings(api: AwsApi) -> list[str]:
-    """Raise if Auto Scaling cannot use the account's default KMS key for EBS, with which the template encrypts."""
+    """Raise if Auto Scaling cannot use the account's default KMS key for EBS, which the template relies on."""
     try:
         key_id = api.call("ec2", "get_ebs_default_kms_key_id")["KmsKeyId"]
         if key_id.endswith(_AWS_MANAGED_KEY):
@@ -70,7 +70,7 @@ def disk_key_warnings(api: AwsApi) -> list[str]:
 
 
 def may_allow_auto_scaling(policy: Any) -> bool:
-    """Pure. Return whether a key policy allows the role anything; actions and conditions are not evaluated.
+    """Pure. Return whether a key policy grants the role any access; actions and conditions are not evaluated.
 
     A statement for the account's root does not count: it defers to IAM, and a service-linked role's policy is fixed.
     """

@@ -29,7 +29,7 @@ _NO_CREDENTIALS = (
 
 
 class AwsError(DeployError):
-    """AWS has answered with an error."""
+    """An error response from AWS."""
 
     def __init__(self, action: str, *, kind: str, text: str) -> None:
         remedy = RETRY_REMEDY
@@ -50,7 +50,7 @@ class AwsApi:
         self.region, self._profile = region, profile
         self._session: Any = None
         self._clients: dict[str, Any] = {}
-        # Clients may be shared by threads, a session may not.
+        # Clients are thread-safe, but a session is not.
         self._session_lock = Lock()
 
     def call(self, service: str, action: str, **parameters: object) -> Any:
@@ -76,7 +76,7 @@ class AwsApi:
             if service not in self._clients:
                 self._session = self._session or boto3.Session(profile_name=self._profile or None)
                 retries = {"mode": "standard", "total_max_attempts": _ATTEMPTS}
-                # The price list of all regions is served in few of them.
+                # Only a few regions have a price list endpoint; each serves the prices of all regions.
                 region = "us-east-1" if service == "pricing" else self.region
                 config = Config(connect_timeout=10, read_timeout=60, retries=retries)
                 self._clients[service] = self._session.client(service, region_name=region, config=config)
@@ -105,5 +105,5 @@ class AwsApi:
             raise DeployError(
                 f"invalid response from AWS to {action}: {str(error)[-200:]}", remedy="Check the network and its proxy."
             ) from error
-        except (exceptions.BotoCoreError, ValueError) as error:  # the latter for an endpoint that is no URL
+        except (exceptions.BotoCoreError, ValueError) as error:  # the latter if the endpoint is not a URL
             raise DeployError(f"failed to call AWS ({service}, {action}): {error}", remedy=RETRY_REMEDY) from error

@@ -26,7 +26,7 @@ class Bucket:
         return f"{self.stack}-{self.account}-{self.api.region}"
 
     def url_of(self, artefact: Artefact) -> str:
-        """Return where machines get it."""
+        """Return the URL from which machines download the package."""
         return artefact.url or f"s3://{self.name}/{_key_of(artefact)}"
 
     def exists(self) -> bool:

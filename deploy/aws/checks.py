@@ -1,4 +1,4 @@
-"""Preflight checks: find, before anything is created, what would fail the stack a quarter of an hour later."""
+"""Preflight checks that catch, before anything is created, problems that would fail the stack 15 minutes later."""
 
 import re
 from collections import Counter
@@ -91,7 +91,7 @@ def quota_warnings(
 ) -> list[str]:
     """Raise if these additional machines exceed a quota. A quota that cannot be read gives a warning."""
     needed: Counter[bool] = Counter()
-    # A group whose first size is refused tries the others.
+    # If a group cannot launch its first size, it tries the others.
     smallest = min(config.worker_sizes, key=vcpus.__getitem__)
     for size, count, is_spot in ((config.manager_size, managers, False), (smallest, workers, config.is_spot)):
         needed[is_spot] += vcpus[size] * count if _STANDARD.match(size) else 0

@@ -193,7 +193,7 @@ def parameters_of(config: AwsConfig, desired: DesiredCluster, *, package_url: st
 def _listeners(access: Access) -> list[str]:
     """Return PORT/PROTOCOL/HEALTH-CHECK-PORT for each port number.
 
-    AWS has no health check over UDP, so for a port without TCP ssh's shows that the machine is up.
+    AWS has no UDP health checks, so a UDP-only port is checked through the ssh port.
     """
     protocols: dict[int, list[str]] = {}
     for each in access.published if access.has_load_balancer else ():

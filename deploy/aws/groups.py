@@ -43,7 +43,7 @@ class AutoScalingGroups:
     stack: str
 
     def machines(self) -> list[Machine]:
-        """Return managers first, and the oldest first."""
+        """Return the machines: managers before workers, and each role oldest first."""
         ours = {"Name": f"tag:{CLUSTER_TAG}", "Values": [self.stack]}
         of_a_role = {"Name": f"tag:{ROLE_TAG}", "Values": [role.value for role in Role]}
         described = list(instances(self.api, ours, of_a_role, NOT_TERMINATED))
@@ -110,7 +110,7 @@ class AutoScalingGroups:
         try:
             response = self.api.call("ec2", "get_console_output", InstanceId=machine.id, Latest=True)
         except AwsError as error:
-            if error.kind != "UnsupportedOperation":  # older types have only what was buffered at the boot
+            if error.kind != "UnsupportedOperation":  # older instance types only have the output buffered at boot
                 raise
             response = self.api.call("ec2", "get_console_output", InstanceId=machine.id)
         return str(response.get("Output", ""))

@@ -37,7 +37,7 @@ def price_of(api: AwsApi, config: AwsConfig, desired: DesiredCluster) -> Price:
     gib_month = listed("AmazonEC2", "GB-Mo", "VolumeUsage.gp3", {"volumeApiName": "gp3", "productFamily": "Storage"})
     address = listed("AmazonVPC", "Hrs", "PublicIPv4:InUseAddress", {"group": "VPCPublicIPv4Address"})
     if desired.workers and config.is_spot:
-        what = f"spot workers, the dearest of {', '.join(config.worker_sizes)} now"
+        what = f"spot workers, at the highest current price of {', '.join(config.worker_sizes)}"
         items.append(PriceItem(what, desired.workers, known(lambda: _highest_spot_price(api, config))))
     elif desired.workers:
         items.append(
@@ -57,7 +57,7 @@ def price_of(api: AwsApi, config: AwsConfig, desired: DesiredCluster) -> Price:
 
 
 def rate_in(products: Iterable[str], *, unit: str, usage: str) -> float | None:
-    """Pure. Return the highest rate on demand among the price list's products whose usage type holds `usage`."""
+    """Pure. Return the highest on-demand rate among the products whose usage type contains `usage`."""
     try:
         rates = [
             float(dimension["pricePerUnit"]["USD"])

@@ -160,7 +160,7 @@ class AwsProvider:
         if not self._is_ours():
             return
         if (state := self._stack.state()) is not None:
-            # One that is being made can be deleted at once; an update must end first.
+            # A stack that is being created can be deleted at once, but an update must finish first.
             if state.is_busy and state.status.startswith("UPDATE"):
                 self._stack.follow(state.id)
             self._stack.delete(state)
@@ -208,9 +208,7 @@ class AwsProvider:
         return state
 
     def _is_unrecoverable(self, state: StackState) -> bool:
-        """Return whether the stack is half deleted, or its managers never all started: its board may list dead ones
-        forever.
-        """
+        """Return whether the stack is half deleted or some managers never started: its board may list dead ones."""
         if state.status in ("ROLLBACK_COMPLETE", "ROLLBACK_FAILED", "DELETE_FAILED", "DELETE_IN_PROGRESS"):
             return True
         return state.status == "CREATE_FAILED" and not self._stack.has_created(state, "ManagerGroup")
@@ -272,7 +270,9 @@ class AwsProvider:
         return state
 
     def _is_ours(self) -> bool:
-        """Raises in another account, where `down` would find nothing and forget machines that are still billed."""
+        """Raises in another account, where `down` would find nothing and drop the record of machines that are still
+        billed.
+        """
         if not self._account_file.exists():
             return False
         if (account := self._account_file.read_text().strip() or self._account) != self._account:
@@ -324,7 +324,7 @@ def _load_balancers(api: AwsApi, stack: str) -> list[str]:
 
 
 def _delete_ssm_parameters(api: AwsApi, stack: str) -> None:
-    """Delete the stack's SSM parameters. Its cleanup function normally has, unless the stack was deleted without it."""
+    """Delete the stack's SSM parameters, in case the stack was deleted without running its cleanup function."""
     names = _ssm_parameters(api, stack)
     for start in range(0, len(names), _NAMES_AT_ONCE):
         api.call("ssm", "delete_parameters", Names=names[start : start + _NAMES_AT_ONCE])

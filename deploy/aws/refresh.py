@@ -1,6 +1,6 @@
 """Write the user-data of `deploy/cloud_init` into the template: `python -m pyswarm.deploy.aws.refresh`.
 
-Each launch template keeps its own line of settings. A test holds the copies equal to their source.
+Each launch template keeps its own line of settings. A test checks that the copies match their source.
 """
 
 import re
@@ -14,7 +14,7 @@ TEMPLATE = Path(__file__).with_name("cluster.yaml")
 _BEGINNING = "Fn::Base64: !Sub |\n"
 _INDENT = " " * 12
 _END = re.compile(r"\n+(?! {12}|\n)")
-"""The line breaks before the first line that is not the copy's."""
+"""Matches the line breaks that end the embedded copy."""
 _SETTINGS = re.compile(r'\{"provider": "aws".*')
 
 

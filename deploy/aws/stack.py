@@ -107,7 +107,7 @@ class Stack:
         signals: dict[str, bool] = {}
         began: datetime | None = None
         while True:
-            # The state first, so that no event of a finished operation is missed.
+            # Read the state before the events, so that no event of a finished operation is missed.
             state = self._state(stack_id)
             for event in self._new_events(stack_id, reported_ids):
                 reported_ids.add(event["EventId"])
@@ -133,7 +133,7 @@ class Stack:
         line = f"{event['LogicalResourceId']}: {status.lower().replace('_', ' ')}{f': {reason}' if reason else ''}"
         if status.endswith("_FAILED"):
             problems[line] = None
-        # Each resource would take three lines.
+        # Reporting every event would take three lines per resource.
         if not status.endswith("_IN_PROGRESS") or "signal" in reason or _is_of_the_stack(event):
             self.report(line)
 
@@ -149,7 +149,7 @@ class Stack:
         return events[::-1]
 
     def _state(self, name_or_id: str) -> StackState:
-        """A deleted stack is found by its id alone."""
+        """A deleted stack can only be looked up by its id."""
         (stack,) = self.api.call("cloudformation", "describe_stacks", StackName=name_or_id)["Stacks"]
         parameters = {each["ParameterKey"]: each.get("ParameterValue", "") for each in stack.get("Parameters", ())}
         outputs = {each["OutputKey"]: each["OutputValue"] for each in stack.get("Outputs", ())}

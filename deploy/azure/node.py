@@ -22,7 +22,7 @@ _STORAGE: Final = "https://storage.azure.com/"
 _VAULT: Final = "https://vault.azure.net"
 _EVENTS: Final = "/metadata/scheduledevents?api-version=2020-07-01"
 _REASONS: Final = {"Preempt": "spot eviction", "Terminate": "scale-in"}
-"""The events after which a machine is gone. It comes back from Freeze, Reboot and Redeploy."""
+"""Event types that remove a machine permanently. It comes back after Freeze, Reboot and Redeploy."""
 
 _SECONDS: Final = 15.0
 _FIRST_EVENTS_SECONDS: Final = 150.0
@@ -229,7 +229,7 @@ class AzureCloud:
 
 
 def _code_in(content: bytes) -> str:
-    """Key Vault writes {"error": {"code": …}}, and the metadata service {"error": …}."""
+    """Return the error code. Key Vault sends {"error": {"code": …}}, and the metadata service {"error": …}."""
     try:
         error = json.loads(content)["error"]
         return str(error["code"] if isinstance(error, dict) else error)[:100]

@@ -65,9 +65,9 @@ def decode(key: str, text: str | None, kind: type[_Record]) -> _Record | None:
         return None if text is None else msgspec.json.decode(text, type=kind)
     except (msgspec.DecodeError, UnicodeError) as error:
         raise FailedPrecondition(
-            f"`{key}` on the cluster's board is damaged: {error}",
+            f"the record `{key}` in the cluster's cloud storage (the board) is damaged: {error}",
             remedy=(
-                "A running cluster rewrites `managers` within minutes. If there is none yet, delete the "
+                "A running cluster rewrites `managers` within minutes. If no cluster has formed yet, delete the "
                 "deployment and create it again."
             ),
         ) from error

@@ -1,5 +1,4 @@
-"""The interface that a machine needs from its cloud. `deploy/aws/node` and `deploy/azure/node` implement it with
-`connect`.
+"""The cloud API that a machine needs. `deploy/aws/node` and `deploy/azure/node` implement it with `connect`.
 
 Each method makes one attempt with a timeout; the caller retries. It raises `Unavailable` for transient failures (no
 response, throttling, 5xx) and `PermissionDenied` for a refusal, which may be transient too: new roles take minutes to

@@ -21,7 +21,7 @@ class BootState(Struct, frozen=True):
     """The state that a machine persists on its disk."""
 
     founding: int = 0
-    """The term in which it began to found a cluster whose outcome it does not know yet."""
+    """The term in which this machine began to found a cluster, as long as the outcome is unknown."""
     was_member: bool = False
     last_signal: str = msgspec.field(default="", name="told")
     """The signal last sent to the template: `failure` or `success`."""
@@ -129,7 +129,7 @@ def decide(observed: Observation, *, now: float) -> Step:
 
 def _as_member(status: NodeStatus, join_info: JoinInfo | None) -> Step:
     if not status.role:
-        return Wait("this node was made to leave the cluster, and does not rejoin automatically")
+        return Wait("this node left the cluster on request, and does not rejoin automatically")
     is_cut_off = status.role == "worker" and status.problem
     if (
         is_cut_off

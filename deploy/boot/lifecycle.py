@@ -24,7 +24,7 @@ log = get_logger(__name__)
 RETRY_SECONDS = 3.0
 WORKER_WAIT_SECONDS_MAX = 30.0
 WORKER_ERROR_SECONDS_MAX = 180.0
-"""A worker's pauses grow to these. All programs of an AWS account share about 40 reads of Parameter Store a second."""
+"""Maximum backoff of a worker. An AWS account is limited to about 40 Parameter Store reads per second in total."""
 MAINTENANCE_SECONDS = 15.0
 NOTICE_POLL_SECONDS = 2.0
 """Azure gives a spot machine only 30 s of notice."""
@@ -117,14 +117,14 @@ class Lifecycle:
                 before = step
             except SwarmError as error:
                 waiting.add(error)
-                # Counted apart: one failed join after a long wait must not use up much of `wait_seconds`.
+                # Counted separately, so that one failed join after a long wait does not use up much of `wait_seconds`.
                 pause = max(pause, self._pause_seconds(failures, WORKER_ERROR_SECONDS_MAX))
                 failures += 1
             attempt += 1
             await asyncio.sleep(pause)
 
     def _pause_seconds(self, attempt: int, cap_seconds: float) -> float:
-        """Managers do not back off: there are few, and everything waits for them."""
+        """Managers do not back off: there are few of them, and all other machines wait for them."""
         if self.machine.role == "manager":
             return RETRY_SECONDS
         return Backoff(RETRY_SECONDS, cap_seconds).delay_seconds(attempt, self.entropy.uniform(0, 1))

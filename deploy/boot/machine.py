@@ -49,7 +49,7 @@ class Machine:
         return self._role
 
     async def advance(self) -> Step:
-        """Take one step towards being a node, and return which."""
+        """Take one step towards becoming a node, and return the step taken."""
         observed, token = await self._observe()
         now = self._clock.now()
         step = joining.decide(observed, now=now)

@@ -52,7 +52,7 @@ class LocalNode:
         self._settings = Settings(paths)
         self._init_flags = init_flags
         self._cluster: Cluster | None = None
-        """As it was when its join tokens were last read."""
+        """The cluster object at the time its join tokens were last read."""
 
     async def status(self) -> NodeStatus:
         response = await ask(self._settings, "status", timeout_seconds=_STATUS_SECONDS)
@@ -115,7 +115,7 @@ class LocalNode:
     async def remove_manager(self, node_id: str) -> None:
         async with self._control() as client:
             await _demote(client, node_id)
-            # A node that stays is removed with the other dead workers, once its volumes are elsewhere.
+            # If this leaves the node in place, it is removed later like any dead worker, once its volumes have moved.
             if not await _may_have_cluster_volumes(client, node_id):
                 await client.remove_node(node_id, force=True)
 

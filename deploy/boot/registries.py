@@ -33,7 +33,7 @@ def replace_registries(hosts: Sequence[str], *, settings_file: Path, logins_file
         logins = read_logins(logins_file)
         kept = {host: each for host, each in logins.get(MACHINE_IDENTITY, {}).items() if host not in dropped}
         write_logins(logins_file, {**logins, MACHINE_IDENTITY: kept})
-    # Last, so that a repeated call still knows which hosts to drop.
+    # Save the settings last, so that a retry still knows which hosts to drop.
     atomic_write(settings_file, updated, sync=Sync.FULL, mode=0o644)
 
 

@@ -35,7 +35,7 @@ table ip pyswarm_cloud {
 
 
 def enable() -> None:
-    # Here a mistake fails the template; in the unit it would only be logged.
+    # An error here fails the deployment, whereas in the unit it would only be logged.
     settings.parse(settings.FILE.read_bytes())
     files.BootFiles(files.FOLDER).clear_failure()
     shutil.copyfile(Path(__file__).with_name(_UNIT), Path("/etc/systemd/system", _UNIT))
@@ -43,7 +43,7 @@ def enable() -> None:
 
 
 def fence() -> None:
-    """Apply the rules, and leave them for the worker, which restores them with its own after a ruleset flush."""
+    """Apply the rules, and save them so that the worker restores them after a ruleset flush."""
     from pyswarm.worker.network.firewall.firewall import CLOUD_RULES_FILE
     from pyswarm.worker.network.kernel.nft import PacketFilter
 

@@ -37,7 +37,7 @@ def set_lab_cpu_weight(name: str = "pyswarm-lab") -> None:
             file, weight = "cpu.weight", 100
         else:
             continue
-        # Another lab that goes down removes the cgroup while it is empty. The next host to boot sets the weight again.
+        # Another lab's shutdown may have removed the empty cgroup. The next host to boot sets the weight again.
         with suppress(FileNotFoundError):
             (root / name).mkdir(exist_ok=True)
             (root / name / file).write_text(str(_WEIGHT_IN_PROCESSES * weight))

@@ -22,7 +22,7 @@ _name = click.option("--name", default="lab", show_default=True, help="Name of t
 
 
 def _example(words: str) -> str:
-    """Return the end of a command's help."""
+    """Return a help epilog with an example."""
     return f"\b\nExample:\n  pyswarm lab {words}"
 
 

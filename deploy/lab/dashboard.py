@@ -41,7 +41,7 @@ async def _serve(lab: Lab, paths: NodePaths, options: Options) -> None:
 
 
 def _link_a_manager(lab: Lab, link: Path) -> bool:
-    """Return whether a manager runs. The lab is loaded again, because a host that was rebooted is another process."""
+    """Return whether a manager is running. Reloads the lab, because a rebooted host has a new pid."""
     try:
         # Resolved, because a symbolic link below /proc/PID/root would lead out of the host's mounts.
         hosts = Lab.load(lab.plan.name, labs=lab.directory.resolve().parent).hosts.values()

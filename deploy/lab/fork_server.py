@@ -55,7 +55,7 @@ class ForkServer:
                 os.close(descriptor)
 
     def close(self) -> None:
-        """End it; the next command starts another."""
+        """Stop the fork server. The next command starts a new one."""
         with self._starting:
             if self._process is not None and self._socket is not None:
                 self._socket.close()

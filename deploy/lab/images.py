@@ -111,7 +111,7 @@ def shared_libraries(binaries: Iterable[str]) -> set[str]:
 
 
 def build_image(files: Mapping[str, bytes | str], config: Mapping[str, Any], *, compression_level: int = 9) -> Image:
-    """Return an image of one layer. A file's value is its content, or the target of a symbolic link."""
+    """Return a single-layer image. Each value in `files` is a file's content or a symlink's target."""
     raw = io.BytesIO()
     with tarfile.open(fileobj=raw, mode="w", format=tarfile.PAX_FORMAT) as tar:
         for folder in ("bin", "dev", "etc", "proc", "root", "sys", "tmp", "usr", "var"):

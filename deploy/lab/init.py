@@ -1,8 +1,8 @@
-"""The first process of a lab host: what systemd is on a machine, in a few lines.
+"""The init process of a lab host: a minimal stand-in for systemd.
 
-Run as `python init.py NAME ROOT HOSTS_FILE` inside fresh pid, mount, network, uts and ipc namespaces. It names
-the host, gives it its own /etc/hosts and a /run/pyswarm that a reboot forgets, keeps `pyswarmd` running and
-reaps orphans. Standard library only, and nothing of pyswarm: it must not matter to what it hosts.
+Run as `python init.py NAME ROOT HOSTS_FILE` inside fresh pid, mount, network, uts and ipc namespaces. It sets the
+hostname, mounts a private /etc/hosts and a volatile /run/pyswarm, keeps `pyswarmd` running and reaps orphans. It
+imports only the standard library, so that it is independent of the code that it hosts.
 """
 
 import os
@@ -24,7 +24,7 @@ def _prepare(name: str, root: Path, hosts_file: Path) -> None:
     subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=755,size=64m", "pyswarm-run", str(run)], check=True)
     subprocess.run(["mount", "--bind", str(hosts_file), "/etc/hosts"], check=True)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    # A new network namespace copies this from the machine, but a host is to boot like one that is no router.
+    # A new network namespace inherits this setting, but a host should boot with IP forwarding off.
     Path("/proc/sys/net/ipv4/ip_forward").write_text("0")
 
 
@@ -42,7 +42,7 @@ def _spawn_supervisor(root: Path) -> subprocess.Popen[bytes]:
 
 
 def main(arguments: list[str]) -> None:
-    """Run until killed. SIGTERM (a shutdown) ends the host and, with this process, all that runs on it."""
+    """Run until killed. SIGTERM shuts the host down: all of its processes die with this one."""
     name, root, hosts_file = arguments[0], Path(arguments[1]), Path(arguments[2])
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     _prepare(name, root, hosts_file)

@@ -1,12 +1,12 @@
-"""Bring a lab cluster up and down, and hand out its hosts: the library under `pyswarm lab` and the e2e tests.
+"""Start and stop a lab cluster, and access its hosts. Used by `pyswarm lab` and the end-to-end tests.
 
     lab = Lab.create("lab", managers=3, workers=2)
     lab.start_network(); lab.form_cluster()
     lab.host("w1").kill()
     lab.down()
 
-What a lab consists of is in `<directory>/lab.json`, written before anything is started, so that another process
-can take it over or clean it up after a crash.
+A lab's layout is stored in `<directory>/lab.json`, written before anything is started, so that another process can take
+it over or clean it up after a crash.
 """
 
 import json
@@ -53,7 +53,7 @@ class Lab:
 
     @classmethod
     def create(cls, name: str, *, managers: int, workers: int, labs: Path = LABS) -> "Lab":
-        """Return the lab `name`, new or as it is. Raises ValueError when it exists with other hosts."""
+        """Create the lab `name`, or return the existing one. Raises ValueError if that has different hosts."""
         check_interpreter()
         plan = LabPlan.of(name, managers=managers, workers=workers)
         try:
@@ -73,7 +73,6 @@ class Lab:
 
     @classmethod
     def load(cls, name: str, *, labs: Path = LABS) -> "Lab":
-        """Return an existing lab. Raises LabNotFound."""
         try:
             stored = json.loads((labs / name / "lab.json").read_text())
         except FileNotFoundError:
@@ -102,13 +101,13 @@ class Lab:
         atomic_write(self.directory / "lab.json", json.dumps(stored, indent=1), sync=Sync.NONE)
 
     def host(self, name: str) -> LabHost:
-        """Return a host by name. Raises ValueError listing the hosts there are."""
+        """Return a host by name. Raises ValueError, which lists the existing hosts."""
         if name not in self.hosts:
             raise ValueError(f"lab {self.plan.name} has no host {name}; it has {', '.join(self.hosts)}")
         return self.hosts[name]
 
     def set_hosts(self, names: Collection[str]) -> None:
-        """Have just these hosts: others are deleted with their disks, and new ones are not booted yet."""
+        """Set the lab's hosts. Removed hosts are deleted with their disks; added ones are not booted yet."""
         for host in self.hosts.values():
             if host.name not in names:
                 host.kill()
@@ -139,14 +138,13 @@ class Lab:
             self.save()
 
     def boot(self, name: str) -> LabHost:
-        """Boot one host and remember it."""
+        """Boot one host and record its process."""
         host = self.host(name)
         host.boot()
         self.save()
         return host
 
     def kill(self, name: str) -> None:
-        """Power off one host."""
         self.host(name).kill()
         self.save()
 
@@ -169,7 +167,7 @@ class Lab:
                 is_manager: self.manager_command("join-token", "-q", role).strip()
                 for is_manager, role in ((True, "manager"), (False, "worker"))
             }
-            # Managers one after the other: consensus admits one member at a time.
+            # Managers join one at a time, because Raft allows only one membership change at once.
             for host in (h for h in joining if h.plan.is_manager):
                 self._join(host, tokens[True], first, report)
             with ThreadPoolExecutor(max_workers=4) as pool:
@@ -246,7 +244,7 @@ class Lab:
     # -- down
 
     def down(self) -> None:
-        """Stop every host and remove all that the lab made on this machine."""
+        """Stop every host and remove everything that the lab created on this machine."""
         with ThreadPoolExecutor(max_workers=8) as pool:
             list(pool.map(lambda host: host.kill(), self.hosts.values()))
         self._commands.close()
@@ -257,12 +255,12 @@ class Lab:
         try:
             self.directory.parent.rmdir()
         except OSError:
-            pass  # other labs live there
+            pass  # other labs still use the directory
 
 
 @contextmanager
 def running_lab(name: str, *, managers: int, workers: int, labs: Path = LABS) -> Iterator[Lab]:
-    """A lab whose cluster is formed, taken down at the end whatever happens."""
+    """Yield a lab with a running cluster, and always take it down afterwards."""
     lab = Lab.create(name, managers=managers, workers=workers, labs=labs)
     try:
         lab.start_network()
@@ -273,7 +271,7 @@ def running_lab(name: str, *, managers: int, workers: int, labs: Path = LABS) ->
 
 
 def records(text: str) -> list[dict[str, Any]]:
-    """Parse the output of `--format json`: one object a line."""
+    """Parse the output of `--format json`: one object per line."""
     return [json.loads(line) for line in text.splitlines() if line.strip()]
 
 

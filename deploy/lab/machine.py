@@ -17,12 +17,12 @@ from pyswarm.deploy.lab.topology import PREFIX_LENGTH, HostPlan, LabPlan, cgroup
 
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _THAW_AFTER_SECONDS = 1.0
-"""By then every process of a killed host has its SIGKILL, so a paused container cannot run again."""
+"""By then every process of the host has received SIGKILL, so a thawed container cannot resume."""
 
 
 @dataclass
 class LabHost:
-    """A host; `state` outlives power cuts as a disk does."""
+    """A lab host. The `state` directory acts as its disk, and survives a power cut."""
 
     lab: LabPlan
     plan: HostPlan
@@ -35,7 +35,7 @@ class LabHost:
     LD_PRELOAD do not affect `pyswarm` commands, which were loaded when the fork server started.
     """
     extra_config: str = ""
-    """Sections that its config.toml ends with, from its next boot on."""
+    """Sections appended to the host's config.toml, from its next boot on."""
 
     @property
     def name(self) -> str:
@@ -51,7 +51,7 @@ class LabHost:
 
     @property
     def manager_socket(self) -> Path:
-        """The manager's unix socket, reached from outside through the host's own view of its files."""
+        """The path of the manager's unix socket as seen from outside the host."""
         assert self.init is not None, f"host {self.name} is down"
         inside = self.state / "run/pyswarm/manager.sock"
         return Path(f"/proc/{self.init.pid}/root") / inside.relative_to("/")
@@ -62,7 +62,7 @@ class LabHost:
             return
         self._write_disk()
         set_lab_cpu_weight()
-        # Its own session: closing the terminal that typed `lab up` must not take the host down.
+        # Start a new session, so that closing the terminal of `lab up` does not stop the host.
         process = subprocess.Popen(
             [
                 "unshare", "--fork", "--pid", "--mount", "--net", "--uts", "--ipc", "--mount-proc",
@@ -84,7 +84,7 @@ class LabHost:
         try:
             self.switch.attach(self.name, self.init.pid, f"{self.address}/{PREFIX_LENGTH}")
         except BaseException:
-            # A host without a network would pass for one that runs.
+            # Otherwise a host without a network would be reported as running.
             self.kill()
             raise
 
@@ -96,10 +96,10 @@ class LabHost:
 
     def kill(self) -> None:
         """Simulate a power cut: SIGKILL every process of the host at once. Its disk stays."""
-        # Containers with devices, the daemons, all other containers.
+        # The cgroups of containers with devices, of the daemons, and of all other containers.
         cgroups = [cgroup_parent(self.lab.name, self.name) + beside for beside in (".apart", ".daemons", "")]
         if self.init is not None:
-            # The kernel kills a pid namespace with its first process, daemons and containers alike.
+            # Killing the init process of a pid namespace kills all daemons and containers in it.
             try:
                 self.init.kill(signal.SIGKILL, timeout_seconds=_THAW_AFTER_SECONDS)
             except TimeoutError:
@@ -118,7 +118,7 @@ class LabHost:
             **kept,
             "PATH": f"{venv}:{SYSTEM_PATH}",
             "PYSWARM_ROOT": str(self.state),
-            # Hosts share this machine's home directory, whose contexts are not theirs.
+            # Hosts share this machine's home directory, but must not use the contexts stored there.
             "PYSWARM_CONFIG": str(self.state / "contexts"),
             "PS1": f"root@{self.name}:\\w# ",
             **self.extra_environment,
@@ -173,7 +173,7 @@ class LabHost:
         )
 
     def popen(self, *arguments: str) -> subprocess.Popen[str]:
-        """Start a command on the host, with its output as text on pipes."""
+        """Start a command on the host, with text pipes for its output."""
         return subprocess.Popen(
             self.command(arguments),
             env=self.environment(),
@@ -184,7 +184,7 @@ class LabHost:
         )
 
     def partition(self) -> None:
-        """Cut the host off the network without a carrier loss: what it sends and what is sent to it vanishes."""
+        """Disconnect the host without a carrier loss: packets are silently dropped in both directions."""
         self.switch.isolate(self.name)
 
     def heal(self) -> None:

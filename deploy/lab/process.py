@@ -1,4 +1,4 @@
-"""Processes a lab has started: named by pid and start time, so that a reused pid is never mistaken for ours."""
+"""Handles for a lab's processes. They hold the pid and the start time, so that a reused pid is detected."""
 
 import os
 import select
@@ -32,7 +32,7 @@ class ProcessHandle:
         return _start_ticks(self.pid) == self.start_ticks
 
     def send(self, number: signal.Signals) -> bool:
-        """Send a signal; return whether the process was there to get it."""
+        """Send a signal, and return whether the process still existed."""
         try:
             descriptor = os.pidfd_open(self.pid)
         except ProcessLookupError:
@@ -48,7 +48,7 @@ class ProcessHandle:
         return True
 
     def kill(self, number: signal.Signals | None = None, *, timeout_seconds: float = 15.0) -> None:
-        """Send a signal, by default SIGKILL, and wait until the process is gone; raises TimeoutError when it stays."""
+        """Send a signal, by default SIGKILL, and wait for the process to exit. Raises TimeoutError."""
         number = number or signal.SIGKILL  # not in the signature: `pyswarm lab --help` imports this on Windows too
         try:
             descriptor = os.pidfd_open(self.pid)
@@ -86,7 +86,6 @@ def _start_ticks(pid: int) -> int | None:
 
 
 def only_child(pid: int) -> int:
-    """Return the pid of the one child of `pid`."""
     children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
     if len(children) != 1:
         raise RuntimeError(f"process {pid} has {len(children)} children, expected one")

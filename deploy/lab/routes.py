@@ -13,11 +13,11 @@ def prepare_routes(lab: Lab, report: Report) -> None:
     if images.HAPROXY.exists():
         demo.push_proxy_image(lab)
     else:
-        report("Routes need HAProxy: run `apt-get install haproxy`, and this command again.")
+        report("Routes need HAProxy: run `apt-get install haproxy`, then run this command again.")
     try:
         _replace_defaults(lab, report)
     except CommandFailed as error:
-        # A lab that an earlier release started works without routes. Its network has no way to the public defaults.
+        # Routes are optional in a lab started by an earlier release. Its network cannot reach the public defaults.
         report(f"Routes are not set up in this lab: {error}")
 
 

@@ -1,6 +1,6 @@
-"""The network between a lab's hosts: a bridge in a network namespace of its own, with the registry beside it.
+"""The network between a lab's hosts: a bridge in a separate network namespace, where the registry also runs.
 
-The namespace lives as long as its one process (`sleep infinity`), so nothing stays behind when that is killed.
+The namespace is held by one process (`sleep infinity`), so killing that process leaves nothing behind.
 """
 
 import subprocess
@@ -56,7 +56,7 @@ class Switch:
             self.process = None
 
     def command(self, *arguments: str) -> list[str]:
-        """Return the command line that runs `arguments` where the lab's gateway is: outside every host."""
+        """Return the command line that runs `arguments` in the switch's namespace, outside all hosts."""
         if self.process is None or not self.process.is_running:
             raise RuntimeError("the lab's network is down; `pyswarm lab up` starts it again")
         return ["nsenter", "--target", str(self.process.pid), "--net", "--", *arguments]

@@ -1,4 +1,4 @@
-"""Which hosts a lab has, what they are called and how they are addressed (pure)."""
+"""The names, roles and addresses of a lab's hosts. Pure."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -34,11 +34,11 @@ class LabPlan:
     def of(cls, name: str, *, managers: int, workers: int) -> "LabPlan":
         """Return the plan of a lab; raises ValueError with the allowed numbers."""
         if not name.isalnum() or len(name) > 12:
-            raise ValueError(f"a lab's name has 1 to 12 letters or digits, not {name!r}")
+            raise ValueError(f"a lab name must have 1 to 12 letters or digits, not {name!r}")
         if not 1 <= managers <= MANAGERS_MAX:
-            raise ValueError(f"a lab has 1 to {MANAGERS_MAX} managers, not {managers}")
+            raise ValueError(f"a lab must have 1 to {MANAGERS_MAX} managers, not {managers}")
         if not 0 <= workers <= WORKERS_MAX:
-            raise ValueError(f"a lab has 0 to {WORKERS_MAX} workers, not {workers}")
+            raise ValueError(f"a lab must have 0 to {WORKERS_MAX} workers, not {workers}")
         return cls.of_hosts(name, [*(f"m{n + 1}" for n in range(managers)), *(f"w{n + 1}" for n in range(workers))])
 
     @classmethod
@@ -55,7 +55,7 @@ class LabPlan:
 
 
 def config_toml(plan: LabPlan, host: HostPlan) -> str:
-    """Return the node's `config.toml`: the lab's registry speaks plain HTTP, cgroups are kept apart by host."""
+    """Return the node's `config.toml`: plain HTTP for the lab's registry, and separate cgroups for each host."""
     return f'insecure-registries = ["{REGISTRY}"]\ncgroup-parent = "{cgroup_parent(plan.name, host.name)}"\n'
 
 

@@ -1,4 +1,4 @@
-"""Where the package comes from: a file of `make package`, or a URL with its checksum; and the deployment's copy."""
+"""Locate and verify the package, a local file or a URL with a checksum, and store the deployment's copy of it."""
 
 import hashlib
 import re
@@ -13,7 +13,7 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._+~-]{0,200}\.(?:deb|tar\.gz)")
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _URL = re.compile(r"(?:https?|s3)://[A-Za-z0-9._~:/?#\[\]@!&()*+,;=%-]{1,2000}")
 _MAGIC_BYTES = {True: b"!<arch>\n", False: b"\x1f\x8b"}
-"""The first bytes, by whether it is a .deb."""
+"""The expected first bytes of a package, keyed by whether it is a .deb."""
 _PACKAGE_REMEDY = "Pass the .deb or tarball that `make package` built in dist/ for the machines' Python version."
 _TIMEOUT_SECONDS = 60.0
 _BYTES_MAX = 1024**3
@@ -68,7 +68,7 @@ def _of_file(file: Path, sha256: str) -> Artefact:
 def _checked_name(name: str) -> str:
     # The sdist ends in .tar.gz, too.
     if not _NAME.fullmatch(name) or name.startswith("pyswarm_cluster-"):
-        raise DeployError(f"{name[:200]!r} is not a node package", remedy=_PACKAGE_REMEDY)
+        raise DeployError(f"{name[:200]!r} is not a node package (a .deb or tarball)", remedy=_PACKAGE_REMEDY)
     return name
 
 

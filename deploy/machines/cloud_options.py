@@ -26,7 +26,7 @@ UNSUPPORTED_REMEDIES = {
     LOAD_BALANCER_OPTION: "Every node serves the published ports: point your own load balancer or DNS name at them.",
     REGISTRY_OPTION: "Run `pyswarm login`, or deploy with --with-registry-auth.",
 }
-"""What to do instead, with a provider whose spec does not list the option."""
+"""The remedy for each option, shown if the provider does not support it."""
 
 _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp))?")
 _PUBLIC_KEY = re.compile(r"(?:ssh|ecdsa|sk)-[a-z0-9@.-]{1,60} [A-Za-z0-9+/]{40,4000}={0,2}(?= |$)")

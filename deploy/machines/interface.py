@@ -78,16 +78,16 @@ class MachineState(StrEnum):
     STARTING = "starting"
     RUNNING = "running"
     STOPPED = "stopped"
-    """Off, or out of reach."""
+    """Powered off or unreachable."""
     LEAVING = "leaving"
 
 
 @dataclass(frozen=True)
 class Machine:
-    """A machine as its provider sees it; one that is deleted is not listed."""
+    """A machine as reported by its provider. Deleted machines are not listed."""
 
     id: str
-    """What users type to name it: an instance's id, a virtual machine's name."""
+    """The name that users refer to it by: an instance id or a VM name."""
     role: Role
     state: MachineState
     address: str = ""
@@ -111,21 +111,19 @@ class Price:
     items: tuple[PriceItem, ...] = ()
     """Empty if nothing is billed, in which case `up` does not ask for confirmation."""
     note: str = ""
-    """Where the figures are from, and what they leave out."""
+    """The source of the prices, and what they exclude."""
 
 
 class Provider(Protocol):
-    """The machines of one deployment. `ProviderSpec.open` makes it."""
+    """Manages the machines of one deployment. Created by `ProviderSpec.open`."""
 
     def check(self, desired: DesiredCluster) -> Sequence[str]:
-        """Raise for anything that would make `apply` fail or cannot be changed, and return warnings.
-        Changes nothing.
-        """
+        """Raise if `apply` would fail or an immutable setting differs, and return warnings. Changes nothing."""
 
     def price(self, desired: DesiredCluster) -> Price: ...
 
     def plan(self, desired: DesiredCluster) -> Sequence[str]:
-        """Return what `apply` would make or change, a line each. Changes nothing."""
+        """Return one line for each resource that `apply` would create or change. Changes nothing."""
 
     def apply(self, desired: DesiredCluster) -> None:
         """Create what is missing, or resume what was interrupted, and report progress.
@@ -151,7 +149,7 @@ class Provider(Protocol):
         """Delete everything that `apply` created, even if it was partial or never ran, and return when it is gone."""
 
     def leftovers(self) -> Sequence[str]:
-        """Return what still exists of the deployment, a line each."""
+        """Return one line for each resource of the deployment that still exists."""
 
 
 @runtime_checkable
@@ -169,7 +167,7 @@ class Option:
     """
 
     name: str
-    """Without the dashes in front: `manager-size`."""
+    """Without the leading dashes: `manager-size`."""
     help: str
     metavar: str = ""
     """Empty for a flag that takes no value."""
@@ -182,7 +180,7 @@ class Option:
 
 @dataclass(frozen=True)
 class Options:
-    """What was given, or else the defaults, by `Option.name`. A flag that is set has the value `true`."""
+    """Option values, given or default, keyed by `Option.name`. A flag that is set has the value `true`."""
 
     values: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
@@ -193,7 +191,7 @@ class Options:
         return self.values.get(name, ())
 
     def machines(self, role: Role) -> tuple[str, ...]:
-        """Return the ids of the machines that are listed, where the spec `has_named_machines`."""
+        """Return the ids of the listed machines, for a spec with `has_named_machines`."""
         return tuple(text.partition("=")[0] for text in self.texts(role))
 
     def is_set(self, name: str) -> bool:
@@ -202,7 +200,7 @@ class Options:
 
 @dataclass(frozen=True)
 class ProviderContext:
-    """What a provider is opened with."""
+    """The arguments of `ProviderSpec.open`."""
 
     name: str
     options: Options
@@ -218,7 +216,7 @@ class ProviderSpec:
     """A provider's description, available before it is opened. Its module imports no optional library."""
 
     example: str
-    """What follows `pyswarm deploy up PROVIDER` in the help."""
+    """The example arguments for `pyswarm deploy up PROVIDER` in the help."""
     options: tuple[Option, ...]
     open: Callable[[ProviderContext], Provider]
     """Imports the provider's libraries, without any network call. `providers.py` explains a ModuleNotFoundError."""

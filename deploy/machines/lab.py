@@ -1,4 +1,4 @@
-"""The provider `lab`: hosts made of namespaces on this machine (`deploy/lab`), which run this very installation."""
+"""The `lab` provider: hosts made of namespaces on this machine (`deploy/lab`), which run this installation."""
 
 import os
 import subprocess

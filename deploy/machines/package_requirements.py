@@ -65,7 +65,7 @@ UBUNTU_26_04 = Distribution("Ubuntu 26.04", python="3.14", glibc="2.43")
 
 
 def requirements_of(artefact: Artefact, *, head: bytes = b"") -> Requirements:
-    """Look inside a local file. Of a URL only the name is known, unless `head` has the first bytes of a .deb."""
+    """Inspect a local file. For a URL, use only its name, unless `head` has the first bytes of a .deb."""
     with _reading(artefact):
         if artefact.file is None or not artefact.file.is_file():
             inside = _deb_requirements(head)
@@ -78,7 +78,7 @@ def requirements_of(artefact: Artefact, *, head: bytes = b"") -> Requirements:
 
 
 def lacks_module(artefact: Artefact, module: str) -> bool:
-    """Return whether a local package has pyswarm without this module. Of a URL that is unknown, and so False."""
+    """Return whether a local package lacks this pyswarm module. Always False for a URL, which is not inspected."""
     if artefact.file is None or not artefact.file.is_file():
         return False
     with _reading(artefact), artefact.file.open("rb") as content:
@@ -161,7 +161,7 @@ def _reading(artefact: Artefact) -> Iterator[None]:
 
 @lru_cache(maxsize=2)
 def _tarball_requirements(file: Path, _sha256: str) -> Requirements:
-    """A tarball declares nothing, so take the latest symbol version that its shared libraries link to."""
+    """A tarball has no metadata, so use the newest glibc symbol version that its shared libraries need."""
     python, versions = "", set[str]()
     with file.open("rb") as content:
         archive = _open_tar(content)

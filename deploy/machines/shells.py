@@ -62,9 +62,9 @@ class Shell(Protocol):
 @dataclass(frozen=True)
 class SshShell:
     destination: str
-    """As ssh takes it: `host`, `user@host`, `ssh://user@host:port`."""
+    """In ssh's syntax: `host`, `user@host` or `ssh://user@host:port`."""
     flags: tuple[str, ...] = ()
-    """Of ssh: `-i`, `-J`, `-o UserKnownHostsFile=…`."""
+    """Flags for ssh, such as `-i`, `-J` or `-o UserKnownHostsFile=…`."""
 
     def run(
         self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS
@@ -101,7 +101,7 @@ class SshShell:
 def run_script(
     shell: Shell, name: str, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS
 ) -> CommandResult:
-    """Run one of `scripts/`. Its text is always the same: what differs goes in as arguments."""
+    """Run a script from `scripts/`. Values are passed as arguments, never substituted into its text."""
     text = "".join((_SCRIPTS / f"{each}.sh").read_text() for each in ("preamble", name))
     return shell.run("sh", "-c", text, f"pyswarm-{name}", *arguments, input=input, timeout_seconds=timeout_seconds)
 

@@ -26,10 +26,11 @@ _SDIST = "import sys; from setuptools.build_meta import build_sdist; print(build
 
 
 def build(pythons: list[str], out: Path, *, with_windows: bool = False) -> list[Path]:
-    """Return what was made. Raises BuildFailed."""
+    """Return the built files. Raises BuildFailed."""
     if not (SOURCES / "requirements.lock").exists():
         raise BuildFailed(
-            "packages are built from sources, and this is an installation. Run `make package` in a clone."
+            "packages can only be built from a source tree, not from an installed pyswarm. Run `make package` in a "
+            "clone."
         )
     interpreters = {each.version: each for each in map(Interpreter.named, pythons)}
     xterm.fetch()
@@ -64,7 +65,7 @@ def _build_for_windows(out: Path) -> None:
 
 
 def _build_sdist(sources: Path, out: Path) -> Path:
-    """Wheels are built from it, which keeps a clone's stray files out of them and proves the sdist complete."""
+    """Wheels are built from the sdist, which keeps stray files out of them and shows that the sdist is complete."""
     return out / run(sys.executable, "-c", _SDIST, out, at=sources).splitlines()[-1]
 
 

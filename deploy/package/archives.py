@@ -1,4 +1,4 @@
-"""Wrap the tree of `tree.py` as a tarball and as a Debian package, each with the scripts that install it."""
+"""Pack the directory tree from `tree.py` as a tarball or a Debian package, with their install scripts."""
 
 import platform
 import shutil
@@ -52,7 +52,7 @@ def deb(program: Path, *, version: str, python: Interpreter, out: Path) -> None:
         (root / "usr/bin" / command.name).symlink_to(HOME / "bin" / command.name)
     (home / "share/systemd").rename(root / "usr/lib/systemd/system")
     (home / "share/CHANGELOG.md").rename(root / "usr/share/doc/pyswarm/CHANGELOG.md")
-    # Not a conffile: it must go when the package is removed, and follow the package's Python without a prompt.
+    # Not a conffile: it must be removed with the package, and be replaced without a prompt if the Python changes.
     (home / "share/apt.conf").rename(apt_config)
     shutil.copy(home / "share/config.toml", root / _CONFFILE)
     control = _CONTROL.format(
@@ -60,7 +60,7 @@ def deb(program: Path, *, version: str, python: Interpreter, out: Path) -> None:
         architecture=run("dpkg", "--print-architecture").strip(),
         kibibytes=run("du", "-sk", "--apparent-size", root).split()[0],
         python=python.version,
-        # pip takes libraries for the C library of the machine that builds.
+        # pip selects wheels for the build machine's C library.
         glibc=platform.libc_ver()[1],
     )
     (root / "DEBIAN/control").write_text(control)
@@ -72,5 +72,5 @@ def deb(program: Path, *, version: str, python: Interpreter, out: Path) -> None:
 
 
 def debian_version(version: str, python: str) -> str:
-    """Return a version that dpkg orders as pip does ours; the same build for a later Python is an upgrade."""
+    """Return a Debian version that sorts like the PEP 440 one. The same build for a later Python is an upgrade."""
     return f"{version.replace('.dev', '~dev')}-py{python}"

@@ -30,7 +30,7 @@ class Commit(NamedTuple):
     release: str = ""
     """The version in its tag, if it has one."""
     is_changed: bool = False
-    """Whether files differ from it."""
+    """Whether the working tree has uncommitted changes."""
 
 
 def version_of_tree(root: Path) -> str:
@@ -42,7 +42,7 @@ def version_of_tree(root: Path) -> str:
 
 
 def version_of(changelog: str, commit: Commit | None) -> str:
-    """Return a version as PEP 440 writes it. A later commit has a higher one."""
+    """Return a PEP 440 version. A later commit gets a higher version."""
     if commit is not None and commit.release:
         return commit.release + ("+changed" if commit.is_changed else "")
     heading = _HEADING.search(changelog)
@@ -56,7 +56,7 @@ def version_of(changelog: str, commit: Commit | None) -> str:
 
 
 def _of_clone(root: Path) -> Commit | None:
-    # Sources that were unpacked inside another project's clone are not of its commit.
+    # Ignore the commit of another project's clone that these sources were unpacked into.
     if not (root / ".git").exists():
         return None
     try:

@@ -1,4 +1,4 @@
-"""Make this virtual environment, of a clone or of pip, the machine's node.
+"""Install this virtual environment, created from a clone or with pip, as the machine's node.
 
     VENV/bin/python -m pyswarm.deploy.package.link
 

@@ -1,8 +1,8 @@
-"""Print the part of `requirements.lock` that a node needs, with its hashes: without what tests and lint use.
+"""Print the entries of `requirements.lock` that a node needs, with hashes, omitting test and lint tools.
 
-    python deploy/package/locked.py [NAME...]      NAME is wanted too, with all that it needs; `[dev]` names an extra
+    python deploy/package/locked.py [NAME...]      also include NAME and its dependencies; `[dev]` names an extra
 
-There is one lock, so that nodes run the versions that were tested. This runs before anything is installed.
+There is a single lock file, so that nodes run the versions that were tested. This runs before anything is installed.
 """
 
 import re
@@ -27,7 +27,7 @@ def node_requirements(root: Path, more: Iterable[str] = ()) -> str:
 
 
 def select_requirements(lock: str, requirements: Iterable[str]) -> str:
-    """Return the entries of these requirements and of all that they need."""
+    """Return the entries for these requirements and their transitive dependencies."""
     entries = {_name_in(entry): entry for entry in _ENTRY_BEGINS.split(lock) if _NAME.match(entry)}
     needs: dict[str, list[str]] = {}
     for name, entry in entries.items():

@@ -35,7 +35,7 @@ def run(*command: str | Path, at: Path | None = None) -> str:
 class Interpreter:
     program: str
     version: str
-    """As "3.11". What is built runs on any CPython of that version: on a node, `/usr/bin/python3.11`."""
+    """Such as "3.11". The build runs on any CPython of that version; nodes use `/usr/bin/python3.11`."""
 
     @classmethod
     def named(cls, name: str) -> "Interpreter":
@@ -48,5 +48,5 @@ class Interpreter:
         return cls(str(Path(program).absolute()), f"{major}.{minor}")
 
     def pip(self, *words: str | Path) -> None:
-        """Run this environment's pip under that interpreter, which need not have one."""
+        """Run this environment's pip with the target interpreter, which may not have pip."""
         run(sys.executable, "-m", "pip", "--python", self.program, "--disable-pip-version-check", "--quiet", *words)

@@ -1,4 +1,4 @@
-"""Write the files that keep a node on the Python it was installed for, and that explain it if that Python is gone.
+"""Write the files that pin a node to the Python it was installed for, and print an error if that is removed.
 
 They are the same for the Debian package, the tarball and a linked virtual environment. `scripts/check-python.sh` has
 the rules and the messages, in shell because it must run without Python.
@@ -34,5 +34,5 @@ def write_guard(folder: Path, *, installed_as: Path, home: Path, python_version:
 
 
 def write_launcher(file: Path, *, program: Path, home: Path, guard_folder: Path) -> None:
-    """Write a command that runs `program`. Without its interpreter, that alone would fail with "file not found"."""
+    """Write a launcher for `program`, which by itself fails with "file not found" if its interpreter is missing."""
     write_program(file, _LAUNCHER.format(home=home, check=guard_folder / "check-python", program=program))

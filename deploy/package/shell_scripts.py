@@ -7,7 +7,7 @@ SCRIPTS = Path(__file__).with_name("scripts")
 
 
 def script(name: str, *, home: Path = HOME) -> str:
-    """Return a script that stands alone: dpkg runs some when no file of the package is there."""
+    """Return a self-contained script: dpkg runs some scripts while the package's files are not installed."""
     steps, body = ((SCRIPTS / f"{part}.sh").read_text() for part in ("steps", name))
     return f"#!/bin/sh\nset -eu\nhome={home}\n\n{steps}\n{body}"
 

@@ -1,11 +1,11 @@
-"""Lay out `/opt/pyswarm`, which tarball and Debian package both hold: all that a node runs but Python itself.
+"""Lay out `/opt/pyswarm` for the tarball and the Debian package: everything a node needs except Python itself.
 
     bin/                the commands, and python3: a link to the distribution's, which pyvenv.cfg makes an environment
     libexec/            the commands' Python scripts, which those in bin/ run once they have found the interpreter
     lib/pythonX.Y/      pyswarm and its libraries in the versions of requirements.lock, compiled
     share/              units, the first config.toml, the changelog, the files of `python_guard.py`
 
-Python writes nothing there on a node, so that to remove it leaves nothing.
+Python writes no files there at run time, so uninstalling leaves nothing behind.
 """
 
 import shutil
@@ -27,10 +27,10 @@ _ONLY_TO_BUILD = (".c", ".h", ".cc", ".pyx", ".pxd", ".pxi", ".pyi")
 
 
 def lay_out(program: Path, *, wheel: Path, python: Interpreter, sources: Path) -> None:
-    """Make `program` what is `HOME` on a node. Raises BuildFailed."""
+    """Build in `program` the tree that is installed as `HOME` on a node. Raises BuildFailed."""
     _libraries(program, wheel, python, sources)
     lay_out_commands(program, python=python, sources=sources)
-    # Whatever the umask was.
+    # Make the modes independent of the umask.
     run("chmod", "-R", "u=rwX,go=rX", program)
 
 

@@ -45,7 +45,7 @@ def fetch(terminal: Path = TERMINAL) -> None:
         target.mkdir()
         for file, path in FILES.items():
             shutil.copyfile(project / "node_modules" / path, target / file)
-        # Last, so that an interrupted copy is not current.
+        # Written last, so that an interrupted copy is not treated as complete.
         shutil.copyfile(project / _LOCK, target / _LOCK)
 
 

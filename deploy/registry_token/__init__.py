@@ -1,4 +1,4 @@
-"""A short-lived program that trades the machine's cloud identity for a registry token.
+"""A short-lived program that exchanges the machine's cloud identity for a registry token.
 
 The runtime starts it, and caches the result (common/node/machine_tokens.py).
 

@@ -20,7 +20,7 @@ from pyswarm.proto.errors import InvalidArgument, PermissionDenied, SwarmError
 
 _METADATA_URL: Final = "http://169.254.169.254"
 _TIMEOUT_SECONDS: Final = 25.0
-"""Less than the runtime waits for this program."""
+"""Shorter than the runtime's timeout for this program."""
 
 
 def main() -> None:

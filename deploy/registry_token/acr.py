@@ -15,7 +15,7 @@ from pyswarm.common.values.logins import password_login
 from pyswarm.proto.errors import PermissionDenied, SwarmError, Unavailable
 
 _AUDIENCE: Final = "https://containerregistry.azure.net"
-"""Unlike a token for Resource Manager, which registries accept too, one for this audience opens nothing else."""
+"""Registries also accept Resource Manager tokens, but a token for this audience grants no other access."""
 
 _USERNAME: Final = "00000000-0000-0000-0000-000000000000"
 """Tells ACR that the password is a refresh token."""

@@ -25,7 +25,7 @@ def usage_record(record: pb.BuildCacheRecord) -> buildkit.UsageRecord:
 
 
 def filter_records(records: Sequence[pb.BuildCacheRecord], filters: Sequence[str]) -> list[pb.BuildCacheRecord]:
-    """Return those that meet all conditions of any filter, such as `type==regular,id~=ab`. Raises InvalidArgument."""
+    """Return the records that match all conditions of any filter, such as `type==regular`. Raises InvalidArgument."""
     alternatives = [[_condition(text) for text in each.split(",") if text] for each in filters] or [[]]
     return [
         record

@@ -26,7 +26,7 @@ _SPECIAL: Final = {1 << 23: stat.S_ISUID, 1 << 22: stat.S_ISGID, 1 << 20: stat.S
 _LINKS_MAX: Final = 40
 _PATH_BYTES_MAX: Final = 4096
 _PATTERNS_BYTES_MAX: Final = 1 << 18
-"""Go's servers take 1 MiB of headers."""
+"""Go's gRPC servers accept 1 MiB of headers."""
 
 
 def unix_mode(mode: int) -> int:
@@ -47,7 +47,7 @@ class FileFilter(NamedTuple):
 
     @property
     def is_applied_by_client(self) -> bool:
-        """Whether `without` fits in ASCII headers. If not, the client lists everything and the engine filters."""
+        """Whether `without` fits in ASCII headers. If not, the client lists everything and this server filters."""
         return _fit_in_headers(self.without)
 
     def headers(self) -> list[tuple[str, str]]:
@@ -83,7 +83,7 @@ def _exclude_pattern(pattern: str) -> str:
 
 
 def _is_followed(name: str) -> bool:
-    """Whether clients surely interpret this pattern component as the builder does. If not, request its whole parent."""
+    """Whether clients always interpret this pattern component as the builder does. If not, request its whole parent."""
     is_odd = "**" in name or any(letter in name for letter in "\\[]!") or name != name.strip()
     return name.isascii() and name.isprintable() and not is_odd
 

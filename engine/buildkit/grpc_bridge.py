@@ -28,7 +28,7 @@ _SERVER_OPTIONS: Final = (("grpc.http2.max_ping_strikes", 0), ("grpc.max_concurr
 _CHANNEL_OPTIONS: Final = (
     ("grpc.default_authority", "localhost"),
     ("grpc.enable_retries", 0),
-    # There is no second connection.
+    # Only one connection is ever made.
     ("grpc.client_idle_timeout_ms", 2**31 - 1),
 )
 

@@ -51,14 +51,14 @@ class Rendezvous(Generic[T]):
                 while key not in self.entries:
                     await self._changed.wait()
         except TimeoutError:
-            remedy = "A proxy in front of the engine must send all of a client's connections to the same node."
+            remedy = "A proxy in front of the Docker API must send all of a client's connections to the same node."
             raise NotFound(f"the client has not opened its {self._what} {key[:80]!r}", remedy=remedy) from None
         return self.entries[key]
 
 
 @dataclass(frozen=True)
 class BuildKitState:
-    """The engine's BuildKit state. `builds` and `uploads` are for builds through `POST /build`."""
+    """The API server's BuildKit state. `builds` and `uploads` are for builds through `POST /build`."""
 
     sessions: Rendezvous["Session"] = field(default_factory=lambda: Rendezvous("session"))
     builds: Rendezvous["Job"] = field(default_factory=lambda: Rendezvous("build"))

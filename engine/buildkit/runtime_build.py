@@ -167,7 +167,7 @@ async def _forward_ssh_agent(session: Session, agent: str, follow_ups: _FollowUp
             await send(pb.SessionReply(missing=True))
             return
         except FailedPrecondition:
-            # Clients end with an error when the step has hung up first.
+            # Clients end the stream with an error if the step disconnected first.
             if not has_hung_up.is_set():
                 raise
         await send(pb.SessionReply(is_last=True))

@@ -27,7 +27,7 @@ def timestamp(seconds: float) -> buildkit.Timestamp:
 class Vertexes:
     """Tracks a build's steps as BuildKit vertexes.
 
-    `build` makes their digests differ from those of other builds in the same display. The engine's own steps have
+    `build` makes their digests differ from those of other builds in the same display. This server's own steps have
     numbers below 1.
     """
 

@@ -1,1 +1,1 @@
-"""The parts of Docker's JSON that only the engine reads or writes (pure). The CLI shares `common.docker_api`."""
+"""The parts of Docker's JSON that only the API server uses (pure). The CLI shares `common.docker_api`."""

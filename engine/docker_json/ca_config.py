@@ -1,8 +1,8 @@
 """Docker's `CAConfig`: the CA of a new swarm, and `ExternalCAs`.
 
-In Docker's API, an external CA's `CACert` is the CA that it signs for. Docker's CLI 20.10 sends it empty at
-`swarm init`, whatever `cacert=` says, but passes unknown fields on as `Options`. So files are named by options, and
-read on the engine's node.
+In Docker's API, an external CA's `CACert` is the CA that it signs for. Docker's CLI 20.10 sends it empty at `swarm
+init`, regardless of `cacert=`, but passes unknown fields on as `Options`. So files are named by options, and read on
+the node that serves the request.
 """
 
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ from pyswarm.proto.model.objects import ExternalCA, RootCA
 
 _CA_OPTION: Final = "ca-cert"
 _FIELD_OF_OPTION: Final = {"tls-ca": "cacert", "cert": "cert", "key": "key"}
-"""The fields of `pyswarm init --external-ca`, by the options that stand for them."""
+"""Maps each option to the corresponding field of `pyswarm init --external-ca`."""
 
 
 def read_new_ca(config: RecordingObject, read: ReadFile, *, now: float) -> RootCA | None:
@@ -38,7 +38,7 @@ def read_new_ca(config: RecordingObject, read: ReadFile, *, now: float) -> RootC
     }
     if len(roots) > 1:
         raise InvalidArgument(
-            "the request names different CA certificates", remedy="All external CAs must sign for the same CA."
+            "the request names different CA certificates", remedy="All external CAs must use the same root certificate."
         )
     return roots.pop()
 
@@ -48,7 +48,7 @@ def read_external_cas(
 ) -> tuple[ExternalCA, ...]:
     """Return the request's external CAs. Raises InvalidArgument.
 
-    One that has a `stored` URL and names no files keeps its TLS settings, because clients send back what they read.
+    A CA that has a `stored` URL and names no files keeps its TLS settings, because clients send back what they read.
     """
     by_url = {each.url: each for each in stored}
     entries = _entries(config)

@@ -1,4 +1,4 @@
-"""What the `CAConfig` of `POST /swarm/update` asks of the root CA (pure). The manager validates the CA."""
+"""Derive the requested root CA change from the `CAConfig` of `POST /swarm/update` (pure). The manager validates it."""
 
 from collections.abc import Callable
 
@@ -25,7 +25,7 @@ class CAUpdate(Struct, frozen=True):
 def read_ca_update(
     body: RecordingObject, cluster: Cluster, spec: ClusterSpec, read_servers: ReadServers
 ) -> CAUpdate | None:
-    """Return None if the CA stays as it is. `spec` is what `read_cluster` made of `body`. Raises InvalidArgument.
+    """Return None if the CA stays as it is. `spec` is `body` as parsed by `read_cluster`. Raises InvalidArgument.
 
     Clients send back the `ExternalCAs` that they have read, also with a new key or `ForceRotate`.
     """
@@ -40,7 +40,7 @@ def read_ca_update(
         return CAUpdate() if is_forced else None
     if is_forced:
         raise InvalidArgument(
-            "CAConfig.ForceRotate generates a CA, for which the new CAConfig.ExternalCAs cannot sign",
+            "CAConfig.ForceRotate generates a new root CA, which the new CAConfig.ExternalCAs cannot sign for",
             remedy="Send their root certificate as SigningCACert (`--ca-cert`), or leave them out.",
         )
     return CAUpdate(root_ca.certificate_pem, external_cas=read_servers(config, root_ca))

@@ -1,6 +1,6 @@
 """Docker's `TLSInfo`: the trusted roots, with the subject and public key of the issuing one in DER.
 
-The certificate is the cluster's own, so a minimal DER walk is enough; a library would double the engine's size.
+The certificate is the cluster's own, so a minimal DER walk is enough; a library would double this process's memory.
 """
 
 import base64

@@ -14,7 +14,7 @@ from pyswarm.common.docker_api.container_state import ContainerView, status_text
 class RowCache:
     def __init__(self) -> None:
         self._rows: dict[str, tuple[int, bytes]] = {}
-        """By a container's id: a hash of all that its row depends on, and the row up to the value of `Status`."""
+        """Maps a container's id to a hash of its row's inputs, and the encoded row up to the value of `Status`."""
 
     def encoded(
         self, containers: Sequence[ContainerView], images: Images, *, now: float, version: tuple[int, int]
@@ -24,7 +24,7 @@ class RowCache:
         rows = []
         for record in containers:
             container = record.container
-            # The records themselves would take more memory than the rows.
+            # Store only a hash: the records would take more memory than the rows.
             records = container.SerializeToString(), record.standalone.SerializeToString()
             fingerprint = hash((records, names.get(container.image_id), version))
             cached_fingerprint, head = self._rows.get(container.id, (None, b""))

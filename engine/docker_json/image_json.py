@@ -66,7 +66,7 @@ def inspect_json(image: pb.Image, config: Mapping[str, Any], version: tuple[int,
 
 
 def history_json(image: pb.Image, config: Mapping[str, Any], sizes: Sequence[int]) -> list[Json]:
-    """Return the steps, the newest first, which alone is an image. `sizes` are the layers', the lowest first."""
+    """Return the history, newest first. Only the newest entry has an id. `sizes` are the layers', lowest first."""
     layers = iter(sizes)
     rows: list[Json] = [
         {

@@ -88,7 +88,7 @@ def pulled_line(name: str, *, is_newer: bool) -> Json:
 
 
 def pull_error(wanted: ImageReference, error: NotFound | PermissionDenied) -> NotFound:
-    """Docker returns 404 for both, and clients distinguish them by the message."""
+    """Docker returns 404 for both a missing image and denied access; clients distinguish them by the message."""
     if isinstance(error, PermissionDenied):
         repository = ImageReference(wanted.registry, wanted.repository).familiar
         return NotFound(

@@ -38,9 +38,9 @@ def check_removal(name: str, image: pb.Image, users: Sequence[pb.Container], *, 
 
 
 def removal_json(before: pb.Image, removed: pb.RemoveImageResponse) -> list[dict[str, str]]:
-    """An image that is deleted has lost all names that it had `before`, those with a digest too.
+    """Return the response. A deleted image has lost all names that it had `before`, including digests.
 
-    One that stays has lost its digests in the repositories in which it has no name any more.
+    An image that is kept has lost its digests in the repositories where it no longer has a name.
     """
     left = {parse_reference(name).name for name in before.references if name not in removed.untagged}
     lost = [name for name in before.details.digests if name.partition("@")[0] not in left]

@@ -48,7 +48,7 @@ _KNOWN_SINCE: Final[Mapping[tuple[int, int], tuple[str, ...]]] = {
 """Clients of an older API version drop these fields unintentionally."""
 
 _NEWEST_VERSION_OF: Final = {"Docker-Client/25": (1, 44), "Docker-Client/26": (1, 45)}
-"""By the User-Agent up to its first dot. Debian 13 has Docker 26."""
+"""Keyed by the User-Agent up to its first dot. Debian 13 has Docker 26."""
 
 _ELEMENT_KEYS: Final[Mapping[str, Callable[[Any], str]]] = {
     "mounts": lambda mount: mount.target,
@@ -58,7 +58,7 @@ _ELEMENT_KEYS: Final[Mapping[str, Callable[[Any], str]]] = {
 """Lists whose elements have pyswarm-only fields, with the key that identifies an element."""
 
 _UNORDERED: Final = frozenset({"ports", "ulimits", "extra_hosts", "constraints", "platforms", "aliases"})
-"""Clients sort these as they like."""
+"""Clients may reorder these lists."""
 
 _OPTIONAL: Final[Mapping[str, Struct]] = {"confinement": Confinement(), "tuning": Tuning()}
 
@@ -72,7 +72,7 @@ def merge_service_update(
     shown = read_service(RecordingObject(without(docker_spec(stored), unknown)))
     sent = read_service(request)
     template = sent.task_template
-    # Clients learn the platforms when they ask the registry, which they need not do for an image that stays.
+    # Clients only get the platforms from the registry, and may skip that query if the image is unchanged.
     if template.container_spec.image == shown.task_template.container_spec.image and not template.placement.platforms:
         placement = replace(template.placement, platforms=shown.task_template.placement.platforms)
         template = replace(template, placement=placement)
@@ -113,7 +113,7 @@ def _consistent(merged: ContainerSpec, stored: ContainerSpec) -> ContainerSpec:
     """Adapt the result to the pyswarm-only fields that depend on what the client changed."""
     env = merged.env
     if merged.expand_variables and env != stored.env:
-        # A variable sees only those before it, and Docker's CLI sorts them.
+        # A variable can only refer to earlier ones, and Docker's CLI sorts them.
         positions = {name: position for position, name in enumerate(_variables(stored.env))}
         env = tuple(sorted(env, key=lambda each: positions.get(each.partition("=")[0], len(positions))))
     mounts = tuple(replace(each, create_subpath=each.create_subpath and bool(each.subpath)) for each in merged.mounts)
@@ -150,7 +150,7 @@ def _merged_field(name: str, stored: Any, shown: Any, sent: Any) -> Any:
 
 
 def _networks(stored: tuple[Any, ...], sent: tuple[Any, ...]) -> tuple[Any, ...]:
-    """A client names a network by its id or its name; the managers put them in order."""
+    """A client may name a network by id or by name; the managers normalize the list."""
     known = {name: each for each in stored for name in (each.network_name, each.network_id)}
     return tuple(
         _merged(stored_item, NetworkReference("", each.network_name, stored_item.aliases, stored_item.options), each)
@@ -170,5 +170,5 @@ def _in_any_order(values: tuple[Any, ...]) -> list[bytes]:
 
 
 def _plain(value: Any) -> Any:
-    """Equal records are not always encoded alike: a default that was given is written out."""
+    """Equal records may be encoded differently: a default that was given explicitly is written out."""
     return [_plain(each) for each in msgspec.structs.astuple(value)] if isinstance(value, Struct) else value

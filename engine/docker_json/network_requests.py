@@ -13,7 +13,7 @@ class NewNetwork(NamedTuple):
 
 
 def new_network(body: JsonObject) -> NewNetwork:
-    """Return what `POST /networks/create` asks for. Raises InvalidArgument, and NotFound for a driver."""
+    """Parse the body of `POST /networks/create`. Raises InvalidArgument, and NotFound for an unknown driver."""
     ipam, scope, driver = body.inner("IPAM"), body.text("Scope"), body.text("Driver")
     driver = BRIDGE if driver in ("", "default") else driver
     if driver not in (BRIDGE, OVERLAY):

@@ -18,7 +18,7 @@ from pyswarm.proto.model.spec import (
 from pyswarm.proto.model.states import MountType
 
 _CONSISTENCIES: Final = dict.fromkeys(("default", "consistent", "cached", "delegated"))
-"""They matter where a virtual machine lies between the files and the container."""
+"""These only matter when containers run in a virtual machine, as with Docker Desktop."""
 
 
 def read_container(body: RecordingObject) -> ContainerSpec:
@@ -66,7 +66,7 @@ def read_container(body: RecordingObject) -> ContainerSpec:
 
 
 def _hosts(line: str) -> list[str]:
-    """Docker has lines of /etc/hosts here. One without a name is handed on as it is, to be refused."""
+    """Docker sends lines of /etc/hosts. A line without a name is passed on unchanged, for validation to reject."""
     address, *names = line.split() or [""]
     return [f"{name}:{address}" for name in names] or [line]
 

@@ -35,7 +35,7 @@ from pyswarm.proto.model.states import FailureAction, PublishMode
 E = TypeVar("E", bound=IntEnum)
 
 _BUILT_IN: Final = {built_in_id(name): name for name in BUILT_IN}
-"""Clients look a network up before they name it, and nodes show these under ids of their own."""
+"""Clients look up a network before they use it, and each node shows these under its own ids."""
 
 _FAILURE_ACTIONS: Final = {
     "pause": FailureAction.PAUSE,
@@ -52,7 +52,7 @@ def read_service(body: RecordingObject) -> ServiceSpec:
     return ServiceSpec(
         name=body.text("Name"),
         labels=body.text_map("Labels"),
-        # Clients before API 1.25 name networks beside the template.
+        # Clients before API 1.25 put the networks outside the task template.
         task_template=replace(template, networks=template.networks or _networks(body)),
         mode=_mode(body.inner("Mode")),
         update_config=_update(body.inner("UpdateConfig")),
@@ -133,7 +133,7 @@ def _placement(body: RecordingObject) -> Placement:
 
 
 def _networks(body: RecordingObject) -> tuple[NetworkReference, ...]:
-    """The managers find a network by its name or id alike."""
+    """The managers resolve a network by either name or id."""
     return tuple(
         NetworkReference(
             "", _BUILT_IN.get(target := each.text("Target"), target), each.texts("Aliases"), each.text_map("DriverOpts")

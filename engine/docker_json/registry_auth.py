@@ -28,7 +28,7 @@ def login_in(auth_config: Mapping[str, object]) -> pb.RegistryLogin:
 
 
 def logins_of(header: str) -> dict[str, pb.RegistryLogin]:
-    """Return the logins in a build's `X-Registry-Config` by registry, as references name it."""
+    """Return the logins in a build's `X-Registry-Config`, keyed by the registry's name in image references."""
     try:
         auth_config = msgspec.json.decode(base64.urlsafe_b64decode(header.strip() + "=="))
     except (ValueError, msgspec.DecodeError, RecursionError):

@@ -11,7 +11,7 @@ _NOT_COUNTED = ("io_queue", "io_service_time", "io_wait_time", "io_merged", "io_
 
 
 def stats_json(now: pb.ContainerStats, before: pb.ContainerStats, *, shown_id: str, name: str) -> Json:
-    """An empty sample stands for a container that does not run, and for the time before the first."""
+    """An empty sample represents a stopped container, or the missing predecessor of the first sample."""
     details = now.details
     networks = {each.name: _interface(each) for each in details.interfaces}
     return {
@@ -54,7 +54,7 @@ def _cpu(sample: pb.ContainerStats) -> Json:
 
 def _memory(sample: pb.ContainerStats) -> Json:
     counts = dict(sorted(sample.details.memory.items()))
-    # Clients take this off `usage` themselves; the runtime has done so already.
+    # Clients subtract this from `usage` themselves, but the runtime has already done so.
     unused_cache = counts.get("total_inactive_file", counts.get("inactive_file", 0))
     return _without_zeros(
         usage=sample.memory_bytes + unused_cache,

@@ -31,16 +31,16 @@ FORCE_ROTATE: Final = "CAConfig.ForceRotate"
 EXTERNAL_CA_PATHS: Final = ("CAConfig.ExternalCAs", "CAConfig.ExternalCA")
 _LOG_DRIVER: Final = "TaskDefaults.LogDriver"
 _ON_NODE_LOG_DRIVERS: Final = ("", "json-file", "local")
-"""Tasks log to bounded files on their node anyway. Other drivers keep logs off its disk, or safe from its loss."""
+"""Tasks log to bounded files on their node anyway. Other drivers keep logs off its disk, or preserve them."""
 _LOG_DRIVER_REMEDY: Final = "Set the log driver on each service, or `log-driver` in each node's config.toml."
 _CA_REMEDY: Final = "Change the CA with `docker swarm ca --rotate`."
 _RAFT_REMEDY: Final = "Managers take snapshots by size, and their timing is set in config.toml."
 _CLI_SUBNET_SIZE: Final = 24
-"""Docker's CLI sends its default also when the user has named no pool."""
+"""Docker's CLI sends this default even if the user specified no address pool."""
 
 
 def cluster_json(cluster: Cluster, tls_info: Json) -> Json:
-    """Return the cluster as `/info` has it: without join tokens."""
+    """Return the cluster as shown in `/info`: without join tokens."""
     spec, root_ca = cluster.spec, cluster.root_ca
     shown: Json = {
         "Name": _NAME,
@@ -82,11 +82,11 @@ def _remedy_for(path: str) -> str:
 
 
 def read_cluster(body: RecordingObject, stored: ClusterSpec | None = None) -> ClusterSpec:
-    """Return the spec of a new cluster, or what the `stored` one becomes. Raises InvalidArgument.
+    """Return the spec of a new cluster, or the updated `stored` one. Raises InvalidArgument.
 
-    A number that is left out, or 0, stays what it is. Tuning is stored without effect until a request omits it. A log
-    driver that protects logs is refused, unless an earlier release has stored it: clients send back what they have
-    read. The CA is read by ca_config.py and ca_update.py; only the `ForceRotate` counter is kept in the spec.
+    A number that is omitted or 0 is unchanged. Tuning is stored without effect until a request omits it. A log driver
+    that protects logs is refused, unless an earlier release has stored it: clients send back what they have read. The
+    CA is read by ca_config.py and ca_update.py; only the `ForceRotate` counter is kept in the spec.
     """
     before, authority = stored or ClusterSpec(), body.inner("CAConfig")
     if body.text("Name") not in ("", _NAME):
@@ -199,7 +199,7 @@ def _external(body: RecordingObject) -> Mapping[str, Any]:
 
 
 def read_node(body: RecordingObject, stored: NodeSpec) -> NodeSpec:
-    """Return what a node's spec becomes. Raises InvalidArgument."""
+    """Return a node's updated spec. Raises InvalidArgument."""
     return replace(
         stored,
         name=body.text("Name"),

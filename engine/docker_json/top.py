@@ -114,7 +114,7 @@ def _requested_columns(ps_args: str) -> list[str]:
 
 
 def _options(word: str) -> Iterator[tuple[str, str]]:
-    """Yield each letter, and behind an `o` the rest of the word."""
+    """Yield each option letter; after an `o`, yield the rest of the word as its argument."""
     letters, has_columns, rest = word.removeprefix("-").partition("o")
     yield from ((letter, "") for letter in letters)
     if has_columns:

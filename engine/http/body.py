@@ -11,7 +11,7 @@ from pyswarm.engine.http.wire import Wire
 
 HEAD_BYTES_MAX: Final = 1 << 20
 HEAD_SECONDS: Final = 30.0
-"""From a head's first byte to its last."""
+"""Timeout from the first byte of a request's headers to the last."""
 
 IDLE_TIMEOUT_SECONDS: Final = 600.0
 """Idle timeout within a body, which may come from a slow pipe: `docker save | docker load`."""

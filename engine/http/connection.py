@@ -151,7 +151,7 @@ def _headers(head: h11.Request) -> dict[str, str]:
     for name, value in head.headers:
         values.setdefault(name.decode(), []).append(value.decode("latin-1"))
     if "content-length" in values and "transfer-encoding" in values:
-        # Request smuggling: a proxy in front may have used the other header, and passed what we would take for a
+        # Request smuggling: a proxy may have used the other header, and forwarded data that we would parse as a
         # request.
         raise HttpError(400, "malformed HTTP request: it has both Content-Length and Transfer-Encoding")
     return {name: ", ".join(each) for name, each in values.items()}

@@ -33,7 +33,7 @@ class Request:
     """The API version that the client requested: `request.version >= (1, 42)`."""
     query: Mapping[str, list[str]]
     headers: Mapping[str, str]
-    """By names in lower case; the values of one name are joined by ", "."""
+    """Keyed by lower-case name. Repeated values are joined by ", "."""
     incoming: RequestReader
     received_at: float
     """When its head was read, which is before its route is imported."""

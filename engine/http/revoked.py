@@ -15,7 +15,7 @@ _LINE = re.compile(r"(only )?serial=([0-9a-fA-F]{1,64})")
 class RevocationList(NamedTuple):
     serials: frozenset[int] = frozenset()
     only: frozenset[int] = frozenset()
-    """If there are any, all others are revoked."""
+    """An allowlist: if it is not empty, all other certificates are revoked."""
 
     def includes(self, serial: int) -> bool:
         return serial in self.serials or (bool(self.only) and serial not in self.only)

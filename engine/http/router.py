@@ -12,7 +12,7 @@ Handler = Callable[[Request], Awaitable[Response]]
 
 @dataclass(frozen=True)
 class Route:
-    """A path is `before`, a name, and `after`; or `before` alone where `after` is None."""
+    """A path consists of `before`, a name and `after`, or of only `before` if `after` is None."""
 
     method: str
     before: str
@@ -61,7 +61,7 @@ class Router:
         self._loaded: dict[str, list[Route]] = {}
 
     def find(self, method: str, path: str) -> tuple[Route, str] | None:
-        """Return the route and the name in the path. HEAD is GET where it has no route of its own."""
+        """Return the route and the name in the path. HEAD falls back to the GET route."""
         for route in self._routes(path[1:].partition("/")[0]):
             if route.method == method and (name := route.match_name(path)) is not None:
                 return route, name

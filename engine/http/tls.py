@@ -67,7 +67,7 @@ class TlsWire(Wire):
         return certificate
 
     def end_writing(self) -> None:
-        # OpenSSL sends its close_notify, and then complains that the other side's has not come.
+        # OpenSSL sends its close_notify, and then raises because the peer's has not arrived.
         with suppress(ssl.SSLError):
             self._tls.unwrap()
         self._flush()
@@ -94,7 +94,7 @@ class TlsWire(Wire):
 
     async def _fill(self) -> None:
         if not (data := await super()._receive()):
-            raise ConnectionError("the connection has ended")
+            raise ConnectionError("the connection was closed")
         self._in.write(data)
 
     def _send(self, data: bytes) -> None:
@@ -150,7 +150,7 @@ class TlsAcceptor:
         finally:
             self._handshakes.pop(writer, None)
         if self._trusts_cluster and self._is_of_another_cluster(_subject(certificate, "organizationName")):
-            log.warning("TLS client rejected", peer=peer, reason="the certificate is another cluster's")
+            log.warning("TLS client rejected", peer=peer, reason="the certificate belongs to another cluster")
             return None
         units = _subject(certificate, "organizationalUnitName")
         der, serial = wire.certificate_der(), certificate["serialNumber"]
@@ -181,7 +181,7 @@ class TlsAcceptor:
         from pyswarm.common.pki.trust import is_trusted  # it loads `cryptography`, which is large
 
         if not (trusted := is_trusted(ssl.DER_cert_to_PEM_cert(der).encode(), roots)):
-            log.warning("TLS client rejected", peer=peer, reason="the certificate's root was retired")
+            log.warning("TLS client rejected", peer=peer, reason="the certificate was issued by a retired root CA")
         return trusted
 
     def _is_authorized(self, serial: str, peer: object) -> bool:

@@ -27,7 +27,7 @@ class UserCertificate(NamedTuple):
 
 
 class Wire:
-    """One task may read while another writes. Both wait when the other side is slower."""
+    """One task may read while another writes. Both apply backpressure."""
 
     user_certificate: UserCertificate | None = None
     """None if the client is root."""
@@ -51,7 +51,7 @@ class Wire:
                 return b""
 
     def unread(self, data: bytes) -> None:
-        """Put back what was read too early."""
+        """Push back data that was read too early."""
         self._pushed_back = data + self._pushed_back
 
     async def write(self, data: bytes) -> None:
@@ -99,7 +99,7 @@ class Wire:
                 self._writer.write_eof()
 
     def close(self) -> None:
-        """What was written is still sent."""
+        """Close the connection after sending any buffered data."""
         self._writer.close()
 
     def abort(self) -> None:

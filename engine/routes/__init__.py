@@ -14,7 +14,7 @@ MODULES: Final[Mapping[str, tuple[str, ...]]] = {
     "info": ("info",),
     "events": ("events",),
     "system": ("disk_usage",),
-    # Containers, and what goes in and out of them.
+    # Containers, with their streams and files.
     "containers": (
         "containers",
         "containers_lifecycle",

@@ -92,7 +92,7 @@ async def _lines(request: Request, rpc_request: pb.BuildRequest) -> AsyncGenerat
                     yield None if is_quiet else line
     except SwarmError as error:
         if not has_begun:
-            # Clients take a 404 here for an engine without this route.
+            # Clients interpret a 404 here as a server without this route.
             raise HttpError(400, str(error)) if isinstance(error, NotFound) else error from None
         for line in () if is_quiet else _warning_lines(warnings):
             yield line

@@ -51,7 +51,7 @@ def step_limits(request: Request) -> tuple[types_pb2.Resources, types_pb2.Tuning
 
 
 def ignored_parameters(request: Request) -> list[str]:
-    """Return a warning for each parameter that dockerd's classic builder carries out and ours does not."""
+    """Return a warning for each parameter that dockerd's classic builder supports and ours ignores."""
     warnings = []
     if typed_query(request, "cachefrom", list[str]):
         warnings.append("cachefrom is ignored: only the node's own build cache is used")

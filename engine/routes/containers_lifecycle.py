@@ -139,7 +139,7 @@ def _stop_request(request: Request) -> local_pb2.StopOwnContainerRequest:
 def _signal(request: Request) -> str:
     signal = request.text("signal")
     if signal and not is_signal(signal):
-        raise InvalidArgument(f"Invalid signal: {signal}", remedy="Name one (SIGTERM), or give its number (15).")
+        raise InvalidArgument(f"Invalid signal: {signal}", remedy="Use a signal name (SIGTERM) or number (15).")
     return signal
 
 
@@ -182,7 +182,7 @@ async def unpause(request: Request) -> Response:
 async def rename(request: Request) -> Response:
     node, name = request.node, request.text("name").removeprefix("/")
     if not name:
-        raise InvalidArgument("Neither old nor new names may be empty", remedy="Give the new one as `name`.")
+        raise InvalidArgument("Neither old nor new names may be empty", remedy="Pass the new name as `name`.")
 
     async def for_standalone() -> None:
         await node.local.RenameOwnContainer(local_pb2.RenameOwnContainerRequest(container=request.name, name=name))

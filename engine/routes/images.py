@@ -39,7 +39,7 @@ async def listed(request: Request) -> Response:
 
 @routes.on("GET", "/images/search")
 async def search(_: Request) -> Response:
-    raise HttpError(501, "searching for images is not supported", remedy="Use the registry's own pages.")
+    raise HttpError(501, "searching for images is not supported", remedy="Search on the registry's website instead.")
 
 
 @routes.on("GET", "/images/{name}/json")

@@ -135,7 +135,7 @@ async def load(request: Request) -> Response:
     broken: list[Exception] = []
 
     async def chunks() -> AsyncIterator[pb.LoadImageChunk]:
-        # gRPC would turn a failure in here into a cancellation. The runtime refuses an archive that ends early.
+        # gRPC would turn a failure in here into a cancellation. The runtime rejects a truncated archive.
         try:
             async for chunk in request.large_chunks():
                 yield pb.LoadImageChunk(data=chunk)

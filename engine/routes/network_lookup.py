@@ -38,11 +38,13 @@ async def call_managers(node: Node, method: str, request: object, *, seconds: fl
         async with asyncio.timeout(seconds if managers.is_from_worker else None):
             return await managers.call(lambda channel: getattr(NetworksStub(channel), method)(request, timeout=seconds))
     except TimeoutError as error:
-        raise Unavailable("no manager answers", remedy="`pyswarm info` shows whether this node reaches one.") from error
+        raise Unavailable(
+            "no manager answers", remedy="`pyswarm info` shows whether this node can reach a manager."
+        ) from error
 
 
 async def local_networks(node: Node, *names: str) -> tuple[list[Network], set[str]]:
-    """Return this node's networks, or those that are named, and the ids of those that are in use.
+    """Return this node's networks, or only the named ones, and the ids of those in use.
 
     Viewers and operators see only the built-in ones, which every node has.
     """

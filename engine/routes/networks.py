@@ -131,7 +131,7 @@ async def prune(request: Request) -> Response:
         return select_networks(networks, filters, used_ids=used, now=SYSTEM_CLOCK.now())
 
     for network in unused(*await local_networks(node)):
-        with suppress(NotFound, FailedPrecondition):  # removed, or taken into use, in the meantime
+        with suppress(NotFound, FailedPrecondition):  # removed meanwhile, or now in use
             await node.local_networks.RemoveLocalNetwork(pb.RemoveNetworkRequest(id=network.id))
             names.append(network.spec.name)
     if (record := node.record()) is not None and record.is_manager:

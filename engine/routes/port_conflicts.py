@@ -1,4 +1,4 @@
-"""Report a published port that another service holds in Docker's words, which name that service and its id."""
+"""Report a port conflict between services in Docker's wording, which names the other service and its id."""
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
@@ -14,7 +14,7 @@ from pyswarm.proto.model.states import PublishMode
 
 @asynccontextmanager
 async def docker_port_conflict(node: Node, spec: ServiceSpec, service_id: str = "") -> AsyncIterator[None]:
-    """Surround the write of `spec`. The managers' error names neither the holder's id nor its publish mode."""
+    """Wrap the write of `spec`. The managers' error lacks the other service's id and publish mode."""
     try:
         yield
     except AlreadyExists as error:

@@ -1,4 +1,4 @@
-"""Give failures to reach or enter a registry the status and the first words that dockerd gives them."""
+"""Convert registry connection and login failures to dockerd's status codes and message prefixes."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -23,7 +23,7 @@ _OMITTED: Final = {"Slot": 0, "NetworksAttachments": []}
 
 
 async def task_fields(request: Request) -> dict[str, Any]:
-    """Return none if the managers do not answer: local containers must stay usable without a quorum."""
+    """Return no fields if the managers do not answer: local containers must stay usable without a quorum."""
     try:
         async with asyncio.timeout(MANAGER_TIMEOUT_SECONDS):
             response = await tasks.inspect(request)

@@ -72,7 +72,7 @@ async def create(request: Request) -> Response:
     try:
         volume = await request.node.runtime.CreateVolume(rpc_request, timeout=FOREVER_SECONDS)
     except AlreadyExists:
-        # Docker answers with the volume as it is, unless another driver is asked for.
+        # Docker returns the existing volume, unless a different driver is requested.
         volume = await _find_volume(request.node, rpc_request.name)
         if rpc_request.driver not in ("", volume.driver or LOCAL):
             raise
@@ -131,7 +131,7 @@ async def prune(request: Request) -> Response:
 
 
 async def _cluster_volumes_if_served(request: Request) -> "ClusterVolumeRequests | None":
-    """Return None for an older client, and unless a manager runs here. A locked one does not."""
+    """Return None for an older client, or if no manager is running here. A locked manager counts as not running."""
     node = request.node
     if request.version < _CLUSTER_VOLUMES_VERSION or not node.paths.manager_socket.exists():
         return None

@@ -61,7 +61,7 @@ class Execs:
     def _evict_oldest(self) -> None:
         oldest = next((each.config for each, _ in self._all.values() if each.call is None), None)
         if oldest is None:
-            raise ResourceExhausted(f"{len(self._all)} execs are running, which is the limit", remedy="End some.")
+            raise ResourceExhausted(f"too many running execs: the limit is {len(self._all)}", remedy="End some.")
         self._bytes -= self._all.pop(oldest.id)[1]
         del self._by_container[oldest.container][oldest.id]
         if not self._by_container[oldest.container]:

@@ -18,7 +18,7 @@ LAST_INPUT_SECONDS: Final = 0.2
 
 @dataclass(frozen=True, kw_only=True)
 class InputOptions:
-    """How to treat a client's input. `keys` detach it; so does EOF if the process's input `stdin_stays_open`."""
+    """How to treat a client's input. `keys` detach the client, and so does EOF if `stdin_stays_open`."""
 
     is_read: bool
     keys: bytes = b""

@@ -14,7 +14,7 @@ from pyswarm.proto.model.users import UserRole, UserSpec
 class Permission(NamedTuple):
     role: UserRole
     is_audited: bool = False
-    """Whether the engine records an admin's request: it changes this node or reads its files, unseen by the manager."""
+    """Whether this server audits an admin's request: it changes this node or reads its files without the manager."""
 
 
 _VIEWER: Final = (
@@ -32,7 +32,7 @@ _OPERATOR: Final = (
     "POST /services/create", "POST /services/{name}/update", "DELETE /services/{name}",
     "POST /secrets/create", "POST /secrets/{name}/update", "DELETE /secrets/{name}",
     "POST /configs/create", "POST /configs/{name}/update", "DELETE /configs/{name}",
-    # Docker's CLI pins a service's image with it.
+    # Docker's CLI uses this route to pin a service's image.
     "GET /distribution/{name}/json",
 )  # fmt: skip
 
@@ -84,14 +84,14 @@ PERMISSIONS: Final[Mapping[str, Permission]] = {
 
 
 class RoleTooLow(PermissionDenied):
-    """A refusal by the engine, which the manager has not seen and so has not recorded."""
+    """A refusal by the API server, which the manager has not seen and so has not recorded."""
 
 
 def authorize(user: UserSpec, pattern: str) -> Permission:
     """Return the route's permission if the user has it. Raises RoleTooLow."""
     permission = PERMISSIONS.get(pattern)
     if permission is None:
-        raise RoleTooLow(f"{pattern} is not open to users", remedy="Run it as root on the node.")
+        raise RoleTooLow(f"{pattern} is not available with a user certificate", remedy="Run it as root on the node.")
     if user.role < permission.role or (permission.role is UserRole.ADMIN and not is_admin(user)):
         raise role_too_low(user, pattern, permission.role)
     return permission

@@ -1,7 +1,7 @@
 """The node's clients as one user's connection sees them.
 
-Every call to the manager is made as the user. The other daemons know no users and serve every caller as root, so only
-an admin reaches them: a route that forgets this is refused, not trusted.
+Every call to the manager is made as the user. The other daemons do not authenticate users and serve every caller as
+root, so only an admin reaches them: a route that skips this check is refused.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class UserNode(Node):
-    """Shares the channels of `root`, and no stub or response."""
+    """Shares the channels of `root`, but no stubs or responses."""
 
     def __init__(self, root: Node, manager: grpc.aio.Channel, user: UserSpec) -> None:
         """`manager` is from `channel_as_user`."""

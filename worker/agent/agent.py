@@ -92,9 +92,9 @@ class Agent:
             self._stores["volume_job"] = volume_jobs
         self._controllers: dict[str, TaskController] = {}
         self._companion_owners: dict[str, TaskController] = {}
-        """By the container id of each init container and sidecar."""
+        """Keyed by the container id of each init container and sidecar."""
         self._changes: WeakValueDictionary[str, asyncio.Event] = WeakValueDictionary()
-        """By task id, while `wait_for_change` waits."""
+        """Keyed by task id; an entry exists while `wait_for_change` waits."""
         self._group: asyncio.TaskGroup | None = None
         self._network_task: asyncio.Task[None] | None = None
         self._containers: dict[str, pb.Container] = {}
@@ -130,9 +130,7 @@ class Agent:
     # -- assignments
 
     def take(self, update: AssignmentUpdate) -> None:
-        """Apply an assignment update. Dependencies are added before their tasks and removed after (swarm
-        mistake 44).
-        """
+        """Apply an assignment update. Dependencies are added before their tasks and removed after."""
         if update.networks:
             self._context.network.take(update.networks)
         if update.is_complete:
@@ -157,7 +155,7 @@ class Agent:
         await self._context.network.in_force()
 
     def assign_all(self, assignments: Iterable[Accepted], unread: Collection[str] = ()) -> None:
-        """Apply a COMPLETE set: remove whatever is not in it, including unknown task containers (swarm mistake 45).
+        """Apply a COMPLETE set: remove whatever is not in it, including unknown task containers.
 
         `unread` lists the tasks in it that cannot be parsed; one that is already known here continues unchanged.
         """
@@ -211,7 +209,7 @@ class Agent:
             controller.unassign()
 
     def statuses(self) -> dict[str, TaskStatus]:
-        """Return every task's status: a new session reports those that the leader lacks (swarm mistake 48)."""
+        """Return every task's status: a new session reports those that the leader lacks."""
         return {id: c.status for id, c in self._controllers.items() if c.status.state > TaskState.ASSIGNED}
 
     def running_containers(self) -> dict[str, pb.Container]:
@@ -231,7 +229,7 @@ class Agent:
         await self._context.journal.synced()
 
     async def remove_everything(self) -> None:
-        """Stop and remove every task and the node's network: for a node that leaves its cluster."""
+        """Stop and remove all tasks and the node's network, when the node leaves its cluster."""
         if "volume_job" in self._stores:
             self._stores["volume_job"].keep_only({})
         for task_id in sorted(self._controllers):
@@ -246,7 +244,7 @@ class Agent:
             # Otherwise it would recreate what is being removed.
             self._network_task.cancel()
             await asyncio.wait({self._network_task})
-        # Last, because its file shows pyswarmd whether anything is left.
+        # Remove this last: pyswarmd checks its file to see whether anything is left.
         await self._context.network.remove_everything()
 
     # -- for the readers of logs: `log_merging.NodeTasks`
@@ -260,7 +258,7 @@ class Agent:
         return controller is None or controller.status.state.is_terminal
 
     def container(self, container_id: str) -> pb.Container | None:
-        """The controller's view comes first: it includes the responses that are ahead of the runtime's watch."""
+        """Prefer the controller's view: it includes call responses that the runtime's watch has not reported yet."""
         controller = self._controllers.get(container_id) or self._companion_owners.get(container_id)
         return self._containers.get(container_id) if controller is None else controller.container(container_id)
 

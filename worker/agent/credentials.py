@@ -28,7 +28,7 @@ from pyswarm.worker.agent.dispatcher.contact import Contact
 log = get_logger(__name__)
 
 CLOCK_POLL_SECONDS = 0.5
-"""How soon an agent notices that its certificate only seemed expired."""
+"""How often the clock is checked, in case the certificate only seemed expired."""
 
 
 class Credentials:
@@ -52,7 +52,7 @@ class Credentials:
         return read_certificates(self._directory)
 
     async def run(self) -> None:
-        """Renew for ever, until cancelled."""
+        """Keep renewing the certificate until cancelled."""
         recover(self._directory)
         self._installed = self._certificate()
         await run_renewal(lambda: self._installed, self._renew, clock=self._clock, entropy=self._entropy)
@@ -70,13 +70,13 @@ class Credentials:
                     await self._is_renewed.wait()
 
     def _expired_at(self) -> float:
-        """Return when the certificate has expired, 0 while it is valid."""
+        """Return the certificate's expiry time if it has expired, otherwise 0."""
         expiry = expiry_of(self._certificate())
         return expiry if self._clock.now() > expiry else 0.0
 
     async def _renew(self) -> None:
         if self._contact.is_duplicate and not self._expired_at():
-            # The managers would take the original's certificate for a superseded one.
+            # If this clone renewed it, the managers would treat the original machine's certificate as superseded.
             raise Unavailable("this machine runs a copy of another node's disk", remedy=DUPLICATE_REMEDY)
         try:
             await self.renew()
@@ -94,7 +94,7 @@ class Credentials:
         self._contact.failed(Unavailable(message, remedy=remedy or CLOCK_REMEDY))
 
     async def renew(self) -> None:
-        """Get a new key signed and install it. Raises SwarmError."""
+        """Generate a new key, have it signed, and install it. Raises SwarmError."""
         async with self._changing:
             key, csr = make_csr()
             current = self.certificates()

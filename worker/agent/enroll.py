@@ -2,8 +2,8 @@
 
     echo '{"token": "SWMTKN-1-…", "remote": "10.0.0.1:2377"}' | python -m pyswarm.worker.agent.enroll --root ROOT
 
-pyswarmd runs it for `pyswarm join` (docs/reference/internal-interfaces.md). It writes only `certificates.new/`, and only
-on success; it prints one JSON object with the node's ids and role, or the error with its remedy.
+pyswarmd runs it for `pyswarm join` (docs/reference/internal-interfaces.md). It writes only `certificates.new/`, and
+only on success; it prints one JSON object with the node's ids and role, or the error with its remedy.
 """
 
 import asyncio
@@ -123,7 +123,7 @@ def _availability(options: dict[str, Any]) -> Availability:
 
 
 async def _pinned_root(host: str, port: int, address: str, token: JoinToken, clock: Clock) -> str:
-    """Download the root certificate and return it once the token's digest vouches for it.
+    """Download the root certificate, and return it if it matches the token's digest.
 
     The connection is not authenticated yet: the digest in the token is what makes the answer trustworthy.
     """
@@ -132,7 +132,7 @@ async def _pinned_root(host: str, port: int, address: str, token: JoinToken, clo
     root = await _with_retries(lambda: download_bundle(address, presented))
     if not same_token(root_digest(root), token.digest):
         raise JoinTokenInvalid(
-            f"the join token belongs to another cluster than the one at {host}, or predates a root CA rotation",
+            f"the join token belongs to a different cluster than the one at {host}, or predates a root CA rotation",
             remedy="Use a token and an address of the same cluster: `pyswarm join-token worker` there prints both.",
         )
     return root
@@ -148,7 +148,7 @@ async def _check_admits_engine_nodes(stub: "ca_pb2_grpc.BootstrapAsyncStub") -> 
 
 
 def _check_api_reachable(host: str, port: int) -> None:
-    """Raise Unavailable before the cluster has admitted a node that could never open a session."""
+    """Raise Unavailable if the API port is unreachable, before the cluster admits a node that cannot connect."""
     try:
         socket.create_connection((host, port), timeout=CONNECT_SECONDS).close()
     except OSError as error:
@@ -187,7 +187,7 @@ def _handshake_error(address: str, reason: str, remedy: str) -> Unreachable:
 def presented_certificate(host: str, port: int, address: str) -> bytes:
     """Return the server's certificate (PEM) without trusting it.
 
-    Raises Unavailable with the cause; Unreachable, of which nothing was sent, when the handshake was not finished.
+    Raises Unavailable with the cause, or Unreachable if the handshake did not finish, so that nothing was sent.
     """
     context = unverified_tls_context()
     remedy = _UNREACHABLE_REMEDY.format(api=port - 1, bootstrap=port)

@@ -1,4 +1,4 @@
-"""What the agent needs of its node besides a `RuntimePort` and a `NetworkPort`.
+"""The interfaces that the agent needs from its node, besides `RuntimePort` and `NetworkPort`.
 
 The implementations differ between a native node and one that uses Docker Engine, so the agent imports none of them.
 """
@@ -23,7 +23,7 @@ class DependencyStore(Protocol):
 
 
 class SecretFilesPort(DependencyStore, Protocol):
-    """Stores the contents of secrets and configs, and makes files of them. See `worker/secrets/files.py`.
+    """Stores the contents of secrets and configs, and writes them as files. See `worker/secrets/files.py`.
 
     `values` are those of the placeholders. `container` names an init container or sidecar; "" is the main container.
     """
@@ -94,4 +94,4 @@ class RelayPort(Protocol):
     """See `relay/dialer.py`."""
 
     def invite(self, address: str, stream_id: str) -> None:
-        """Serve a relayed stream of the manager at `address` soon."""
+        """Schedule a relayed stream to the manager at `address`."""

@@ -1,7 +1,7 @@
-"""Find out whether a node cannot connect because a forced root rotation went on without it.
+"""Detect whether a node cannot connect because it missed a forced root CA rotation.
 
 The handshake's own error does not show that. The managers' bootstrap ports do, but this node can no longer authenticate
-them, so the result only changes what `pyswarm info` and the log say. The node keeps its tasks and keeps trying.
+them, so the result is only used for `pyswarm info` and the log. The node keeps its tasks and keeps trying.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ class LeftBehindCheck:
     async def explain(self, problem: SwarmError) -> SwarmError:
         """Return what to report for a lasting failure to open a session: `problem`, or its cause."""
         own = self._certificates()
-        # A manager that rejects this node's certificate only hangs up. The node then holds both roots.
+        # A manager that rejects this node's certificate just closes the connection. The node then holds both roots.
         if problem.remedy != OTHER_CLUSTER and len(roots_of(own.root)) == 1 and not self._is_left_behind:
             return problem
         error = left_behind_error()
@@ -49,7 +49,7 @@ class LeftBehindCheck:
 
 
 def is_left_behind(own: Certificates, *, manager_certificate: bytes, manager_bundle: bytes) -> bool:
-    """Return whether a manager of this node's cluster and this node do not trust each other's root."""
+    """Return whether this node and a manager of its cluster do not trust each other's root."""
     is_same_cluster = identity_of(manager_certificate).cluster_id == identity_of(own.certificate).cluster_id
     is_mutual = is_trusted(manager_certificate, own.root) and is_trusted(own.certificate, manager_bundle)
     return is_same_cluster and not is_mutual

@@ -19,13 +19,13 @@ from pyswarm.worker.agent.tasks.members import companion_ids
 from pyswarm.worker.runtime.port import RuntimePort
 
 IDLE_SECONDS: Final = 0.25
-"""When following, a log that has had nothing for this long no longer holds back the lines of the others."""
+"""When following, a log that has been idle for this long no longer delays the lines of the others."""
 
 Emit = Callable[[pb.LogMessage], Awaitable[None]]
 
 
 class NodeTasks(Protocol):
-    """What the agent knows of this node's tasks."""
+    """The agent's view of this node's tasks."""
 
     def task_spec(self, task_id: str) -> TaskSpec | None:
         """Return None for a task that is not, or not yet, on this node."""
@@ -61,7 +61,7 @@ class TaskLogReader:
             logs = [self._follow(task_id, name, id, options) for name, id in selected.items()]
             await merge_logs(logs, emit, idle_seconds=IDLE_SECONDS)
         else:
-            # If no container was created, one note says so.
+            # If no container was created, emit a single notice.
             existing = [(name, id) for name, id in selected.items() if tasks.container(id) is not None]
             logs = [self._read(task_id, name, id, options) for name, id in existing or list(selected.items())[:1]]
             await merge_logs(logs, emit, idle_seconds=math.inf)
@@ -102,10 +102,10 @@ class TaskLogReader:
 
 
 async def merge_logs(logs: Sequence[AsyncIterator[pb.LogMessage]], emit: Emit, *, idle_seconds: float) -> None:
-    """Emit the lines of several logs by their times, holding one message of each in memory.
+    """Merge several logs by timestamp, holding one message of each in memory.
 
-    A line waits until every other log has a later one, has ended, or has had nothing for `idle_seconds`. The
-    first line after a pause also waits that long: an init container's last lines may be on their way.
+    A line waits until every other log has a later one, has ended, or has been idle for `idle_seconds`. The first line
+    after a pause also waits that long: an init container's last lines may be on their way.
     """
     now = asyncio.get_running_loop().time
     changed = asyncio.Event()
@@ -144,7 +144,7 @@ class _Source:
     async def read(self, log: AsyncIterator[pb.LogMessage], emit: Emit) -> None:
         async for message in log:
             if not message.pieces:
-                await emit(message)  # a note, which has no time
+                await emit(message)  # a notice, which has no timestamp
                 continue
             if (now := asyncio.get_running_loop().time()) >= self.idle_at:
                 self.held_until = now + self._idle_seconds

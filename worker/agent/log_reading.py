@@ -23,7 +23,7 @@ class ContainerWaiter:
         self._is_wanted = asyncio.Event()
 
     async def wait(self, container_id: str) -> None:
-        """Return when a container is there; it may be gone again by then."""
+        """Wait until a container exists. It may already be removed again on return."""
         event, others = asyncio.Event(), self._awaited.setdefault(container_id, set())
         others.add(event)
         self._is_wanted.set()

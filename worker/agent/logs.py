@@ -27,7 +27,7 @@ RETRY_SECONDS = 1.0
 MESSAGES_AHEAD_MAX = 2
 """Messages of about 1 MiB each that are read ahead; a slow reader blocks the publisher, never the container."""
 BATCH_LINES_MAX = 500
-"""Lines in a message to managers or clients that take them one by one."""
+"""Maximum lines per message for managers or clients that process them one by one."""
 
 
 class LogPublisher:

@@ -32,7 +32,7 @@ class NodeRole:
     def __init__(self, state: RoleState, *, apply: Callable[[RoleState], Awaitable[bool]], entropy: Entropy) -> None:
         """`apply` asks pyswarmd to apply a role, and returns whether it has."""
         self._applied: RoleState | None = state
-        """None while it is not known, because pyswarmd was asked and has not answered."""
+        """None while a request to pyswarmd is unanswered."""
         self._wanted = state
         self._is_wanted = asyncio.Event()
         self._apply = apply
@@ -40,7 +40,7 @@ class NodeRole:
 
     @property
     def may_be_manager(self) -> bool:
-        """Whether a manager may run here that is a member of the consensus group."""
+        """Whether a manager that is a Raft member may be running here."""
         return self._applied is None or self._applied.role is Role.MANAGER
 
     def set_desired(self, state: RoleState) -> None:

@@ -1,1 +1,1 @@
-"""Detect what is wrong on this node, as the node conditions that the agent reports in its heartbeats."""
+"""Detect problems on this node, as the node conditions that the agent reports in its heartbeats."""

@@ -44,5 +44,5 @@ def _condition(daemon: str, entry: Mapping[str, Any], logs: Path) -> NodeConditi
     type = _TYPES.get(daemon, DAEMON_DEGRADED)
     error, _, remedy = entry.get("says", "").partition("\n")
     message = f"{daemon} cannot start: {error}" if error else entry.get("reason") or f"{daemon} does not respond"
-    default_remedy = f"pyswarmd restarts it. If the condition stays, read {logs / daemon}.log on that node."
+    default_remedy = f"pyswarmd restarts it. If this persists, read {logs / daemon}.log on that node."
     return NodeCondition(type, message, remedy or default_remedy)

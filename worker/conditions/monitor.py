@@ -23,7 +23,7 @@ Findings = tuple[NodeCondition, ...]
 
 
 class Probe(NamedTuple):
-    """`check` gets the types of the active conditions. `on_timeout` returns what it means that a check takes long."""
+    """`check` gets the types of the active conditions. `on_timeout` returns the finding for a check that hangs."""
 
     name: str
     check: Callable[[set[str]], Awaitable[Findings]]
@@ -45,7 +45,7 @@ class ConditionMonitor:
         async with asyncio.TaskGroup() as group:
             for probe in self._findings:
                 group.create_task(self._repeat(probe), name=f"probe-{probe.name}")
-            # Probes that hang report nothing, so time has to pass here too.
+            # A hung probe reports nothing, so the conditions must also be advanced here.
             await run_periodically(self._update, interval_seconds=INTERVAL_SECONDS)
 
     async def _repeat(self, probe: Probe) -> None:
@@ -56,7 +56,7 @@ class ConditionMonitor:
             try:
                 self._record(probe, await probe.check({condition.type for condition in self._active}))
             except Exception as error:
-                # The worker must not end with a probe. What the probe last found stays.
+                # A failing probe must not stop the worker. Its last findings are kept.
                 if repr(error) != last_error:
                     log.exception("node condition probe failed", probe=probe.name)
                 last_error = repr(error)

@@ -17,7 +17,7 @@ from pyswarm.worker.conditions.daemons import runtime_condition, supervisor_cond
 from pyswarm.worker.conditions.monitor import Findings, Probe
 
 WRITE_TEST_SECONDS: Final = 10.0
-"""Between test writes to disks that look healthy."""
+"""The interval between test writes to disks that look healthy."""
 
 
 class NodeProbes:

@@ -19,7 +19,7 @@ class ServerActivation:
     def __init__(self, paths: NodePaths) -> None:
         self._paths = paths
         self._served = 0
-        """The overlay namespace in which the server listens, by its inode."""
+        """The inode of the overlay namespace in which the server listens."""
         self._lock = asyncio.Lock()
 
     async def ensure_started(self) -> None:

@@ -4,7 +4,8 @@ A name resolves to the first of these that exists: a service of the client's own
 one of those with a network's name as suffix. If several networks have it, the first counts. The server forwards any
 other name upstream, except for those in `cluster.local` if a service on the client's networks has a name there.
 
-A ready alias or task alias belongs to its service even while no task has it, and then does not exist, as in Kubernetes.
+A ready alias or task alias belongs to its service even while no task has it, and then resolves to NXDOMAIN, as in
+Kubernetes.
 """
 
 import re
@@ -21,7 +22,7 @@ _NUMBER = re.compile(rb"[0-9]+")
 
 
 class Answer(NamedTuple):
-    """The values of the records, all of one kind and length, in no order."""
+    """The values of the records, unordered. All have the same type and length."""
 
     code: int = wire.NOERROR
     kind: int = wire.A
@@ -61,7 +62,7 @@ def decide(client: Client, name: bytes, kind: int) -> Answer | None:
 
 
 def strip_search_domain(client: Client, name: bytes, domains: Sequence[bytes]) -> bytes:
-    """Return our name that a resolver expanded to `name` with one of its search domains, or nothing."""
+    """Return the local name that a resolver expanded to `name` with a search domain, or an empty string."""
     stems = (name[: -len(domain) - 1] for domain in domains if name.endswith(b"." + domain))
     return next((stem for stem in stems if _resolve(client, stem) or _is_in_cluster_domain(client, stem)), b"")
 
@@ -104,7 +105,7 @@ def _resolve_on(networks: Sequence[Network], name: bytes, stack: str) -> _Match 
 
 
 def _match_services(network: Network, services: Sequence[Service], name: bytes) -> _Match:
-    """Of several virtual IPs, those without a serving task are left out if the name leads to any other task."""
+    """Of several virtual IPs, omit those without a serving task, as long as the name leads to some other task."""
     addresses: list[bytes] = []
     idle: list[bytes] = []
     exists = False
@@ -191,7 +192,7 @@ def _names_at(network: Network, address: bytes) -> list[bytes]:
 
 
 def _address_in(name: bytes) -> bytes:
-    """Return the address that a name under `in-addr.arpa` or `ip6.arpa` is of, or nothing."""
+    """Return the address encoded in a name under `in-addr.arpa` or `ip6.arpa`, or an empty value."""
     labels = name.split(b".")[-3::-1]
     if name.endswith(_REVERSE4):
         is_address = len(labels) == 4 and all(label.isdigit() and int(label) < 256 for label in labels)

@@ -46,12 +46,12 @@ class DnsController:
         self._defaults = defaults
         self._activation = ServerActivation(paths)
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="names")
-        # The rest belongs to the thread.
+        # The remaining attributes are only used in the thread.
         self._views: Views | None = None
         self._admitted = admitted_in(paths.names_file)
         self._file = Writer(paths.names_file, self._everything)
         self._limited = 0
-        """The overlay namespace in which floods are limited, by its inode."""
+        """The inode of the overlay namespace that has the rate limit."""
         self._rate_limit_rules = dumps.RuleCounts()
         self._idle_checks_left = 0
         """For this many more checks, the file and the server stay although there is no network."""
@@ -199,7 +199,7 @@ class DnsController:
 
     def _write(self, changes: Iterable[Record]) -> None:
         if self._views is None:
-            return  # the server knows more than this worker does yet; `converge` writes all
+            return  # the server's data is newer than this worker's; `converge` writes it all
         if self._views.networks or self._idle_checks_left:
             self._file.append(changes)
         else:
@@ -225,5 +225,5 @@ def _checked(address: str) -> str:
 
 
 def _can_be_redirected(server: str) -> bool:
-    """A server on the container's loopback is its own, and ours is reachable only over IPv4."""
+    """A loopback server belongs to the container, and our server is reachable only over IPv4."""
     return ":" not in server and not is_on_loopback(server)

@@ -11,7 +11,7 @@ import struct
 from collections.abc import Iterable
 
 CONGESTED_FRACTION = 1 / 8
-"""Of the socket's buffer: a few thousand queries, which take at most a tenth of a second to answer."""
+"""The fraction of the socket's buffer: a few thousand queries, which take at most 0.1 s to answer."""
 MUTED_MAX = 256
 COUNTED_MAX = 1_024
 """Beyond this the counts are halved, so that a client that starts flooding later is soon among the busiest."""
@@ -24,7 +24,7 @@ _MEMORY = struct.Struct("=II")
 _STEP = struct.Struct("=HBBI")
 _LOAD, _IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
 _SOURCE = (-0x100000 + 12) & 0xFFFFFFFF
-"""linux/filter.h: where the IP header is, and the sender's address in that."""
+"""From linux/filter.h: the offset of the IP header, plus that of the source address in it."""
 
 
 class FloodFilter:

@@ -58,8 +58,7 @@ def _hand_over(sockets: DnsSockets) -> None:
 
 
 def main() -> None:
-    """Entry point of `pyswarm-names`."""
-    # Without argparse, which would take another tenth.
+    # argparse is avoided: it would add another tenth to the memory.
     if len(sys.argv) != 3 or sys.argv[1] != "--root":
         sys.exit("usage: pyswarm-names --root ROOT\nThe DNS server for containers: pyswarmd starts it.")
     paths = NodePaths(Path(sys.argv[2]))

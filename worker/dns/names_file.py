@@ -34,7 +34,7 @@ class Writer:
         self._bytes_until_compaction = 0
 
     def append(self, changes: Iterable[Record]) -> None:
-        """Write what has changed in `everything`. Raises OSError; the next call makes up for it."""
+        """Append the changes to `everything`. Raises OSError; the next call then writes what was missed."""
         if self._file is None or not os.fstat(self._file.fileno()).st_nlink:
             self.replace()
             return
@@ -44,7 +44,7 @@ class Writer:
             file.write(lines)
             file.flush()
         except OSError:
-            file.close()  # it may end within a line
+            file.close()  # the file may end in a partial line
             raise
         self._file = file
         self._bytes_until_compaction -= len(lines)

@@ -4,7 +4,7 @@ from collections import Counter
 
 
 class Quota:
-    """Counts held slots: `each` per client, and a few per client even when `total` are taken."""
+    """Counts held slots: up to `each` per client. Every client gets a few even when `total` are in use."""
 
     FEW = 4
 

@@ -55,7 +55,7 @@ class Endpoint(NamedTuple):
 class Admitted(NamedTuple):
     """A container of this node, whose queries come from `address`. Only the worker uses `redirects`.
 
-    `links` are pairs of an alias that only this container has for another, and that one's name.
+    `links` are pairs of an alias, visible only to this container, and the name of the container it refers to.
     """
 
     container_id: str
@@ -68,7 +68,7 @@ class Admitted(NamedTuple):
 
 
 class Gone(NamedTuple):
-    """A network with all that it holds, or one service or endpoint of it."""
+    """The removal of a network with all its records, or of one service or endpoint."""
 
     network_id: str
     service_id: str = ""

@@ -10,7 +10,7 @@ TABLE: Final = "pyswarm_names"
 REMOVAL: Final = f"add table ip {TABLE}\ndelete table ip {TABLE}\n"
 
 PACKETS_PER_SECOND = 50_000
-"""More than any client sends that waits for answers, and few enough for the server to react (flood_filter.py)."""
+"""More than a well-behaved client sends, but few enough for the server to react (flood_filter.py)."""
 
 
 def redirect_table(address: IPv4Address, servers: Sequence[IPv4Address]) -> str:

@@ -33,13 +33,13 @@ ACCEPT_RETRY_SECONDS = 0.1
 DEFAULT_POLICY = ForwardPolicy(0.3, 4.0, wire.SERVFAIL)
 """Resolvers give up after five seconds."""
 SINGLE_LABEL_POLICY = ForwardPolicy(0.3, 2.0, wire.SERVFAIL)
-"""Most likely a service that is not there yet."""
+"""Such a name is most likely a service that does not exist yet."""
 SEARCH_DOMAIN_POLICY = ForwardPolicy(0.0, 0.25, wire.NXDOMAIN)
 """A local name with a search domain appended. A host of that name may exist, and the domain's server is near; more
 likely a resolver tries this first, and falls back to the local name after NXDOMAIN.
 """
 SEARCH_SECONDS = 1.0
-"""For so long after an empty answer, the same question with a search domain is taken for the resolver's next try."""
+"""For this long after an empty answer, the same question with a search domain counts as the resolver's next try."""
 EMPTY_ANSWERS_MAX = 1_024
 
 DeferredReply = Callable[[], Awaitable[bytes]]
@@ -87,7 +87,7 @@ class DnsServer:
     def _read_datagrams(self, group: asyncio.TaskGroup) -> None:
         for _ in range(READ_BATCH):
             try:
-                # It stays in the socket until it is answered: the next server finds it there if this one is killed.
+                # Leave it in the socket until it is answered, so that the next server gets it if this one is killed.
                 message, sender = self._datagrams.recvfrom(QUESTION_BYTES, socket.MSG_PEEK)
             except BlockingIOError:
                 self._flood_filter.on_drained()
@@ -166,7 +166,7 @@ class DnsServer:
         capacity = wire.max_values(
             question, len(values[0]), wire.STREAM_BYTES if is_stream else question.datagram_bytes
         )
-        # Those that fit are sent also when there are more: not every resolver asks again over TCP.
+        # Send the records that fit even if the answer is truncated: not every resolver retries over TCP.
         chosen = values if len(values) == 1 <= capacity else random.sample(values, min(capacity, len(values)))
         return wire.answer(question, code, kind, chosen, is_truncated=len(values) > capacity and not is_stream)
 

@@ -1,7 +1,7 @@
 """Forward DNS queries upstream: to the host's DNS servers, or to those configured for the container.
 
 Each query uses a kernel-chosen source port and a random id. It is sent from the host's namespace, where the host's
-resolver is reachable and no overlay subnet is in the way; a server that only the container reaches is queried from the
+resolver is reachable and no overlay subnet shadows it; a server that only the container reaches is queried from the
 container's.
 """
 
@@ -43,7 +43,7 @@ class ForwardPolicy(NamedTuple):
 
 
 class HostResolver:
-    """The machine's resolv.conf as it is now."""
+    """The machine's current resolv.conf."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -59,7 +59,7 @@ class HostResolver:
                 return
             self._file_version, text = version, self._path.read_text(errors="replace")
         except OSError:
-            self._file_version, text = None, ""  # as the machine's own programs take it
+            self._file_version, text = None, ""  # the same default as the machine's own programs
         self.servers = parse_nameservers(text) or ["127.0.0.1"]
         self.search = [normalize_name(domain) for domain in search_domains(text)]
 
@@ -92,7 +92,7 @@ def _is_conclusive(reply: bytes) -> bool:
 
 
 async def _query(server: Server, question: wire.Question, message: bytes, *, is_stream: bool) -> bytes:
-    """Return the server's reply, nothing when it is not reached."""
+    """Return the server's reply, or an empty one if it is unreachable."""
     message = os.urandom(2) + message[2:]
     kind = socket.SOCK_STREAM if is_stream else socket.SOCK_DGRAM
     try:

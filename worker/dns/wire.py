@@ -1,6 +1,6 @@
 """The DNS wire format (pure): parse queries and encode answers, per RFC 1035 and RFC 6891 (EDNS).
 
-Only what a server needs that answers with addresses and names, and forwards everything else unchanged.
+Covers only what is needed to answer with addresses and names. Everything else is forwarded unchanged.
 """
 
 import struct
@@ -23,11 +23,11 @@ REFUSED: Final = 5
 BADVERS: Final = 16
 
 TTL_SECONDS: Final = 5
-"""Tasks come and go, and a question costs next to nothing."""
+"""Short, because tasks come and go and queries are cheap."""
 
 PLAIN_BYTES: Final = 512
 DATAGRAM_BYTES: Final = 1232
-"""What fits into the smallest packet that IPv6 promises to carry."""
+"""The payload that fits in the minimum IPv6 MTU."""
 STREAM_BYTES: Final = 65_535
 
 _NAME_BYTES = 255
@@ -38,7 +38,7 @@ _RECORD = struct.Struct("!HHIH")
 _IS_ANSWER, _OPCODE, _TRUNCATED, _RECURSION_DESIRED, _RECURSION_AVAILABLE = 0x8000, 0x7800, 0x200, 0x100, 0x80
 _AUTHORITATIVE = 0x400
 _QNAME_POINTER = b"\xc0\x0c"
-"""A pointer to the name in the question, which begins behind the header."""
+"""A compression pointer to the question's name, which follows the header."""
 _OWN_OPT_BYTES = 1 + _RECORD.size
 
 
@@ -68,12 +68,12 @@ class Unanswerable(Exception):
 
 
 def read_question(message: bytes) -> Question:
-    """Return what a message asks. Raises Unanswerable."""
+    """Parse the question of a message. Raises Unanswerable."""
     if len(message) < _HEADER.size:
         raise Unanswerable
     id, flags, questions, answers, authorities, additional = _HEADER.unpack_from(message)
     if flags & _IS_ANSWER:
-        raise Unanswerable  # two servers would answer each other for ever
+        raise Unanswerable  # otherwise two servers could answer each other forever
     code = NOTIMP if flags & _OPCODE else FORMERR
     if code == FORMERR and questions == 1 and not answers and not authorities:
         try:
@@ -87,10 +87,10 @@ def _question_in(message: bytes, additional: int) -> Question:
     labels = []
     at = _HEADER.size
     while length := message[at]:
-        # Nothing stands before the question that a pointer could lead to.
+        # A compression pointer is invalid here: no name precedes the question.
         if length > _LABEL_BYTES or at + length + 2 - _HEADER.size > _NAME_BYTES:
             raise ValueError("invalid name")
-        # A dot within a label must not pass for the one between two.
+        # A dot within a label must not be mistaken for a label separator.
         labels.append(message[at + 1 : at + 1 + length].replace(b".", b"\\."))
         at += length + 1
     kind, group = _TYPE_AND_CLASS.unpack_from(message, at + 1)
@@ -134,7 +134,7 @@ def answer(
 
 
 def encoded_name(name: bytes) -> bytes:
-    """Return a name as messages have it, nothing when it cannot be one."""
+    """Return a name in wire format, or empty bytes if it is invalid."""
     labels = name.split(b".")
     if len(name) + 2 > _NAME_BYTES or not all(0 < len(label) <= _LABEL_BYTES for label in labels):
         return b""
@@ -146,7 +146,7 @@ def code_of(reply: bytes) -> int:
 
 
 def is_reply_to(question: Question, id: bytes, reply: bytes) -> bool:
-    """Whether `reply` answers the question that was sent with this id. One that refuses need not repeat it."""
+    """Whether `reply` answers the question that was sent with this id. A refusal need not repeat the question."""
     if len(reply) < _HEADER.size:
         return False
     replied_id, flags, questions, *_ = _HEADER.unpack_from(reply)

@@ -43,7 +43,7 @@ class Endpoint(NamedTuple):
     container_id: str
     service_id: str
     names: tuple[bytes, ...]
-    """The container's own first."""
+    """The container's own name comes first."""
 
 
 class Network:
@@ -79,7 +79,7 @@ class Network:
             self.ipv6_offset = int(IPv6Address(first)) - self.span.start
 
     def within(self, address: bytes) -> bytes:
-        """Return the IPv4 address of the network that an address of either family means, nothing if it is not its."""
+        """Return the IPv4 address in this network that corresponds to an address of either family; empty if none."""
         if address in self.ipv4_of:
             return self.ipv4_of[address]
         number = int.from_bytes(address)
@@ -104,7 +104,7 @@ class Client(NamedTuple):
     admitted: records.Admitted
 
     def has_within(self, address: str) -> bool:
-        """Whether only the container itself reaches an address: one of its networks, or of its loopback."""
+        """Whether an address is reachable only from the container: on one of its networks, or its loopback."""
         parsed = unmapped_address(address)
         return parsed.is_loopback or parsed.is_unspecified or any(n.within(parsed.packed) for n in self.networks)
 
@@ -119,7 +119,7 @@ class Zone:
         self._clients: dict[str, Client] = {}
 
     def apply(self, record: records.Record) -> None:
-        """Raises ValueError or KeyError when the record makes no sense."""
+        """Raises ValueError or KeyError for an invalid record."""
         self._clients.clear()
         match record:
             case records.Endpoint():
@@ -153,7 +153,7 @@ class Zone:
         endpoints = self._endpoints.get(admitted.container_id, []) if admitted is not None else []
         networks = {network for network, _ in endpoints}
         if not any(endpoint.address == address for _, endpoint in endpoints):
-            # It was not admitted with this address, or the managers have given it up while it still runs.
+            # It was not admitted with this address, or the managers have released the address while it still runs.
             source_network = next((network for network in self._networks.values() if network.within(address)), None)
             if source_network is None:
                 return None

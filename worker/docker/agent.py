@@ -1,4 +1,4 @@
-"""Run the agent of a node that uses Docker Engine, until it is told to stop. The same on Linux and Windows."""
+"""Run the agent of a node that uses Docker Engine until a stop is requested. The same on Linux and Windows."""
 
 import asyncio
 import enum
@@ -147,7 +147,7 @@ class EngineMember:
         )
 
     async def run_until(self, stop: "asyncio.Task[Stop]") -> None:
-        """Return after acting on `stop`, or earlier if the Engine has changed or has been down for long."""
+        """Return after acting on `stop`, or earlier if Docker Engine has changed or has been down for too long."""
         try:
             async with asyncio.TaskGroup() as group:
                 work = (
@@ -163,7 +163,7 @@ class EngineMember:
                     log.info("Docker Engine has changed: describing the node again")
                     await self._member.pause()
                 else:
-                    log.warning("Docker Engine is still down: disconnecting, so that the managers replace the tasks")
+                    log.warning("Docker Engine is still down: disconnecting, so that the managers reschedule the tasks")
                 for task in (*work, changed, abandoned):
                     task.cancel()
         finally:

@@ -45,7 +45,7 @@ async def wait_for_engine(client: EngineClient, report: ReportProblem) -> Engine
 
 
 class EngineMonitor:
-    """`info` is what the Engine said when the agent started."""
+    """`info` is Docker Engine's description from when the agent started."""
 
     def __init__(self, client: EngineClient, info: EngineInfo, report: ReportProblem) -> None:
         self._client, self._info, self._report = client, info, report
@@ -56,7 +56,7 @@ class EngineMonitor:
         self.has_changed = asyncio.Event()
         """Set if the Engine has come back with another description, for example after an upgrade."""
         self.is_abandoned = asyncio.Event()
-        """Set once its containers are given up."""
+        """Set once Docker Engine has been down so long that its containers are considered lost."""
 
     def conditions(self) -> Findings:
         return self._conditions.conditions()
@@ -66,7 +66,7 @@ class EngineMonitor:
         await self._conditions.run()
 
     async def responds(self) -> bool:
-        """Ask the Engine now."""
+        """Check now whether Docker Engine responds."""
         return not await self._probe(set())
 
     async def _probe(self, _active: set[str]) -> Findings:

@@ -173,7 +173,7 @@ async def _remove_containers(node: NodeRecord) -> None:
                     await runtime.remove(container.id, force=True)
             except Unreachable:
                 raise
-            except SwarmError as error:  # the others must not keep running because of this one
+            except SwarmError as error:  # one failure must not leave the other containers running
                 failures.append(error)
         if failures:
             raise failures[0]

@@ -1,4 +1,4 @@
-"""Where no pyswarmd runs, the agent itself stores the list of managers, and its state for other processes to read."""
+"""Store the list of managers and the agent's state in files, on nodes where no pyswarmd runs."""
 
 from dataclasses import dataclass, replace
 

@@ -24,7 +24,7 @@ log = get_logger(__name__)
 
 RETRY_SECONDS = 5.0
 CHECK_INTERVAL_SECONDS = 60.0
-"""The longest that an image stays missing after a user has removed it from its holder."""
+"""The longest that an image stays missing after a user has removed it from a node that should hold it."""
 
 
 class ImageDistribution:
@@ -131,7 +131,7 @@ async def hold_image(
             has_it: bool | None = True
         except SwarmError as error:
             log.warning("failed to fetch a cluster image", image=assignment.reference, reason=error.message)
-            has_it = None if isinstance(error, Unreachable) else False  # a runtime that restarts has lost nothing
+            has_it = None if isinstance(error, Unreachable) else False  # a runtime restart loses no images
         is_reported = has_it in (None, assignment.is_confirmed)
         if not is_reported:
             request = pb.ConfirmClusterImageRequest(digest=assignment.id, has_it=bool(has_it))

@@ -143,7 +143,7 @@ class _Attempt:
         self.bad_data_sources: set[Source] = set()
 
     async def run(self, sources: list[Source], *, accepts_slow: bool) -> bool:
-        """Return whether the image is here."""
+        """Return whether the image is now stored locally."""
         self._sources, self._accepts_slow = sources, accepts_slow
         with suppress(NotFound):
             return await self._receive(await self._runtime.GetDocuments(pb.ImageRequest(digest=self._digest)))
@@ -341,7 +341,7 @@ def _describe_failure(source: Source, source_error: SwarmError) -> str:
 def _failure(
     error: SwarmError, failures: dict[Source, SwarmError], known: list[str], is_of_cluster: bool
 ) -> SwarmError:
-    """Return the registry's error with those of the nodes. An image of the cluster is waited for instead."""
+    """Return the registry's error combined with the peers'. For a cluster image, the caller keeps waiting instead."""
     description = "; ".join(
         [*known, *(_describe_failure(source, source_error) for source, source_error in failures.items())]
     )

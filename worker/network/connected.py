@@ -32,7 +32,7 @@ class ManualConnections:
         self._names = names
         self._requests = requests
         self._wanted: dict[str, dict[str, str]] = {}
-        """By container: its address on each network that it was connected to."""
+        """Maps each container to its address on each network that it was connected to."""
         self.standalone_endpoints: set[tuple[str, str]] = set()
         """Container and network of the endpoints that the managers hold for this node's standalone containers."""
 
@@ -71,7 +71,7 @@ class ManualConnections:
                 await self._connect(endpoint.container_id)
 
     async def _restore(self, request: NetworkRequest, attached: Collection[str], views: Views) -> None:
-        """Recreate a container's links that were deleted while no worker ran, of which the overlay knows nothing."""
+        """Recreate a container's links that were deleted while no worker ran. The overlay does not know about these."""
         namespace = self._machine.namespace_of(request.id)
         for link, endpoint_request in overlay_links(request).items():
             is_missing = endpoint_request.network_id not in attached and endpoint_request.network_id in views.networks

@@ -83,7 +83,7 @@ class ContainerEnds:
         with namespaces.visit(end.namespace, RtnetlinkSocket) as rtnl:
             repairs = namespaces.visit(end.namespace, lambda: _find_repairs(rtnl, end))
             if repairs and has_net_admin(end.namespace):
-                # Remembered: when a VPN sidecar crashes, its neighbour must not get a direct route back.
+                # Remember this: if a VPN sidecar crashes, the container beside it must not get a direct route back.
                 self._self_managed.add(outer_name)
             elif repairs:
                 log_restored(apply_repairs(rtnl, repairs), container=end.container_id)

@@ -1,8 +1,8 @@
 """Decide which links a container gets (pure).
 
-One for each of its networks, from eth0 on, and then that to the node's gateway, so that publishing a port never changes
-which is which. A container whose networks are all internal has the last one only to answer on published ports.
-The link to the proxy's network has a name of its own and affects none of this.
+It gets one link per network, from eth0 on, and then one to the node's gateway, so that publishing a port never
+renumbers them. If all its networks are internal, the gateway link is only for answering on published ports. The link to
+the proxy's network has a separate name and affects none of this.
 """
 
 import zlib
@@ -81,5 +81,5 @@ def is_internal_only(networks: Sequence[NetworkSettings]) -> bool:
 
 
 def free_link(taken: Collection[str]) -> str:
-    """Return the name for one more link of a container."""
+    """Return the name for an additional link of a container."""
     return next(name for name in map(link_name, count()) if name not in taken)

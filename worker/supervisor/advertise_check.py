@@ -36,7 +36,7 @@ async def check_reachable(address: str, *, port: int = API_PORT) -> None:
     async with server:
         if await _read_from(address, port) != nonce:
             raise FailedPrecondition(
-                f"this machine has no address {address}, and connections to it do not arrive here",
+                f"this machine has no address {address}, and connections to it do not reach this machine",
                 remedy="Pass one of the addresses that `ip address` lists to --advertise-addr.",
             )
 

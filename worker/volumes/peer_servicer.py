@@ -61,8 +61,8 @@ class VolumePeerServicer(pb_grpc.VolumePeerServicer):
         job = self._served_jobs.get(request.operation_id)
         if job is None:
             raise Unavailable(
-                "the source has not been assigned this move",
-                remedy="Check that the source reaches the managers: `pyswarm node ls`.",
+                "the source node has not received this move from the managers yet",
+                remedy="Check that the source node can reach the managers: `pyswarm node ls`.",
             )
         if caller_id != job.peer_node_id or all(volume.name != request.name for volume in job.volumes):
             raise PermissionDenied(

@@ -70,7 +70,9 @@ class TaskVolumes:
             try:
                 await self.remove(task_id)
             except OSError as error:
-                log.error("failed to remove a task's volumes; the next agent will retry", task=task_id, reason=error)
+                log.error(
+                    "failed to remove a task's volumes; retrying when the agent restarts", task=task_id, reason=error
+                )
 
 
 def _volumes_of(task: TaskSpec) -> Iterator[_Volume]:

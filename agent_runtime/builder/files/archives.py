@@ -1,4 +1,4 @@
-"""Build contexts sent as tar archives. An image's last context stays unpacked, since the same one often comes again.
+"""Build contexts sent as tar archives. An image's last context stays unpacked, since it is often sent again.
 
 Blocking.
 """
@@ -27,7 +27,7 @@ def unpack_once(file: Path, cache: Path, staging: Path, fallback_name: str) -> s
     empty directory.
     """
     identity, marker = f"{sha256_of(file)} {fallback_name}", cache / "unpacked"
-    # Nothing here is synced.
+    # These files are not fsynced.
     marked = os.fsencode(f"{machine_identity()} {identity}")
     if not marker.exists() or marker.read_bytes() != marked:
         unpack(file, staging, fallback_name)

@@ -30,7 +30,7 @@ from pyswarm.common.dockerfile.flags import changed_mode
 from pyswarm.proto.errors import FailedPrecondition
 
 _CHUNK_BYTES = 1 << 26
-_REMEDY = "Name another destination, or remove what is in the way first."
+_REMEDY = "Choose another destination, or remove the conflicting file or directory first."
 
 Owner = tuple[int, int]
 
@@ -126,7 +126,7 @@ class _Writer:
         self._make(source, item, place)
 
     def _make(self, source: int, item: Item, place: EntryLocation) -> None:
-        """Create anything but a directory. Raises FileExistsError."""
+        """Create any entry other than a directory. Raises FileExistsError."""
         status, parent, name = item.status, place.parent, place.name
         if stat.S_ISLNK(status.st_mode):
             os.symlink(os.readlink(item.path, dir_fd=source), name, dir_fd=parent)
@@ -158,7 +158,7 @@ class _Writer:
             os.utime(new, ns=(status.st_mtime_ns,) * 2)
 
     def _set_metadata(self, source: int, item: Item, place: EntryLocation) -> None:
-        """Set owner, mode and extended attributes, in this order: each would undo part of the next."""
+        """Set owner, mode and extended attributes, in this order: each change would reset part of the later ones."""
         status, parent, name = item.status, place.parent, place.name
         os.chown(name, *(self._owner or (status.st_uid, status.st_gid)), dir_fd=parent, follow_symlinks=False)
         if not stat.S_ISLNK(status.st_mode):

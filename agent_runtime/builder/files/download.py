@@ -77,7 +77,8 @@ async def spool(chunks: AsyncIterator[bytes], file: Path, *, syncs: bool = False
             size += len(chunk)
             if size > STREAM_BYTES_MAX:
                 raise InvalidArgument(
-                    f"the input is larger than {STREAM_BYTES_MAX >> 30} GiB", remedy="A layer cannot be that large."
+                    f"the input is larger than {STREAM_BYTES_MAX >> 30} GiB",
+                    remedy="Use a smaller input: a layer cannot be that large.",
                 )
             await run_to_completion(partial(out.write, chunk), takes_long=True)
         out.flush()

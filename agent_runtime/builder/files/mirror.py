@@ -115,7 +115,7 @@ def _read_index(index: Path) -> list[_Entry] | None:
         boot, entries = msgspec.msgpack.decode(index.read_bytes(), type=tuple[str, list[_Entry]])
     except (FileNotFoundError, msgspec.DecodeError):
         return None
-    # Nothing here is synced.
+    # These files are not fsynced.
     return entries if boot == machine_identity() else None
 
 

@@ -220,7 +220,7 @@ async def _data(request: ClientRequest) -> AsyncIterator[bytes]:
 
 
 def _read(folder: Path, path: str) -> bytes | None:
-    """Return the beginning of a regular file of a context, None if there is none."""
+    """Return the beginning of a regular file in a context, or None if there is no such file."""
     with closing_descriptor(os.open(folder, DIRECTORY)) as root:
         try:
             descriptor = openat2(root, path, os.O_PATH | os.O_CLOEXEC, resolve=IN_ROOT)

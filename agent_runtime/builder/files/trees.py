@@ -86,7 +86,7 @@ def submount(detached: int, path: str, scratch: Path) -> int:
         return detached
 
     def clone_submount() -> int:
-        # Before Linux 6.15 only what is attached can be cloned.
+        # Before Linux 6.15, only attached mounts can be cloned.
         syscall("move_mount", detached, b"", n.AT_FDCWD, os.fsencode(scratch), n.MOVE_MOUNT_F_EMPTY_PATH)
         with closing_descriptor(openat2(detached, path, os.O_PATH | os.O_CLOEXEC, resolve=IN_ROOT)) as part:
             return syscall("open_tree", part, b"", n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH)

@@ -39,7 +39,7 @@ def run_of(instruction: Instruction, scope: Scope) -> Run:
         mount = run_mount(text, lambda word: settings.expanded(word, instruction), instruction.place)
         agents = sum(each.mount.kind == "ssh" for each in mounts.values()) if mount.kind == "ssh" else 0
         mounted = _mounted(mount, agents, instruction, scope)
-        mounts[mounted.mount.target or number] = mounted  # the later one would cover the earlier
+        mounts[mounted.mount.target or number] = mounted  # the later mount would hide the earlier one
     env = tuple(f"{name}={value}" for name, value in settings.variables.items())
     network = _network(instruction, flags, scope.options)
     hostname = scope.options.arguments.get("BUILDKIT_SANDBOX_HOSTNAME") or _HOSTNAME
@@ -115,7 +115,7 @@ def copy_of(instruction: Instruction, scope: Scope) -> Copy:
     if checksum:
         shape = {"web": _SHA256, "git": _COMMIT}.get(sources[0].kind)
         if len(sources) > 1 or shape is None or not shape.fullmatch(checksum):
-            remedy = "Give sha256:… for one HTTP address, or the commit for one git repository."
+            remedy = "Pass sha256:… for a single HTTP source, or the commit hash for a single git source."
             raise error(f"invalid checksum: {checksum}", remedy, "--checksum")
     written = settings.expanded(instruction.values[-1], instruction)
     is_directory = written.endswith(("/", "/.")) or written in ("", ".")
@@ -125,7 +125,7 @@ def copy_of(instruction: Instruction, scope: Scope) -> Copy:
         clean_path(written, settings.directory).rstrip("/") + "/" * is_directory or "/",
         owner=given.get("chown", ""),
         mode=given.get("chmod", ""),
-        # Directories on the way would become the owner's: BuildKit does not link then, either.
+        # The parent directories would get the new owner. BuildKit does not link in this case either.
         is_linked=given.get("link") == "true" and not given.get("chown"),
         keeps_parents=given.get("parents") == "true",
         excludes=tuple(settings.expanded(each, instruction) for each in flags.get("exclude", ())),

@@ -17,7 +17,7 @@ VERSION = 1
 
 
 def key_of(action: Action, below: str, contents: Sequence[str], epoch: int | None) -> str:
-    """`below` is a chain id; `contents` are digests of what the step reads, in its own order."""
+    """`below` is a chain id; `contents` are digests of the step's inputs, in the step's order."""
     if isinstance(action, Copy):
         below = "" if action.is_linked else below
         # Downloaded content is covered by `contents`, and the URL may contain a login.

@@ -59,9 +59,9 @@ def _step(instruction: Instruction, scope: Scope, declared: dict[str, str], oute
     history = settings.apply(instruction)
     if keyword == "WORKDIR" and settings.directory != "/":
         return Step(written, place, history, Folder(settings.directory, settings.user), history)
-    return Step(written, place, "" if keyword == "ONBUILD" else history)  # BuildKit writes none, either
+    return Step(written, place, "" if keyword == "ONBUILD" else history)  # BuildKit does not write one either
 
 
 def _pattern_length(copy: Copy) -> int:
-    """Return the characters that are later matched against the files of a context."""
+    """Return the number of characters that are later matched against the files of a context."""
     return sum(len(source.value) for source in copy.sources if source.kind != "text") + sum(map(len, copy.excludes))

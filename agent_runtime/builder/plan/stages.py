@@ -42,12 +42,11 @@ from pyswarm.proto.errors import InvalidArgument
 LAYERS_MAX = 125
 """Docker does not run images with more layers."""
 IMAGES_MAX = 256
-"""Different images that one build may use: all are pulled at the same time."""
+"""Maximum number of distinct images in one build: all are pulled at the same time."""
 _DEPTH_MAX = 100
 _STEPS_PER_TRIGGER_CHARACTER = 4
 
 BaseConfigs = Mapping[BaseImageRef, Mapping[str, Any]]
-"""The configs of images."""
 
 
 def plan(dockerfile: Dockerfile, options: Options, bases: BaseConfigs) -> Plan | MissingImages:
@@ -152,7 +151,7 @@ class _Planner:
         return Stage(base, tuple(_numbered(steps, label)), document, is_cached)
 
     def _charge_inherited(self, config: Mapping[str, Any], base: BaseImageRef | int | None, start: Instruction) -> None:
-        """Count what a stage copies from its base: many stages may have the same one."""
+        """Count the data that a stage inherits from its base: many stages may share one base."""
         for field_name in ("Env", "Labels", "ExposedPorts", "Volumes", "OnBuild"):
             self._budget.charge_texts(config.get(field_name) or (), start.place)
         self._budget.charge_texts(self._declared[base] if isinstance(base, int) else (), start.place)

@@ -96,7 +96,7 @@ Action = Run | Copy | Folder
 
 
 def reads_of(action: Action | None) -> list[tuple[Origin, str]]:
-    """Return the paths and patterns that a step reads of stages and contexts."""
+    """Return the paths and patterns that a step reads from stages and contexts."""
     if isinstance(action, Copy):
         return [(action.origin, source.value) for source in action.sources if source.kind == "files"]
     mounts = action.mounts if isinstance(action, Run) else ()

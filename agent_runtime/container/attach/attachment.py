@@ -20,7 +20,7 @@ class Attachment:
     def __init__(
         self, entry: Entry, config: pb.AttachConfig, kill: Callable[[str, str], Awaitable[object]], events: Events
     ) -> None:
-        """Raises FailedPrecondition when the container does not run."""
+        """Raises FailedPrecondition if the container is not running."""
         if not (config.from_start and entry.ended.is_set()):
             action_for(entry.record, Request.ATTACH)
         self._entry = entry

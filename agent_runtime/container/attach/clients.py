@@ -101,8 +101,6 @@ class AttachedClients:
 
 
 class OutputSubscription:
-    """The output that one attached client has not read yet."""
-
     def __init__(self, clients: AttachedClients) -> None:
         self._clients = clients
         self._backlog: deque[tuple[str, bytes]] = deque()

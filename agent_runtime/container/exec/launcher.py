@@ -62,13 +62,13 @@ class ExecProcess:
             try:
                 signal.pidfd_send_signal(pidfd, number)
             except ProcessLookupError:
-                pass  # it is ending; its exit is on the way
+                pass  # the process is exiting, which will be reported shortly
             finally:
                 os.close(pidfd)
 
 
 class ExecLauncher:
-    """`joinable` returns a running container's record and a pidfd that is ours to close."""
+    """`joinable` returns a running container's record and a pidfd, which the launcher must close."""
 
     def __init__(
         self,
@@ -85,7 +85,7 @@ class ExecLauncher:
     async def start(self, config: pb.ExecConfig, streams: ExecStreams) -> ExecProcess:
         """Execute a program in a container. Takes over the child's ends of `streams`.
 
-        Raises CannotExecute, or SwarmError when the request is wrong or the container does not run.
+        Raises CannotExecute, or SwarmError if the request is invalid or the container is not running.
         """
         with ExitStack() as opened:
             opened.callback(streams.close_child_ends)
@@ -139,21 +139,21 @@ class ExecLauncher:
         has_own_home |= any(variable.name == "HOME" for variable in record.config.secret_variables)
         base = with_variables(spec.process, record.config)
         if base.oom_score_adj is None and self._preparer.host.oom_score_adj < 0:
-            # The container is older than the daemons' protection from the OOM killer, which it must not inherit.
+            # The container predates the daemons' OOM protection, which the exec must not inherit.
             base = msgspec.structs.replace(base, oom_score_adj=0)
         if config.privileged:
             base = msgspec.structs.replace(
                 base, capabilities=Capabilities(bounding=tuple(sorted(self._preparer.host.capabilities)))
             )
         if base.apparmor_profile:
-            # Not in a container that was started without one: the exec could not signal or trace its processes.
+            # Skip the profile if the container started without one: the exec could not signal or trace its processes.
             base = msgspec.structs.replace(base, apparmor_profile=self._apparmor_profile(record))
         process = _process(base, config, resolved_user, has_own_home=has_own_home)
         if config.tty and (devpts := terminals.devpts_of(root)) is not None:
             streams.move_terminal(close_later(devpts))
         streams.chown(process.user.uid)
         cgroup_files = self._preparer.cgroups.attach_files(record.id)
-        granted = frozenset(spec.process.capabilities.bounding)  # a privileged one has the container's filter too
+        granted = frozenset(spec.process.capabilities.bounding)  # a privileged exec also gets the container's filter
         handover = ExecHandover(len(cgroup_files))
         program = compile_exec(process, handover, seccomp=self._preparer.filter_for(record.config, granted))
         clone_cgroup = self._preparer.cgroups.clone_target(record.id)
@@ -186,7 +186,9 @@ def _check(config: pb.ExecConfig) -> None:
     if not config.args:
         raise InvalidArgument("there is no command to execute", remedy="Name a program and its arguments.")
     if any("\0" in text for text in (*config.args, *config.env, config.dir, config.user)):
-        raise InvalidArgument("a NUL character in a command, its environment or directory", remedy="Remove it.")
+        raise InvalidArgument(
+            "the command, its environment or its working directory contains a NUL character", remedy="Remove it."
+        )
     if not 0 <= config.timeout_seconds < math.inf:
         raise InvalidArgument("invalid timeout", remedy="Give seconds, or 0 for none.")
     if config.dir and not posixpath.isabs(config.dir):

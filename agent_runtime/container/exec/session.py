@@ -45,7 +45,7 @@ class ExecSession:
                 status = await self._wait_for_exit()
                 self._streams.process_ended()
             code = LOST_EXIT_CODE if status is None else exit_code(status)
-            error = "its exit status was lost: the spawner died" if status is None else ""
+            error = "its exit status was lost: the container monitor (spawner) died" if status is None else ""
             end = pb.ExecEnd(exit_code=code, error=error, timed_out=self._timed_out)
             await self._send(pb.ExecOutput(end=end))
         finally:

@@ -1,4 +1,4 @@
-"""The standard streams of an exec: three pipes, or one terminal. The daemon's ends are non-blocking, the child's not.
+"""The standard streams of an exec: three pipes, or one terminal. Only the daemon's ends are non-blocking.
 
 The terminal is opened in the container's devpts, so that it has a name there (`move_terminal`), or in the host's if the
 container has none.
@@ -72,14 +72,14 @@ class ExecStreams:
             fcntl.ioctl(self.outputs["stdout"], termios.TIOCSWINSZ, size)
 
     async def read(self, name: str) -> bytes:
-        """Return what the process wrote next, b"" at the end."""
+        """Return the process's next output, or b"" at EOF."""
         descriptor = self.outputs[name]
         while True:
             try:
                 return os.read(descriptor, _READ_BYTES)
             except BlockingIOError:
                 if self._has_ended and not self.is_tty:
-                    return b""  # a child it left behind may hold the other end for ever
+                    return b""  # a surviving child may keep the other end open forever
             except OSError as error:
                 if error.errno == errno.EIO:
                     return b""  # no process has the terminal open any more
@@ -110,7 +110,7 @@ class ExecStreams:
             wakeup.set()
 
     async def write(self, data: bytes) -> None:
-        """Give the process input; what it does not want to read any more is dropped."""
+        """Write to the process's stdin. The data is dropped if the process has closed it."""
         if self.stdin is not None and not await write_all(self.stdin, data):
             self.close_stdin()
 
@@ -126,7 +126,7 @@ class ExecStreams:
         self.child_ends = ()
 
     def close(self) -> None:
-        """Close what is open; a process that goes on writing gets SIGPIPE or SIGHUP."""
+        """Close all streams. A process that keeps writing gets SIGPIPE or SIGHUP."""
         self.close_stdin()
         self.close_child_ends()
         for descriptor in self.outputs.values():

@@ -23,7 +23,7 @@ SUFFIX = ".gz"
 UNFINISHED = ".gz.new"
 
 _LEVEL = 1
-"""Three times as fast as zlib's default, for a quarter more bytes: it is done while the container runs."""
+"""Three times as fast as zlib's default, for 25% more bytes. Compression competes with the running container."""
 _HEADER = struct.Struct("<4B I 2B H 2s H I")
 """RFC 1952: magic, method, flags; time; level, system; then an extra field with the length of the whole member."""
 _FIELD = b"pS"
@@ -67,7 +67,7 @@ class CompressedFile(PlainFile):
         """The last block read, cached for sequential reads."""
 
     def read(self, length: int, offset: int) -> bytes:
-        """Raises OSError when the disk has damaged it."""
+        """Raises OSError if the file is corrupt."""
         result = b""
         while length > len(result):
             block, start = divmod(offset + len(result), BLOCK_BYTES)
@@ -100,7 +100,7 @@ def _damaged() -> OSError:
 
 
 def open_stream_file(path: Path) -> PlainFile:
-    """Open what a stream has written, compressed or not. Raises FileNotFoundError."""
+    """Open a stream's log file, compressed or not. Raises FileNotFoundError."""
     flags = os.O_RDONLY | os.O_CLOEXEC
     try:
         return PlainFile(os.open(path, flags))
@@ -122,12 +122,12 @@ class LogCompressor:
         self._work: asyncio.Task[None] | None = None
 
     def wake(self) -> None:
-        """There is a full file."""
+        """Signal that a file is full."""
         if self._work is None or self._work.done():
             self._work = self._tasks.create_task(self._pack_all())
 
     def stop(self) -> None:
-        """Leave the rest as it is: it can be read all the same."""
+        """Stop compressing. Uncompressed files remain readable."""
         if self._work is not None:
             self._work.cancel()
 
@@ -144,7 +144,7 @@ class LogCompressor:
         temporary = Path(f"{path}{UNFINISHED}")
         blocks = _compress_blocks(path, temporary)
         try:
-            # Block by block: others use the same threads.
+            # One block at a time, because the thread pool is shared.
             while await run_to_completion(partial(next, blocks, None), takes_long=True):
                 pass
             if path in self._full():  # else it was rotated away meanwhile

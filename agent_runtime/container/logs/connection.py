@@ -20,7 +20,7 @@ async def connect(address: LogAddress, collector: str) -> socket.socket:
 
 
 async def _connect_path(path: str, collector: str) -> socket.socket:
-    """Connect to a Unix socket, as datagram or stream, whichever it is."""
+    """Connect to a Unix socket of either type, datagram or stream."""
     try:
         return await _connected(
             socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK), path, collector

@@ -116,7 +116,7 @@ def _sink(record: ContainerRecord, settings: LogSettings, tag: str) -> Sink | No
         named = {"container_id": record.id, "container_name": f"/{container_name(record.id, record.config)}"}
         return FluentdSink(settings, tag, {**_extra_attributes(record, settings), **named})
     if settings.splunk is not None:
-        # Imported late: an idle runtime needs no second HTTP library.
+        # Imported lazily, so that an idle runtime does not load a second HTTP library.
         from pyswarm.agent_runtime.container.logs.splunk import SplunkSink
 
         return SplunkSink(settings.splunk, tag, _extra_attributes(record, settings))
@@ -124,7 +124,7 @@ def _sink(record: ContainerRecord, settings: LogSettings, tag: str) -> Sink | No
 
 
 def details_of(record: ContainerRecord) -> str:
-    """Return the labels and variables that its log options ask for, as Docker writes them before a line."""
+    """Return the labels and variables selected by the log options, in the format of `docker logs --details`."""
     chosen = _extra_attributes(record, settings_of(record.config))
     return ",".join(f"{quote_plus(name)}={quote_plus(value)}" for name, value in sorted(chosen.items()))
 

@@ -46,10 +46,10 @@ class ContainerLog:
         self.is_closed = False
 
     def take(self, pipe: int, stream: str, now: float) -> int:
-        """Move what is in a pipe into the log; return how many bytes.
+        """Move data from a pipe into the log, and return the number of bytes.
 
-        Raises BlockingIOError when there is nothing, and OSError for example when the disk is full: what could not be
-        kept is then still in the pipe.
+        Raises BlockingIOError if the pipe is empty, and OSError if the write fails, for example on a full disk. The
+        unwritten data then stays in the pipe.
         """
         upcoming = line_accounting.peek(pipe) if self._line_overhead_bytes else b""
         file, capacity = self._current_file()
@@ -65,7 +65,7 @@ class ContainerLog:
         return True
 
     def append(self, data: bytes, stream: str, now: float) -> None:
-        """Write what the container wrote. Raises OSError, for example when the disk is full."""
+        """Append the container's output. Raises OSError, for example when the disk is full."""
         while data:
             file, capacity = self._current_file()
             written = os.write(file.descriptor_of(stream), data[: self._fitting_length(data[:capacity])])
@@ -122,7 +122,7 @@ class ContainerLog:
             self._packer.stop()
 
     def add_follower(self, wake: Callable[[], None]) -> None:
-        """Have `wake` called whenever there is more, and at the end."""
+        """Call `wake` whenever the log grows, and when it is closed."""
         self._followers.add(wake)
 
     def remove_follower(self, wake: Callable[[], None]) -> None:
@@ -134,7 +134,7 @@ class ContainerLog:
 
 
 class _LogFile:
-    """One number of a log, being written. `continued`: the streams whose last line the former file did not end."""
+    """The log file being written. `continued`: the streams whose last line in the previous file is unterminated."""
 
     def __init__(self, directory: Path, number: int, continued: frozenset[str]) -> None:
         self.number = number
@@ -147,7 +147,7 @@ class _LogFile:
         self.size = os.fstat(self._index).st_size
 
     def descriptor_of(self, stream: str) -> int:
-        """Return the descriptor of a stream's bytes, at their end."""
+        """Return the descriptor of a stream's file, positioned at its end."""
         if stream not in self._data:
             # Not O_APPEND: splice does not work with it.
             flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
@@ -156,7 +156,7 @@ class _LogFile:
         return self._data[stream]
 
     def add_entry(self, stream: str, length: int, now: float) -> None:
-        """Write the entry of bytes that are in the file. Raises OSError; the next entry will be for them, too."""
+        """Write the index entry for data already in the file. On OSError, the next entry covers that data too."""
         self.size += length
         self._without_entry[stream] += length
         entry = LogChunk(now, self._without_entry[stream], stream, stream in self._continued).encode()
@@ -187,7 +187,7 @@ class _LogFile:
                 return False
             if status and extra:
                 self.descriptor_of(stream)
-                self.size -= extra  # counted when the file was opened, and again when it is noted
+                self.size -= extra  # counted both when the file was opened and when the entry is added
                 self.add_entry(stream, extra, status.st_mtime)
         return True
 
@@ -226,7 +226,7 @@ def _reopened(directory: Path, number: int) -> _LogFile:
 
 
 def path_of(directory: Path, number: int, kind: str) -> Path:
-    """Return where the `kind` (a stream, or index) of a file of a log is."""
+    """Return the path of a log's numbered file. `kind` is a stream name or the index."""
     return directory / f"{number:06d}.{kind}"
 
 
@@ -248,5 +248,5 @@ def _full_files(directory: Path) -> list[Path]:
 
 def _remove(directory: Path, number: int) -> None:
     written = (f"{stream}{suffix}" for stream in STREAMS for suffix in ("", SUFFIX, UNFINISHED))
-    for kind in (*written, "index"):  # the index last: files without an index would never be removed
+    for kind in (*written, "index"):  # delete the index last: files without one would never be removed
         path_of(directory, number, kind).unlink(missing_ok=True)

@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.container.logs.format import Line
 from pyswarm.common.specs.log_settings import LogSettings
 
 _EVENT_TIME = 0
-"""The extension type of a time with nanoseconds."""
+"""The MessagePack extension type for a timestamp with nanoseconds."""
 
 
 def fluentd_event(line: Line, fields: Mapping[str, str], *, tag: str, has_sub_seconds: bool) -> bytes:

@@ -59,7 +59,7 @@ def latest(entries: bytes) -> float:
 
 
 def newlines(data: bytes) -> int:
-    """Return how many there are. CPython finds a character in text three times as fast as in bytes."""
+    """Count newlines. CPython finds a character three times as fast in a str as in bytes."""
     return data.decode("latin-1").count("\n")
 
 
@@ -77,15 +77,14 @@ class Line(NamedTuple):
         return newlines(self.data) + 1
 
     def each(self) -> "Iterator[Line]":
-        """Yield its lines one by one."""
         return (Line(self.timestamp, self.stream, data) for data in self.data.split(b"\n"))
 
     def without(self, lines: int) -> "Line":
-        """Return it without its first lines, which are fewer than it has."""
+        """Return a copy without its first lines. At least one line must remain."""
         return self._replace(data=self.data.split(b"\n", lines)[-1]) if lines else self
 
     def only(self, lines: int) -> "Line":
-        """Return no more than its first lines, one at least."""
+        """Return a copy limited to its first lines; at least one is kept."""
         return self if self.lines <= lines else self._replace(data=b"\n".join(self.data.split(b"\n", lines)[:lines]))
 
 
@@ -127,7 +126,7 @@ class LineSplitter:
         return any(partial.is_skipped for partial in self._partial.values())
 
     def skip_to_next_line(self, stream: str) -> None:
-        """The next bytes are the rest of a line that was not wanted."""
+        """Skip the rest of the current line."""
         self._partial[stream] = _PartialLine(0.0, is_skipped=True)
 
     def forget(self) -> None:
@@ -144,7 +143,7 @@ class LineSplitter:
         return lines
 
     def _cut(self, chunk: LogChunk, data: bytes, lines: list[Line]) -> None:
-        """Cut what is no longer than the longest line."""
+        """Split data that is no longer than the maximum line length."""
         partial, start, end = self._partial.get(chunk.stream), 0, data.rfind(b"\n")
         if partial is not None:
             start = data.find(b"\n") + 1
@@ -172,7 +171,7 @@ class LineSplitter:
             partial.add(data[self._longest :])
 
     def rest(self) -> list[Line]:
-        """Return what was never finished, once no more can come."""
+        """Return the unterminated lines, once the output has ended."""
         remaining = {stream: b for stream, b in self._partial.items() if not b.is_skipped}
         partial: list[Line] = [Unfinished(b.timestamp, stream, b"".join(b.parts)) for stream, b in remaining.items()]
         self._partial.clear()

@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.container.logs.connection import connect
 from pyswarm.agent_runtime.container.logs.format import Line
 from pyswarm.common.specs.log_settings import LogSettings
 
-_LEVEL = {"stdout": 6, "stderr": 3}  # as in a syslog: informational, error
+_LEVEL = {"stdout": 6, "stderr": 3}  # syslog severities: informational, error
 _MAGIC = b"\x1e\x0f"
 _CHUNK_BYTES = (1420 - 12, 8192 - 12)
 """Chunk payload sizes: one that fits any path's MTU, and the most that a server accepts."""
@@ -24,7 +24,7 @@ _MAX_CHUNKS = 128
 
 
 def gelf_message(line: Line, fields: Mapping[str, object], *, host: str) -> bytes:
-    """Return the message of one line; `fields` have their names with an underscore."""
+    """Return the message for one line. The names in `fields` already have the leading underscore."""
     message = {
         "version": "1.1",
         "host": host,
@@ -37,7 +37,7 @@ def gelf_message(line: Line, fields: Mapping[str, object], *, host: str) -> byte
 
 
 def packets(message: bytes, settings: LogSettings, id: bytes) -> Iterator[bytes]:
-    """Yield what goes out over UDP for a message; none when it is too long for the protocol. `id` has eight bytes."""
+    """Yield a message's UDP datagrams, or none if it is too long for the protocol. `id` has eight bytes."""
     if settings.compression == "gzip":
         message = gzip.compress(message, settings.compression_level, mtime=0)
     elif settings.compression == "zlib":

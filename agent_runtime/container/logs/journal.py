@@ -27,20 +27,20 @@ def journal_message(line: Line, fields: Mapping[str, str]) -> bytes:
 
 
 def _field(name: str, value: bytes) -> bytes:
-    """A value with a newline in it needs its length."""
+    """A value that contains a newline must be prefixed with its length."""
     if b"\n" in value:
         return name.encode() + b"\n" + len(value).to_bytes(8, "little") + value + b"\n"
     return name.encode() + b"=" + value + b"\n"
 
 
 def field_name(text: str) -> str:
-    """Return a label's or a variable's name as the journal allows it: capitals, digits, underscores."""
+    """Convert a label or variable name to a valid journal field name: capitals, digits and underscores."""
     name = "".join(c if c.isascii() and c.isalnum() else "_" for c in text.upper()).lstrip("_0123456789")
     return name[:64]
 
 
 async def _send_in_file(connection: socket.socket, entry: bytes) -> None:
-    """Hand over an entry that no datagram can hold."""
+    """Send an entry that is too large for a datagram as a file descriptor."""
     file = _sealed_file(entry)
     try:
         while True:

@@ -29,13 +29,13 @@ class Target(Protocol):
     """The destination of output: local files (`file.py`) or a log collector (`relay.py`)."""
 
     def take(self, pipe: int, stream: str, now: float, /) -> int:
-        """Take what is in a pipe; return how many bytes. Raises BlockingIOError when there is nothing.
+        """Consume the data in a pipe, and return the number of bytes. Raises BlockingIOError if it is empty.
 
-        Raises another OSError when it cannot be kept; it is still in the pipe then.
+        Raises another OSError if the data cannot be stored; it then stays in the pipe.
         """
 
     def append(self, data: bytes, stream: str, now: float, /) -> None:
-        """Take what was read from a terminal. Raises OSError when it cannot be kept."""
+        """Store data that was read from a terminal. Raises OSError on failure."""
 
     def wants_more(self, resume: Callable[[], None], /) -> bool:
         """Whether more output can be accepted. If not, `resume` is called once it can."""
@@ -45,7 +45,7 @@ class Target(Protocol):
 
 
 class Pump(Protocol):
-    """Moves what a container writes to its target while the loop runs, and the rest at its end."""
+    """Copies a container's output to its target: continuously on the event loop, and the remainder at exit."""
 
     async def drain(self) -> None:
         """After the container's exit, wait until its last output can be read."""
@@ -54,7 +54,7 @@ class Pump(Protocol):
         """Read what is left and close. Call when no process of the container is left."""
 
     def abandon(self) -> None:
-        """Close without reading: the daemon stops, the container goes on."""
+        """Close without reading, when the daemon stops but the container keeps running."""
 
 
 class PipePump:
@@ -82,7 +82,7 @@ class PipePump:
             self._loop.remove_reader(descriptor)
 
     def _read(self, descriptor: int) -> None:
-        if descriptor not in self._widened:  # many never write anything
+        if descriptor not in self._widened:  # many containers never write anything
             self._widened.add(descriptor)
             with suppress(PermissionError):  # the host's pipe limit is reached: the default size will do
                 fcntl.fcntl(descriptor, _F_SETPIPE_SZ, _PIPE_BYTES)
@@ -91,7 +91,7 @@ class PipePump:
             self._pause()  # the container waits, as with Docker's blocking mode
 
     def _take(self, descriptor: int) -> int:
-        """Return how many bytes were taken out of a pipe."""
+        """Consume the data in a pipe, and return the number of bytes."""
         try:
             taken = self._target.take(descriptor, self._open[descriptor], self._clock.now())
             self._failing = False
@@ -109,7 +109,7 @@ class PipePump:
                 return 0
 
     async def drain(self) -> None:
-        pass  # what was written to a pipe is there
+        pass  # pipes deliver written data immediately
 
     def finish(self) -> None:
         self._pause()

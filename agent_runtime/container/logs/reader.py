@@ -30,7 +30,7 @@ _ENTRIES_BYTES = 4096 * ENTRY.size
 _BATCH_BYTES = 1024 * 1024
 """Size of one batch. On a busy host, every message waits for the CPU at each hop."""
 _CHUNK_OVERHEAD_BYTES = 2048
-"""The per-chunk overhead, as the bytes that could be read in the same time."""
+"""The cost of handling one chunk, expressed in bytes that could be read in the same time."""
 _YIELD_AFTER_BYTES = 8 * 1024 * 1024
 """How much is scanned before yielding to the event loop."""
 
@@ -47,8 +47,8 @@ async def read_log(
 ) -> AsyncGenerator[list[Line]]:
     """Yield the lines from `since` to `until` (0 = no bound), at most the last `tail` of those so far (-1 = all).
 
-    With `follow`, then every later one, until the container has ended or `seconds` have passed. Lines come in lists of
-    about `_BATCH_BYTES`, or of what there is. `joined`: their times need not be exact, unless they are chosen by them.
+    With `follow`, keep yielding new lines until the container has exited or `seconds` have passed. Lines are yielded in
+    batches of up to about `_BATCH_BYTES`. `joined` allows approximate timestamps, unless lines are filtered by time.
     """
     loop = asyncio.get_running_loop()
     deadline = None if seconds is None else loop.time() + seconds
@@ -73,7 +73,7 @@ async def read_log(
             else:
                 if lines:
                     yield lines
-                await asyncio.sleep(0)  # a long log must not keep the others waiting
+                await asyncio.sleep(0)  # a long log must not block the event loop
         if lines := wanted.apply(splitter.rest()):
             yield lines
     finally:
@@ -128,7 +128,7 @@ async def _count(
 def _read_batch(
     cursor: "LogCursor", splitter: LineSplitter, wanted: "_LineFilter", *, joined: bool
 ) -> list[Line] | None:
-    """Return the next lines that are wanted, maybe none; None at the present end."""
+    """Return the next matching lines, possibly none. Return None at the current end of the log."""
     lines: list[Line] = []
     size = 0
     while size < _BATCH_BYTES and (read := cursor.read(joined=joined)) is not None:
@@ -148,10 +148,10 @@ class _LineFilter:
         self._until = until or inf
         self._skipped = 0
         self.left: float = inf
-        """How many more there may be."""
+        """How many more lines may be returned."""
 
     def skip(self, lines: int) -> None:
-        """Leave out so many of those that come next."""
+        """Skip this many of the following lines."""
         self._skipped = max(0, lines)
 
     def apply(self, lines: list[Line]) -> list[Line]:
@@ -203,7 +203,7 @@ class LogListener:
 
 
 async def _wait_for_more(more: asyncio.Event, deadline: float | None) -> bool:
-    """Wait until there is more to read; False once the deadline has passed."""
+    """Wait for more data. Return False if the deadline passes first."""
     try:
         async with asyncio.timeout_at(deadline):
             await more.wait()
@@ -248,12 +248,12 @@ class LogCursor:
                 length += self._chunks.popleft().length
             data = self._of(chunk.stream).read(length, self._offsets[chunk.stream])
             self._offsets[chunk.stream] += length
-            if data:  # otherwise the machine went down before they reached the disk
+            if data:  # otherwise the data was lost in a host crash
                 return chunk, data
         return None
 
     def go_to_end(self) -> None:
-        """Go on with what is written from now on."""
+        """Move to the current end of the log."""
         if present := numbers(self._log.directory):
             self._enter(present[-1])
             while entries := self._next_entries():
@@ -282,11 +282,11 @@ class LogCursor:
         return splitter
 
     async def go_to_last(self, lines: int, *, until: float) -> None:
-        """Go back far enough for the last `lines`: a little further, but not to the beginning of a long log."""
-        wanted = lines + 2 * len(STREAMS)  # the lines of each stream that are cut off at both ends
+        """Move back to shortly before the last `lines`, without scanning a long log from its beginning."""
+        wanted = lines + 2 * len(STREAMS)  # allow for each stream's partial lines at both ends
         for number in reversed(numbers(self._log.directory)):
             if not self._enter(number):
-                return  # rotated away meanwhile: go on with the oldest that is left
+                return  # rotated away meanwhile: continue with the oldest remaining file
             positions = []
             while entries := self._next_entries():
                 positions.append((self._next_entry, len(entries)))
@@ -356,7 +356,7 @@ class LogCursor:
         return sum(newlines(source.read(min(_READ_BYTES, end - at), at)) for at in range(offset, end, _READ_BYTES))
 
     def _entries(self, position: int, length: int) -> bytes:
-        """Return whole entries of the present file's index."""
+        """Return complete entries from the current file's index."""
         assert self._index is not None, "a file was entered"
         entries = os.pread(self._index, length, position)
         return entries[: len(entries) // ENTRY.size * ENTRY.size]
@@ -365,7 +365,7 @@ class LogCursor:
         return self._entries(self._next_entry, _ENTRIES_BYTES)
 
     def _skip_entries(self, entries: bytes) -> None:
-        """Go past the next entries and what they are for. To decode them would take ten times as long."""
+        """Skip the next entries and their data without decoding them, which is ten times faster."""
         self._next_entry += len(entries)
         for stream, length in lengths(entries).items():
             self._offsets[stream] += length
@@ -379,7 +379,7 @@ class LogCursor:
         return bool(self._chunks)
 
     def _open_next(self) -> bool:
-        """Go on to the oldest file after the present one, if there is one: the writer never returns to a former."""
+        """Open the oldest file after the current one, if any. The writer never returns to an earlier file."""
         for number in numbers(self._log.directory):
             # The writer may have appended to the current file between our last read and its rotation.
             if number > self._number:
@@ -392,7 +392,7 @@ class LogCursor:
         return False
 
     def _enter(self, number: int) -> bool:
-        """Be at the beginning of a file; False if it was rotated away."""
+        """Move to the beginning of a file. Return False if it was rotated away."""
         try:
             index = os.open(path_of(self._log.directory, number, "index"), os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:

@@ -45,13 +45,13 @@ class Sink(Protocol):
     async def open(self) -> None: ...
 
     async def send(self, lines: Sequence[Line]) -> None:
-        """Hand lines on, waiting until they are taken."""
+        """Send lines, and wait until the collector accepts them."""
 
     def close(self) -> None: ...
 
 
 class Relay:
-    """Where the output of one container goes (`output.Target`). `tasks` owns the sending and must outlive it."""
+    """An `output.Target` that relays one container's output. `tasks` owns the sender and must outlive it."""
 
     def __init__(
         self,
@@ -91,7 +91,7 @@ class Relay:
     async def open(self) -> None:
         """Connect to the collector before the container starts. Raises OSError, unless it may be absent."""
         if self._is_open:
-            return  # by an earlier start, which failed later
+            return  # opened by an earlier start that then failed
         try:
             await self._sink.open()
             self._is_open = True
@@ -103,7 +103,7 @@ class Relay:
             )
 
     def begin(self) -> None:
-        """Start sending, unless that was done."""
+        """Start sending, unless already started."""
         if self._task is None:
             self._task = self._tasks.create_task(self._run(), name=f"log-{self._container_id}")
 

@@ -14,7 +14,7 @@ class Listener(Protocol):
     """Receives a container's output from the time it is created."""
 
     async def next(self) -> tuple[str, bytes] | None:
-        """Return (stream, data) as it comes; None at the end."""
+        """Return the next (stream, data), or None at the end."""
 
     def close(self) -> None: ...
 
@@ -35,7 +35,7 @@ class Taps:
             tap.end()
 
     def listen(self) -> "Tap":
-        """Return a listener, which is the caller's to close."""
+        """Return a new listener. The caller must close it."""
         tap = Tap(self._open)
         if self._is_closed:
             tap.end()

@@ -25,7 +25,7 @@ _DRAIN_SECONDS = 1.0
 
 
 class TerminalPump:
-    """The `output.Pump` of a container with a terminal. Takes over `master`, our end of it, which does not block."""
+    """The `output.Pump` of a container with a terminal. Takes ownership of `master`, which is non-blocking."""
 
     def __init__(self, master: int, target: Target, clock: Clock) -> None:
         self._master = master
@@ -46,7 +46,7 @@ class TerminalPump:
             self._loop.remove_reader(self._master)
 
     def _take(self) -> int:
-        """Return how many bytes were read."""
+        """Read from the terminal, and return the number of bytes."""
         try:
             data = os.read(self._master, _READ_BYTES)
         except BlockingIOError:
@@ -67,7 +67,7 @@ class TerminalPump:
         fcntl.ioctl(self._master, termios.TIOCSWINSZ, size)
 
     def writable(self) -> int:
-        """Return a descriptor to write input to, which is the caller's to close."""
+        """Return a descriptor for writing input. The caller must close it."""
         return os.dup(self._master)
 
     async def drain(self) -> None:

@@ -39,7 +39,7 @@ def anonymous_volumes_of(record: ContainerRecord, host: build.HostInfo) -> list[
 def containers_by_volume(
     records: Iterable[ContainerRecord], counts: Callable[[types.Mount], bool] = lambda _: True
 ) -> dict[str, list[str]]:
-    """Return the ids of the containers that have a volume mounted, or will, for each volume with a name."""
+    """Map each named volume to the ids of the containers that mount it or will do so when started."""
     users: defaultdict[str, list[str]] = defaultdict(list)
     for record in records:
         mounts = filter(counts, record.config.mounts)

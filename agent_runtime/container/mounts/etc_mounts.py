@@ -79,7 +79,7 @@ def write(calls: SyscallBatch, folder: int, contents: Mapping[str, str], *, may_
     for name, content in contents.items():
         data = content.encode()
         file = calls.call("openat", folder, name.encode(), _CREATE, 0o644)
-        calls.call("fchmod", file, 0o644)  # whatever our umask is
+        calls.call("fchmod", file, 0o644)  # regardless of the umask
         calls.call("write", file, data, len(data), least=len(data))
         # Not O_TRUNC: containers that share the file would see it empty, and ext4 would flush it when it is closed.
         calls.call("ftruncate", file, len(data))

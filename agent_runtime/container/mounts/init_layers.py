@@ -42,7 +42,7 @@ class InitLayers:
         try:
             etc = self._etc_of(layers)
         except FileNotFoundError:
-            return None  # a layer is gone, which the mount reports
+            return None  # a layer is missing; the mount will report that
         if etc is None:
             return None
         layer = "-".join((f"{self._root}/{etc.mode:o}", str(etc.uid), str(etc.gid), *etc.missing_links))

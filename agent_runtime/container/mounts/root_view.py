@@ -46,7 +46,7 @@ def view_of_process(pidfd: int, opened: list[int]) -> int:
 
 
 def view_of_files(preparer: Preparer, record: ContainerRecord, opened: list[int], *, to_write: bool = False) -> int:
-    """Return the root directory of a container without processes. What is to be closed afterwards goes to `opened`."""
+    """Return the root directory of a container without processes. Descriptors to close are added to `opened`."""
 
     def assemble() -> int:
         unshare(n.CLONE_NEWNS)
@@ -111,7 +111,7 @@ def _attach(wanted: Mount, root: int, *, create_mount_point: bool, follow: bool 
         finally:
             os.close(target)
     except FileNotFoundError:
-        return  # it was below something that only its processes had, such as /dev
+        return  # its parent, such as /dev, only exists while the container runs
     finally:
         os.close(tree)
 

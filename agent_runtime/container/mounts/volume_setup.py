@@ -37,7 +37,7 @@ def needs_setup_at_start(config: pb.ContainerConfig) -> bool:
 
 
 def set_up_volumes(container_id: str, config: pb.ContainerConfig, host: build.HostInfo, volumes: Volumes) -> None:
-    """Apply `fs_group`, then create missing subpaths, which take after their volume's root. Raises SwarmError."""
+    """Apply `fs_group`, then create missing subpaths with the volume root's permissions. Raises SwarmError."""
     for mount in config.mounts if config.fs_group else ():
         if _gets_group(mount) and not _is_shared_storage(origin := volumes.origin_of(mount.source)):
             _apply_group_once(build.volume_directory(container_id, mount, host), mount, config, origin)
@@ -87,7 +87,7 @@ def _is_shared_storage(origin: VolumeOrigin) -> bool:
 
 
 def _apply_group_once(directory: str, mount: types.Mount, config: pb.ContainerConfig, origin: VolumeOrigin) -> None:
-    """A task applies it once, as a pod does: what an init container sets afterwards stays."""
+    """Apply it only once per task, as for a pod, so that an init container's later changes are kept."""
     mark = Path(config.task_directory, FS_GROUP_MARKS, mount.source) if config.task_directory and mount.source else None
     if mark is not None and mark.exists():
         return
@@ -113,5 +113,6 @@ def _create(directory: str, path: str, what: str, *, is_directory: bool = True) 
     except OSError as error:
         why = "it escapes the volume" if error.errno == errno.EXDEV else os.strerror(error.errno or 0)
         raise FailedPrecondition(
-            f"cannot create {what}: {why}", remedy="Choose another path, or remove what is in its way from the volume."
+            f"cannot create {what}: {why}",
+            remedy="Choose another path, or remove the conflicting file from the volume.",
         ) from error

@@ -33,8 +33,8 @@ _NAME = "name"
 _WAS_STOPPED = "was-stopped"
 
 _PER_RUN_FILES = (PROCESS_FILE, EXIT_FILE, OOM_KILLS_FILE, OUTCOME_FILE, _WAS_STOPPED)
-"""In order of deletion. With its outcome a container is stopped; without outcome and process it is created. A daemon
-that is killed in between leaves one of these two states.
+"""In order of deletion. A container with an outcome is stopped, and one with neither outcome nor process is created, so
+a daemon that is killed in between leaves one of these two states.
 """
 
 

@@ -32,7 +32,7 @@ log = get_logger(__name__)
 
 _HELLO_SECONDS = 15.0
 _REQUEST_TIMEOUT_SECONDS = 60.0
-"""After this long, a message is certain to have gone unanswered."""
+"""A request that is unanswered after this long will not be answered."""
 _FIRST_FREE_DESCRIPTOR = 10
 _encode, _decode = msgspec.json.Encoder().encode, msgspec.json.Decoder().decode
 
@@ -151,18 +151,18 @@ class SpawnerClient:
         self._writable = asyncio.Event()
         """Set when the spawner's socket is writable again, or the spawner is gone."""
         self._children: set[int] = set()
-        """pidfds of the spawners we have started, to be reaped at their end."""
+        """pidfds of the spawners that this daemon started, for reaping them."""
         self.pid: int | None = None
         """The PID of the connected spawner."""
         self.owned: set[str] = set()
-        """Containers whose parent the connected spawner is."""
+        """The containers that are children of the connected spawner."""
 
     @property
     def is_connected(self) -> bool:
         return self._connection is not None
 
     async def connect(self) -> None:
-        """Connect to the living spawner or start one. Returns with `owned` known. Raises Unavailable."""
+        """Connect to the running spawner or start one, and fill `owned`. Raises Unavailable."""
         async with self._connecting:
             if self._connection is not None:
                 return
@@ -178,12 +178,15 @@ class SpawnerClient:
                     hello = await self._hello
             except TimeoutError:
                 self._disconnect()
-                raise Unavailable("the spawner is not responding", remedy=f"See {self._log_file}; try again.") from None
+                raise Unavailable(
+                    "the container monitor (spawner) is not responding", remedy=f"See {self._log_file}; try again."
+                ) from None
             if hello["version"] != protocol.VERSION:
                 self._disconnect()
                 raise Unavailable(
-                    f"the running spawner speaks version {hello['version']}, this daemon {protocol.VERSION}",
-                    remedy="Stop the containers it holds, or run the version that started it.",
+                    f"the running container monitor (spawner) uses protocol version {hello['version']}, but the "
+                    f"runtime daemon needs {protocol.VERSION}",
+                    remedy="Stop this node's containers to replace it, or run the version that started it.",
                 )
             self.pid, self.owned = hello["pid"], set(hello["containers"])
             self._holds_terminals = hello.get("holds_terminals", False)
@@ -205,7 +208,7 @@ class SpawnerClient:
         return connection
 
     def _spawn(self) -> socket.socket:
-        """Start a spawner; it inherits the listening socket, so that connecting needs no waiting."""
+        """Start a spawner. It inherits the listening socket, so the daemon can connect immediately."""
         self._socket_path.unlink(missing_ok=True)
         scratch = self._directory / "scratch"
         scratch.mkdir(exist_ok=True, mode=0o700)
@@ -262,8 +265,9 @@ class SpawnerClient:
         beside: bool = False,
         pauses: bool = False,
     ) -> Started:
-        """Start a container. Descriptors as in `protocol.py`; they stay the caller's, who may close them as soon
-        as `when_sent` is called: closing the last one of an overlay costs a millisecond, and this is not the last.
+        """Start a container. `protocol.py` describes the descriptors. The caller keeps them, and should close them when
+        `when_sent` is called: closing an overlay's last descriptor takes a millisecond, and at that point others are
+        still open.
 
         Returns once it has reached execve. Raises StartFailed, Unavailable when the spawner is gone, or TimeoutError
         when it takes longer than `seconds`.
@@ -272,8 +276,8 @@ class SpawnerClient:
         if (terminal and not self._holds_terminals) or (beside and not self._joins_pids):
             lacking = "share pid namespaces" if beside else "hold terminals"
             raise Unavailable(
-                f"the running spawner is of a version that cannot {lacking}",
-                remedy="Stop the containers it holds; the next spawner can.",
+                f"the running container monitor (spawner) is too old to {lacking}",
+                remedy="Stop this node's containers so that it is replaced by the installed version.",
             )
         return await self._begin(
             "start",
@@ -297,7 +301,7 @@ class SpawnerClient:
         when_sent: Callable[[], None],
         seconds: float,
     ) -> StartGate:
-        """Make a container that waits at its gate; it ends with our connection. Otherwise as `start`."""
+        """Like `start`, but the container waits at its gate. It exits if this daemon disconnects."""
         held = await self._begin(
             "hold", container_id, descriptors, when_sent, seconds, into_cgroup=into_cgroup, terminal=terminal
         )
@@ -309,7 +313,7 @@ class SpawnerClient:
         await self._send({"op": "drop", "id": container_id}, ())
 
     async def terminal(self, container_id: str) -> int | None:
-        """Return our end of a container's terminal, which is the caller's to close; None if the spawner has none."""
+        """Return the master of a container's terminal, or None if the spawner has none. The caller must close it."""
         if container_id not in self.owned or not self._holds_terminals:
             return None
         reply = self._terminals.setdefault(container_id, asyncio.get_running_loop().create_future())
@@ -348,7 +352,7 @@ class SpawnerClient:
         try:
             await self._send({"op": op, "id": name, **extra}, descriptors)
             when_sent()
-            # All of the rest is done while the spawner is at work.
+            # The remaining work overlaps with the spawner's.
             timer = loop.call_later(seconds, _time_out, started)
             try:
                 return await started
@@ -372,8 +376,10 @@ class SpawnerClient:
             except BlockingIOError:
                 await self._wait_writable(self._connection)
             except OSError as error:
-                raise Unavailable(f"the spawner is gone: {error}", remedy="Try again.") from error
-        raise Unavailable("the spawner is gone", remedy="Try again.")
+                raise Unavailable(
+                    f"lost the connection to the container monitor (spawner): {error}", remedy="Try again."
+                ) from error
+        raise Unavailable("lost the connection to the container monitor (spawner)", remedy="Try again.")
 
     async def _wait_writable(self, connection: socket.socket) -> None:
         """Wait until the socket is writable. Any number of senders may wait; all are woken and retry."""
@@ -383,14 +389,16 @@ class SpawnerClient:
             async with asyncio.timeout(_REQUEST_TIMEOUT_SECONDS):
                 await self._writable.wait()
         except TimeoutError:
-            raise Unavailable("the spawner is not accepting requests", remedy=f"See {self._log_file}.") from None
+            raise Unavailable(
+                "the container monitor (spawner) is not accepting requests", remedy=f"See {self._log_file}."
+            ) from None
 
     def _stop_waiting(self, connection: socket.socket) -> None:
         asyncio.get_running_loop().remove_writer(connection)
         self._writable.set()
 
     def _receive(self) -> None:
-        """Take one message; the loop calls again as long as there are more."""
+        """Receive one message. The event loop calls this again while more are pending."""
         if self._connection is None:
             return
         try:
@@ -425,7 +433,7 @@ class SpawnerClient:
                 future.set_exception(StartFailed(message["index"], message["errno"]))
             elif container_id in self._gates:
                 self._gates[container_id].failure_recorded.set()
-            elif container_id in self.owned:  # started by our predecessor: how it failed is written down
+            elif container_id in self.owned:  # started by the previous daemon; the failure is recorded on disk
                 self._on_exit(container_id, None)
         elif event == "terminal":
             reply = self._terminals.pop(container_id, None)
@@ -451,14 +459,19 @@ class SpawnerClient:
             future.set_result(Started(gate.process, 0.0, gate))
 
     def _lost(self) -> None:
-        log.warning("the spawner is gone; its containers keep running", containers=len(self.owned))
+        log.warning(
+            "lost the connection to the container monitor (spawner); containers keep running",
+            containers=len(self.owned),
+        )
         self._disconnect()
         self.owned = set()  # a new set: gates of the dead spawner must not add to the next spawner's
         if self._hello is not None and not self._hello.done():
-            self._hello.set_exception(Unavailable("the spawner exited at startup", remedy=f"See {self._log_file}."))
+            self._hello.set_exception(
+                Unavailable("the container monitor (spawner) exited at startup", remedy=f"See {self._log_file}.")
+            )
         for future in self._starting.values():
             if not future.done():
-                future.set_exception(Unavailable("the spawner died while starting the container"))
+                future.set_exception(Unavailable("the container monitor (spawner) died while starting the container"))
         for gate in self._gates.values():
             gate.failure_recorded.set()
         for ended in self._execs.values():
@@ -508,7 +521,7 @@ def _read_only_program() -> int:
     tree = mounts.clone_tree(Path(sys.executable).resolve(), recursive=False)
     try:
         mounts.set_attributes(tree, n.MOUNT_ATTR_RDONLY)
-        # Not to be in the way of the descriptors that the spawner inherits.
+        # Use a high number, which cannot collide with the descriptors that the spawner inherits.
         return fcntl.fcntl(tree, fcntl.F_DUPFD_CLOEXEC, _FIRST_FREE_DESCRIPTOR)
     finally:
         os.close(tree)

@@ -39,7 +39,7 @@ class ExitWatch:
         self._statuses: dict[int, int] = {}
 
     def watch(self, pidfd: int, ended: ExitCallback) -> None:
-        """Call `ended` when the process has ended; the watch keeps a descriptor of its own."""
+        """Call `ended` when the process has exited. The watch duplicates the descriptor."""
         duplicate = os.dup(pidfd)
         self._watched[duplicate] = ended
         if not supports_pidfd_exit_status():
@@ -71,7 +71,7 @@ class ExitWatch:
                 try:
                     status = exit_status_of(descriptor)
                 except OSError:
-                    pass  # a kernel that has the version but not the call: the status stays unknown
+                    pass  # the kernel lacks the call despite its version: the status stays unknown
                 else:
                     if status is None:
                         continue  # a zombie: the next edge comes when it is reaped

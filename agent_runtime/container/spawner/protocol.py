@@ -139,7 +139,6 @@ def correct_record(path: str, record: dict[str, Any]) -> None:
 
 
 def delete_record(directory: int, name: str) -> None:
-    """Delete a record if it exists."""
     with suppress(FileNotFoundError):
         os.unlink(name, dir_fd=directory)
 

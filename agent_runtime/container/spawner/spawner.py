@@ -29,7 +29,7 @@ from pyswarm.agent_runtime.kernel.program_format import FAILURE, READY
 from pyswarm.common.procfs import machine_identity
 
 _FIRST_SLOT_OUTPUT = slice(1, 3)
-"""Slots of stdout and stderr, which we keep open."""
+"""The slots of stdout and stderr, which the spawner keeps open."""
 _FIRST_DAEMON_SECONDS = 60.0
 _FIRST_KEPT = 512
 """Descriptors held for containers are numbered from here, above all that one start can need. A new child can then
@@ -54,14 +54,14 @@ class _Container:
         self.id = id
         self.pid = pid
         self.directory = directory
-        """Where its records go; an exec has none."""
+        """The directory for its records; None for an exec."""
         self.outputs = outputs
         self.record = record
         self.report = report
         self.gate = gate
         """Open while it is held."""
         self.is_held = is_held
-        """As far as we know, it was not released, and must leave no trace: see `_check_released`."""
+        """Not known to be released yet, so it must leave nothing on disk: see `_check_released`."""
         self.was_ready = False
         self.started = b""
         """The event to send to the daemon when it has reached execve."""
@@ -132,7 +132,7 @@ class Spawner:
         self._wakeup, wakeup_write = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         signal.set_wakeup_fd(wakeup_write, warn_on_full_buffer=False)
         self._poll.register(self._wakeup, select.EPOLLIN)
-        # Handlers, not SIG_IGN: what is ignored would stay ignored inside every container.
+        # Use handlers, not SIG_IGN: ignored signals would stay ignored in every container.
         for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGPIPE):
             signal.signal(number, lambda *_: None)
 
@@ -276,7 +276,7 @@ class Spawner:
         except OSError as error:
             print(f"cannot record {container.id}: {error}", file=sys.stderr, flush=True)
             container.failure = (-1, error.errno or errno.EIO)
-            os.kill(container.pid, signal.SIGKILL)  # or one that pauses would report the closed gate as the cause
+            os.kill(container.pid, signal.SIGKILL)  # or a pausing child would report the closed gate as the cause
         else:
             self._open_gate(container)
         os.close(container.gate)
@@ -294,7 +294,7 @@ class Spawner:
         container.record["started_at"] = time.time()
         try:
             protocol.prepare_record(container.directory, protocol.PROCESS_FILE, container.record)
-        except OSError as error:  # the daemon will not find it, and start another one
+        except OSError as error:  # the daemon will find it gone and start another one
             print(f"cannot record {container.id} yet: {error}", file=sys.stderr, flush=True)
         beside = container.gate, container.report
         self._send_event({"event": "held", "id": container.id, "record": container.record}, beside)
@@ -336,7 +336,7 @@ class Spawner:
             container.was_ready = True
             if container.gate is not None:
                 self._hand_over(container)
-            return  # there may be more: we are called again
+            return  # if there is more, this is called again
         self._check_released(container)
         if len(data) == FAILURE.size:
             container.failure = FAILURE.unpack(data)
@@ -357,7 +357,7 @@ class Spawner:
             if pid == 0:
                 return
             container = self._by_pid.pop(pid, None)
-            if container is not None:  # otherwise a stray that was left to us as the subreaper
+            if container is not None:  # otherwise an orphan that was reparented to this subreaper
                 self._ended(container, status)
 
     def _ended(self, container: _Container, status: int) -> None:
@@ -394,7 +394,7 @@ class Spawner:
             self._forget(container)
 
     def _forget(self, container: _Container) -> None:
-        if self._containers.get(container.id) is container:  # not another one, started since this was dropped
+        if self._containers.get(container.id) is container:  # unless a new one was started with this ID after the drop
             del self._containers[container.id]
         for descriptor in (container.directory, container.gate, *container.outputs):
             if descriptor is not None:
@@ -408,7 +408,7 @@ def _move_high(descriptor: int) -> int:
     except OSError as error:
         if error.errno not in (errno.EINVAL, errno.EMFILE):
             raise
-        return descriptor  # our limit is too low for that: children get a copy of it, and close it
+        return descriptor  # RLIMIT_NOFILE is too low: children inherit a copy and close it
     os.close(descriptor)
     return moved
 

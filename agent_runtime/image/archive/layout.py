@@ -20,7 +20,7 @@ _FOLDER = "blobs/sha256/"
 
 
 class ImageToSave(Struct, frozen=True):
-    """An image to save: `names` go with it, `diff_ids` are its layers, the lowest first."""
+    """An image to save, with its `names` and the `diff_ids` of its layers, lowest first."""
 
     config: bytes
     diff_ids: tuple[str, ...]
@@ -37,7 +37,7 @@ class ArchiveFile(Struct, frozen=True):
 
 
 def files_of(images: Sequence[ImageToSave], sizes: Mapping[str, int]) -> Iterator[ArchiveFile]:
-    """Yield what is in the archive, in its order. `sizes` are those of the layers' archives, by diff id."""
+    """Yield the archive's files in order. `sizes` maps each diff id to the size of the layer's archive."""
     blobs: dict[str, ArchiveFile] = {}
     listed, entries = [], []
     for image in images:
@@ -71,7 +71,7 @@ _INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
 
 
 def manifest_of(config: str, config_size: int, layers: Sequence[tuple[str, int, str]]) -> bytes:
-    """Return the manifest of an image of these layers: digest, size and media type of each."""
+    """Return the manifest for an image with these layers, each given by digest, size and media type."""
     return json.encode(
         {
             "schemaVersion": 2,

@@ -117,7 +117,7 @@ def _from_docker(folder: Path) -> Iterator[SavedImage]:
     for entry in json.loads(_read(folder, "manifest.json")):
         config = _read(folder, entry["Config"])
         layers = tuple(_archive_member(folder, name) for name in entry["Layers"] or ())
-        # The archive has no manifest of the registry's kind: make the one that describes exactly these files.
+        # The archive has no registry manifest, so generate one for exactly these files.
         manifest: dict[str, Any] = {
             "schemaVersion": 2,
             "mediaType": "application/vnd.oci.image.manifest.v1+json",
@@ -144,7 +144,7 @@ def _from_docker(folder: Path) -> Iterator[SavedImage]:
 
 
 def import_saved_image(saved: SavedImage, content: ContentStore, layers: LayerStore) -> str:
-    """Take a saved image into the stores and return its manifest's digest. Blocks: call it in a thread."""
+    """Import a saved image into the stores and return its manifest's digest. Blocks: call it in a thread."""
     manifest = read_manifest(saved.manifest, "the saved image")
     stack = diff_ids(read_config(saved.config, "the saved image"), "the saved image")
     if digest_of(saved.config) != manifest.config.digest:
@@ -179,7 +179,7 @@ def _read(folder: Path, name: str) -> bytes:
 
 
 def _archive_member(folder: Path, name: str) -> Path:
-    """Return a file of the archive. Raises InvalidArgument for one that is missing, a link, or outside."""
+    """Return a file of the archive. Raises InvalidArgument if it is missing, a link, or outside the archive."""
     path = folder / name
     if not path.resolve().is_relative_to(folder.resolve()) or not path.is_file():
         raise InvalidArgument(f"the archive has no file {name}")

@@ -75,7 +75,7 @@ class ImageCollector:
         )
 
     async def free_space(self, disk: DiskUsage, mark_percent: int) -> None:
-        """Remove images until disk usage is below the mark, or none is removable. Raises ResourceExhausted."""
+        """Remove images until disk usage is below the threshold, or none is removable. Raises ResourceExhausted."""
         # Images removed during a pull are only deleted when it ends. Until then the disk looks fuller than it is.
         wanted = 0 if self._store.has_garbage else bytes_to_free(disk, mark_percent)
         before = self._clock.monotonic() - _RECHECK_SECONDS

@@ -33,7 +33,7 @@ class LayerHolds:
         """Stacks held by running operations, keyed by holder."""
 
     def use(self, key: str) -> CachedStep | None:
-        """Return a step, and note that it was used."""
+        """Return a cached step, and update its time of last use."""
         step = self._read(key)
         if step is not None:
             with suppress(FileNotFoundError):

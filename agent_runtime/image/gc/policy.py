@@ -12,7 +12,7 @@ from msgspec import Struct
 UNUSED_SECONDS = 3600.0
 """An image pulled or run this recently is likely to be needed again, for example by the next step of a script."""
 SLACK_PERCENT = 5
-"""Space is freed to this far below the mark, so that not every pull evicts another image."""
+"""Space is freed down to this far below the threshold, so that not every pull evicts another image."""
 
 
 class Candidate(Struct, frozen=True):
@@ -84,7 +84,7 @@ def eviction_order(images: Sequence[Candidate], layer_bytes: Mapping[str, int], 
 
 
 def bytes_to_free(disk: DiskUsage, mark_percent: int) -> int:
-    """Return how many bytes must be freed. A mark of 0 disables collection."""
+    """Return how many bytes must be freed. A threshold of 0 disables collection."""
     return disk.above(max(0, mark_percent - SLACK_PERCENT)) if mark_percent and disk.above(mark_percent) else 0
 
 

@@ -51,7 +51,7 @@ _BAD_ENTRY_ERRNOS = (
     errno.EPERM,
     errno.EEXIST,
 )
-"""Errors with which a file system rejects entries that no file system could hold."""
+"""Errors that indicate an invalid archive entry rather than a disk failure."""
 
 
 class CopyOptions(NamedTuple):
@@ -103,7 +103,7 @@ def extract(
 
 
 class _Writer:
-    """Creates what entries describe, replacing whatever is there. `prefix` is their subdirectory."""
+    """Creates the files for archive entries, replacing existing ones. `prefix` is their subdirectory."""
 
     def __init__(
         self,
@@ -265,7 +265,7 @@ class _LayerWriter(_Writer):
             self._folders.reset()
 
     def _white_out(self, location: EntryLocation) -> None:
-        """Hide what lower layers have under a name; what this layer has there stays (OCI image-spec, layer.md)."""
+        """Hide a name in the lower layers, but keep this layer's own entry of that name (OCI image-spec, layer.md)."""
         name = location.name.removeprefix(WHITEOUT)
         if name in ("", ".", ".."):
             raise BadLayer("a whiteout in the layer has an empty name")
@@ -344,7 +344,7 @@ def _record(entry: tarfile.TarInfo, path: tuple[str, ...], recorder: RecipeWrite
 
 
 def _set_metadata(entry: tarfile.TarInfo, descriptor: int) -> None:
-    """Set a file's owner, mode and extended attributes, in this order: each would undo part of the next."""
+    """Set a file's owner, mode and extended attributes, in this order: each would reset part of the later ones."""
     os.fchown(descriptor, entry.uid, entry.gid)
     os.fchmod(descriptor, entry.mode & 0o7777)
     _set_attributes(entry, descriptor)
@@ -360,7 +360,7 @@ def _set_attributes(entry: tarfile.TarInfo, file: int | str) -> None:
             data = value.encode("utf-8", "surrogateescape")
             os.setxattr(file, attribute, data, follow_symlinks=isinstance(file, int))
         except OSError as error:
-            # Not every file system keeps all attributes, nor every kind of file; capabilities must not be lost.
+            # Some file systems and file types do not support all attributes. Only losing file capabilities is an error.
             if error.errno not in (errno.ENOTSUP, errno.EPERM) or attribute == "security.capability":
                 raise
 

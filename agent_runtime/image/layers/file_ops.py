@@ -17,8 +17,8 @@ _TIMESPEC = struct.Struct("ll")
 
 
 def create_file(parent: int, name: str, content: bytes, *, owner: tuple[int, int], mode: int, mtime: int) -> None:
-    """Create a regular file in one batch of system calls, so that threads that extract layers do not take turns at
-    each call. `name` has no NUL, and the numbers fit in 32 bits. Raises OSError, also if the name exists.
+    """Create a regular file in one batch of system calls, so that extraction threads do not contend for the GIL at each
+    call. `name` has no NUL, and the numbers fit in 32 bits. Raises OSError, also if the name exists.
     """
     calls = SyscallBatch()
     file = calls.call("openat", parent, os.fsencode(name), NEW_FILE, 0o600)
@@ -44,7 +44,7 @@ def make_directory(parent: int, name: str) -> None:
         if not is_directory(parent, name):
             raise
         return
-    change_mode(parent, name, 0o755)  # the daemon's umask is not the image's
+    change_mode(parent, name, 0o755)  # the daemon's umask must not affect the image
     if hides:
         with opened_directory(parent, name) as descriptor:
             set_opaque(descriptor)
@@ -102,7 +102,7 @@ def set_opaque(directory: int) -> None:
 
 
 def clear(parent: int, name: str) -> bool:
-    """Remove whatever has this name, so that an entry replaces it rather than follows it. Return whether it existed."""
+    """Remove any file with this name, so that a new entry never follows a symlink. Return whether it existed."""
     try:
         os.unlink(name, dir_fd=parent)
     except FileNotFoundError:

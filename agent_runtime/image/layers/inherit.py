@@ -1,7 +1,7 @@
 """Give a layer's implicit directories the owner, mode, time and attributes that they have in lower layers.
 
-Overlayfs shows a directory as its topmost layer has it. An archive with `tmp/foo` and no entry for `tmp` does not
-change `tmp`, so the directory created to hold the file must not change its metadata either.
+Overlayfs shows a directory with the metadata of its topmost layer. An archive with `tmp/foo` and no entry for `tmp`
+does not change `tmp`, so the directory created to hold the file must not change its metadata either.
 """
 
 import errno
@@ -102,7 +102,7 @@ class _Stack:
             except OSError as error:
                 if error.errno not in _NO_DIRECTORY:
                     raise
-                break  # a whiteout, a link or a file: what lies below it is hidden
+                break  # a whiteout, symlink or file hides the lower layers
             try:
                 visible.append(layer)
                 if _OPAQUE in os.listxattr(directory):

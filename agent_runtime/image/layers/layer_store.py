@@ -57,7 +57,7 @@ class LayerStore:
     def unpack(self, blob: Path, diff_id: str, chain_id: str, below: Sequence[str] = ()) -> None:
         """Unpack a layer's archive above the layers `below`, the lowest first. Blocks: call it in a thread.
 
-        Raises BadLayer, WrongDigest; leaves nothing then.
+        Raises BadLayer or WrongDigest, and then leaves no files behind.
         """
         if self.has(chain_id) and self.recipes.has(diff_id):
             return
@@ -217,7 +217,7 @@ def remove_partial(path: Path) -> None:
 
 
 def diff_id_of(archive: IO[bytes]) -> str:
-    """Return the digest of what is inside an archive, compressed or not. Blocks. Raises BadLayer, OSError."""
+    """Return the digest of an archive's uncompressed content. Blocks. Raises BadLayer, OSError."""
     digest = hashlib.sha256()
     with decompressed(archive) as source:
         TeeReader(source, digest.update).drain()
@@ -227,7 +227,7 @@ def diff_id_of(archive: IO[bytes]) -> str:
 def check_diff_id(actual: str, diff_id: str) -> None:
     """Raises WrongDigest."""
     if actual != diff_id:
-        raise WrongDigest(f"a layer unpacks to {actual} instead of {diff_id}")
+        raise WrongDigest(f"layer digest mismatch: expected {diff_id}, got {actual} after unpacking")
 
 
 def _extract(
@@ -277,9 +277,9 @@ def decompressed(file: IO[bytes]) -> Iterator[IO[bytes]]:
 
 
 class _ZstdFrames:
-    """Passes a zstd file on block by block (RFC 8878, 3.1), and raises BadLayer if it ends within a frame.
+    """Streams a zstd file block by block (RFC 8878, 3.1), and raises BadLayer if it ends within a frame.
 
-    zstandard's reader takes that for a normal end, and its other interfaces do not limit their output.
+    zstandard's reader treats that as a normal EOF, and its other interfaces do not limit their output.
     """
 
     def __init__(self, file: IO[bytes]) -> None:

@@ -75,7 +75,7 @@ class _Walk:
             if name in hidden:
                 self.changes.append(Change(path + name, ChangeKind.HIDDEN))
                 continue
-            # A container that runs may have removed or replaced it meanwhile.
+            # A running container may have removed or replaced it meanwhile.
             with suppress(FileNotFoundError, NotADirectoryError):
                 self._take(folder, name, path + name, below, is_hiding)
 

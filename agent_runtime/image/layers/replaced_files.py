@@ -22,7 +22,7 @@ class ReplacedFiles:
         self._descriptor: int | None = None
         self._count = 0
         self._moves: dict[str, list[tuple[int, int]]] = {}
-        """By path in the layer: the position in the archive at which it was replaced, and its number here."""
+        """Maps a path in the layer to the archive position at which it was replaced, and its file number here."""
 
     def __enter__(self) -> Self:
         return self
@@ -36,7 +36,7 @@ class ReplacedFiles:
         return self._count
 
     def move_aside(self, location: EntryLocation, position: int) -> bool:
-        """Take a file or directory that the archive replaces at `position`. Return whether it existed."""
+        """Move away a file or directory that the archive replaces at `position`. Return whether it existed."""
         if not exists(location.parent, location.name):
             return False
         if self._descriptor is None:

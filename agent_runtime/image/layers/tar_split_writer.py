@@ -48,7 +48,7 @@ class RecipeWriter:
 
     def finish(self) -> None:
         self._add_record(b"", 0, 0)
-        # Knowing the size of a small recipe, zstd sets up small tables instead of a megabyte of them.
+        # Given the size of a small recipe, zstd allocates small tables instead of a megabyte.
         compressor = self._compressor or zstandard.ZstdCompressor(level=_LEVEL).compressobj(len(self._records))
         self._file.write(compressor.compress(self._records) + compressor.flush())
         self._file.write(SIZES.pack(SKIPPABLE_MAGIC, 16, self.position, self._content_bytes))

@@ -30,6 +30,6 @@ def read_challenges(headers: Iterable[str]) -> list[Challenge]:
             if quoted is None and plain is None:
                 parameters = {}
                 challenges.append(Challenge(name.lower(), parameters))
-            elif parameters is not None:  # else it belongs to no scheme
+            elif parameters is not None:  # a parameter without a scheme is ignored
                 parameters[name.lower()] = plain if quoted is None else _ESCAPED.sub(r"\1", quoted)
     return challenges

@@ -69,7 +69,7 @@ class Registry:
         self._name = reference.registry if mirror is None else mirror.host
         self._host = HUB_HOST if self._name == DEFAULT_REGISTRY else self._name
         self._may_have_tls = mirror is None and web.uses_plain_http(self._host)
-        """Requests use plain HTTP, and the registry has not yet shown that it speaks it."""
+        """Requests use plain HTTP, but the registry may turn out to require TLS."""
         self._probing = asyncio.Lock()
         scheme = "http" if self._may_have_tls else "https"
         self._base = _normalized(f"{scheme}://{self._host}/v2" if mirror is None else mirror.api_root)
@@ -99,7 +99,7 @@ class Registry:
             ) from error
 
     async def head_manifest(self, tag_or_digest: str) -> str:
-        """Return a manifest's digest, or "" if only a GET can tell. Docker Hub does not count a HEAD as a pull.
+        """Return a manifest's digest, or "" if a GET is needed. Docker Hub does not count a HEAD as a pull.
 
         Raises PermissionDenied, Unavailable.
         """
@@ -126,7 +126,7 @@ class Registry:
                     continue
             if len(data) > MANIFEST_BYTES_MAX:
                 raise Unavailable(
-                    f"registry {self._name} sends a manifest of more than {MANIFEST_BYTES_MAX} bytes",
+                    f"registry {self._name} sent a manifest of more than {MANIFEST_BYTES_MAX} bytes",
                     remedy="That is too large for a manifest: check that this address is a registry.",
                 )
             return data
@@ -142,7 +142,7 @@ class Registry:
             return
 
     async def document(self, path: str, what: str) -> tuple[dict[str, Any], bool]:
-        """Return JSON of the API, and whether a page follows. Raises NotFound, PermissionDenied, Unavailable."""
+        """Return a JSON response, and whether more pages follow. Raises NotFound, PermissionDenied, Unavailable."""
         async with self.request("GET", path, what, Retries()) as response:
             try:
                 return read_json(await _read(response, MANIFEST_BYTES_MAX), what), "Link" in response.headers
@@ -252,7 +252,7 @@ class Registry:
             await retries.wait_after(refused)
 
     async def _switch_to_tls(self) -> bool:
-        """Use HTTPS from now on if the registry speaks it, and return whether it does. It is asked only once."""
+        """Switch to HTTPS if the registry supports it, and return whether it does. Probes only once."""
         assert self._session is not None, "the registry is a context manager"
         async with self._probing:
             if self._may_have_tls and await self._web.speaks_tls(self._session, self._host):

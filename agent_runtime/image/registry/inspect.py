@@ -23,7 +23,7 @@ CACHED_IMAGES_MAX = 256
 
 
 async def resolve_tag(registry: Registry, wanted: ImageReference) -> str:
-    """Return the digest that a tag stands for. Raises NotFound, PermissionDenied, Unavailable, InvalidArgument."""
+    """Resolve a tag to its digest. Raises NotFound, PermissionDenied, Unavailable, InvalidArgument."""
     if digest := await registry.head_manifest(wanted.tag):
         return digest
     data = await registry.manifest(wanted.tag)

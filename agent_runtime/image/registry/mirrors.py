@@ -1,4 +1,4 @@
-"""Mirrors of Docker Hub (`registry-mirrors`): which are asked, in what order, and when the next one is tried.
+"""Fall back through the Docker Hub mirrors (`registry-mirrors`) in order, and finally to Docker Hub itself.
 
 As in Docker, a whole operation is repeated at the next mirror and finally at Docker Hub, whatever the mirror's error.
 Layers that a failed attempt has stored are not fetched again. `client.py` makes the requests.
@@ -69,7 +69,7 @@ class Mirrors:
                 failures[mirror] = Unavailable(f"registry {mirror.host} did not respond within {LOOKUP_SECONDS:g} s")
             except SwarmError as error:
                 if isinstance(error, ResourceExhausted) or error.node_condition:
-                    raise  # this node's disk is at fault
+                    raise  # a local disk error, not the mirror's fault
                 failures[mirror] = error
             if mirror is not None:
                 log.warning("a mirror failed", mirror=mirror.url, image=str(wanted), reason=failures[mirror].message)

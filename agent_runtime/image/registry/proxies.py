@@ -1,4 +1,4 @@
-"""Which proxy a registry is reached through (pure): HTTP_PROXY, HTTPS_PROXY and NO_PROXY as Docker and Go read them."""
+"""Select the proxy for a registry from HTTP_PROXY, HTTPS_PROXY and NO_PROXY, as Docker and Go do. Pure."""
 
 import ipaddress
 from collections.abc import Mapping

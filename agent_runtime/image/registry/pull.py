@@ -54,7 +54,7 @@ class KeyedLocks:
 
 @dataclass(frozen=True)
 class Pulled:
-    """`digest` is the manifest's. `named` is what the reference resolves to in the registry: that, or an index's."""
+    """`digest` is the manifest's. `named` is the digest that the reference resolves to: the same, or an index's."""
 
     digest: str
     named: str
@@ -132,7 +132,7 @@ class Puller:
         stack = diff_ids(read_config(config, what), what)
         if len(stack) != len(manifest.layers):
             raise InvalidArgument(
-                f"the config of {what} lists {len(stack)} layers, its manifest {len(manifest.layers)}"
+                f"the config of {what} lists {len(stack)} layers, but its manifest lists {len(manifest.layers)}"
             )
         return ImageDocuments(indexes[0] if indexes else b"", data, config, tuple(stack), tuple(indexes[1:]))
 

@@ -4,8 +4,8 @@ A pulled image is pushed with its original manifest, so that it keeps its digest
 repository of the registry, or relayed from where the image was pulled. Only a layer that is unavailable there, or was
 never compressed, is recompressed from its recipe; that gives the image a new manifest and digest.
 
-A locally built image has no digest to preserve. Its layers are looked up as any local image has them in registries, and
-otherwise compressed, which is faster than fetching them.
+A locally built image has no digest to preserve. Each of its layers reuses a registry blob known from any local image,
+or else is compressed, which is faster than fetching it.
 """
 
 import asyncio

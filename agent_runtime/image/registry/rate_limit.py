@@ -21,7 +21,7 @@ def is_used_up(headers: Mapping[str, str]) -> bool:
 
 
 def rate_limit_error(registry: str, headers: Mapping[str, str], reason: str, *, has_login: bool) -> Unavailable:
-    """`reason` is the registry's own message after a colon, or "". The error begins with Docker's word for it."""
+    """`reason` is the registry's own message after a colon, or "". The error begins with Docker's error code."""
     limit = ""
     if quota := _QUOTA.match(headers.get("RateLimit-Limit", "")):
         unit = "pulls" if registry == DEFAULT_REGISTRY else "requests"

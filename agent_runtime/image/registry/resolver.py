@@ -27,7 +27,7 @@ class ThreadPerNameResolver(AbstractResolver):
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
     ) -> list[ResolveResult]:
-        """Raises OSError that names the host, also when no answer comes in time."""
+        """Raises an OSError that names the host, also on timeout."""
         lookup = self._pending.get(host)
         if lookup is None:
             if len(self._pending) >= MAX_LOOKUPS:
@@ -54,7 +54,7 @@ class ThreadPerNameResolver(AbstractResolver):
         ]
 
     async def close(self) -> None:
-        """Nothing to close: threads that still wait end with the look-up, or the daemon."""
+        """Nothing to close: a waiting thread ends with its lookup or with the daemon."""
 
 
 def _look_up(host: str, lookup: asyncio.Future[_Addresses]) -> None:

@@ -12,7 +12,7 @@ from pyswarm.proto.errors import SwarmError
 RETRY = Backoff(first_seconds=0.2, cap_seconds=2.0)
 ATTEMPTS = 5
 GIVE_UP_SECONDS = 10.0
-"""How long after its first failure a request is retried while no data arrives."""
+"""How long a request is retried after its first failure, as long as no data arrives."""
 AMPLE_BYTES = 8 * 1024 * 1024
 """Receiving this much of a blob resets the count of failures."""
 BUSY_SECONDS_MAX = 300.0

@@ -32,14 +32,14 @@ METADATA_SECONDS = 30.0
 """Timeout until a response with a manifest or a token begins, and again until it is complete."""
 STALL_SECONDS = 30.0
 STALL_BYTES = 16 * 1024
-"""A body of which fewer bytes arrive in that time counts as stalled."""
+"""A body counts as stalled if fewer than STALL_BYTES arrive within STALL_SECONDS."""
 REDIRECTS_MAX = 10
 _REDIRECTS = {301, 302, 303, 307, 308}
 _KEEPALIVE = (
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1), (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 10),
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10), (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
 )  # fmt: skip
-"""A request that waits for minutes must notice within one that the peer is gone."""
+"""TCP keepalive: a request that waits for minutes must detect a dead peer within a minute."""
 
 
 Body = AsyncIterator[bytes] | bytes | dict[str, str] | None
@@ -128,7 +128,7 @@ class HttpTransport:
         except (aiohttp.ClientConnectorError, aiohttp.ClientHttpProxyError, TimeoutError):
             return False
         except aiohttp.ClientError:
-            return True  # it has failed after the handshake, as when it requires a client certificate
+            return True  # the handshake succeeded; it may require a client certificate
 
     def check_transport(self, start: URL, url: URL) -> None:
         """Reject a redirect from TLS to plain HTTP. Raises PermissionDenied."""
@@ -142,7 +142,7 @@ class HttpTransport:
         return self.uses_plain_http(f"{url.host_subcomponent}:{url.port}")
 
     def _tls(self, url: URL) -> ssl.SSLContext | bool:
-        """Return the certificates to use for a host: the machine's, unless it has its own.
+        """Return the TLS settings for a host: its own certificates if configured, otherwise the system's.
 
         As in Docker, the certificate of a host that may use plain HTTP is not verified.
         """

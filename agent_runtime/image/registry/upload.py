@@ -67,7 +67,7 @@ class Upload:
                 end = f"{location}{'&' if '?' in location else '?'}digest={quote(digest())}"
                 async with self._registry.request("PUT", end, what, NoRetries(), headers=_BYTES, good=(201, 204)):
                     return
-            except (NotFound, Unavailable) as error:  # an upload that is not known any more may have been carried out
+            except (NotFound, Unavailable) as error:  # an unknown upload may already have completed
                 if failures:
                     raise failures[0] from error
                 await retries.wait_after(error)
@@ -83,7 +83,7 @@ class Upload:
             await self.blob(body, lambda: digest, _named(digest))
 
     async def manifest(self, data: bytes, media_type: str, tag: str) -> None:
-        """Give the repository a manifest under a tag. All that it names must be there."""
+        """Upload a manifest under a tag. All blobs that it references must already exist."""
         location, headers = f"{self._repository}/manifests/{tag}", {"Content-Type": media_type}
         async with self._registry.request(
             "PUT", location, f"the manifest of {self._repository}:{tag}", Retries(), headers=headers, body=lambda: data,

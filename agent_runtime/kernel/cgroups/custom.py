@@ -57,7 +57,7 @@ def create_separate(cgroups: Cgroups, name: str, parent: str, limits: Limits, de
 
 
 def tune(cgroups: Cgroups, name: str, v1: Iterable[Setting], v2: Iterable[Setting]) -> None:
-    """Write each setting where its controller is. Raises FailedPrecondition, which names what the kernel refuses."""
+    """Write each setting to its controller's hierarchy. Raises FailedPrecondition if the kernel rejects one."""
     tops = cgroups.layout.v1 | cgroups.optional
     settings = [(tops[each.controller], each) for each in v1 if each.controller in tops]
     if cgroups.layout.unified:
@@ -130,7 +130,7 @@ def missing_features(cgroups: Cgroups) -> frozenset[str]:
 
     def has(controller: str, v1_file: str, v2_file: str = "") -> bool:
         if controller in tops:
-            root = tops[controller]  # which may lack a file that all below it have
+            root = tops[controller]  # the root may lack a file that its children have
             return (root / v1_file).exists() or any(root.glob(f"*/{v1_file}"))
         return own is not None and bool(v2_file) and (own / v2_file).exists()
 

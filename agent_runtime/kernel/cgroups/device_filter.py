@@ -47,7 +47,7 @@ def parse_allow_rule(text: str) -> Rule:
 
 
 DEFAULT_RULES = tuple(map(parse_allow_rule, DEVICES_ALLOWED))
-"""What every container may use."""
+"""The devices that every container may use."""
 
 
 def assemble(rules: Sequence[Rule]) -> bytes:
@@ -63,7 +63,7 @@ def assemble(rules: Sequence[Rule]) -> bytes:
     for rule in reversed(rules):
         code += _rule(rule)
         if rule.type == "a" and rule.major is None and rule.minor is None and set(rule.access) == set("rwm"):
-            return b"".join(code)  # nothing before it can be reached
+            return b"".join(code)  # earlier rules are unreachable
     return b"".join([*code, *_verdict(allow=False)])
 
 
@@ -129,7 +129,7 @@ def _load(code: bytes) -> int:
 
 
 def _attached(folder: int) -> list[int]:
-    """Return the ids of the device programs of a cgroup itself."""
+    """Return the ids of the device programs attached directly to a cgroup."""
     ids = ctypes.create_string_buffer(4 * _MAX_PROGRAMS)
     query = ctypes.create_string_buffer(
         struct.pack("=IIIIQII", folder, _CGROUP_DEVICE, 0, 0, ctypes.addressof(ids), _MAX_PROGRAMS, 0)

@@ -9,9 +9,9 @@ from pyswarm.proto.errors import FailedPrecondition
 V1_CONTROLLERS = ("cpu", "cpuacct", "memory", "pids", "devices", "freezer")
 """v1 hierarchies a container joins, where they exist; each one costs a directory and an attach."""
 V1_EVERY_CONTROLLER = (*V1_CONTROLLERS, "cpuset", "blkio", "hugetlb", "net_cls", "net_prio", "perf_event", "rdma")
-"""Those a config.json may set something in."""
+"""The controllers that a config.json may configure."""
 V2_CONTROLLERS = ("memory", "cpu", "pids")
-"""Memory comes first: a cgroup with processes would accept the other controllers, and then never memory."""
+"""Memory comes first: a cgroup with processes would accept the other controllers, but then refuse memory."""
 V2_OBSERVED = ("io",)
 """Enabled where they exist, only for their counters; they limit nothing."""
 REQUIRED = ("cpu", "memory", "pids")
@@ -35,7 +35,7 @@ class Layout:
 
     @property
     def joined(self) -> tuple[Path, ...]:
-        """Mount points a container gets a directory in, each once: cpu and cpuacct often share one."""
+        """The distinct mount points in which a container gets a directory: cpu and cpuacct often share one."""
         tops = dict.fromkeys(self.v1.values())
         if self.unified:
             tops[self.unified] = None
@@ -43,7 +43,7 @@ class Layout:
 
     @property
     def hierarchies(self) -> tuple[Path, ...]:
-        """Mount points in which we have any directory."""
+        """The mount points of all hierarchies that the runtime uses."""
         return tuple(dict.fromkeys((*self.joined, *((self.cpuset,) if self.cpuset else ()))))
 
 

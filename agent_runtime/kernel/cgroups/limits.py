@@ -16,7 +16,7 @@ from pyswarm.proto.model.resources import PIDS_MAX
 PERIOD_MICROSECONDS = 100_000
 _QUOTA_MINIMUM_MICROSECONDS = 1_000
 DEFAULT_PIDS = 4096
-"""Processes of a container that asks for no limit: enough for a database, too few for a fork bomb to hurt."""
+"""The default process limit: enough for a database, but low enough to contain a fork bomb."""
 V1_UNLIMITED_BYTES = 1 << 62
 """v1 has no "max" keyword: it shows the largest number of pages, in bytes, which is above this."""
 
@@ -36,12 +36,12 @@ class Limits:
 
     @property
     def memory_and_swap(self) -> int:
-        """What v1 limits together; -1 for no limit."""
+        """The v1 limit for memory plus swap; -1 for no limit."""
         return self.memory_bytes + self.swap_bytes if self.memory_bytes and self.swap_bytes >= 0 else -1
 
     @property
     def swap(self) -> int:
-        """What v2 limits by itself; -1 for no limit."""
+        """The v2 limit for swap alone; -1 for no limit."""
         return self.swap_bytes if self.memory_bytes and self.swap_bytes >= 0 else -1
 
     @property
@@ -109,7 +109,7 @@ def v1_name(controller: str) -> str:
 
 
 DEVICES_ALLOWED = (
-    "c *:* m", "b *:* m",  # making a node is harmless, opening it is not
+    "c *:* m", "b *:* m",  # mknod is harmless, since opening is restricted
     "c 1:3 rwm", "c 1:5 rwm", "c 1:7 rwm", "c 1:8 rwm", "c 1:9 rwm",  # null zero full random urandom
     "c 5:0 rwm", "c 5:1 rwm", "c 5:2 rwm", "c 136:* rwm",  # tty console ptmx pts
 )  # fmt: skip
@@ -121,7 +121,7 @@ KERNEL_DEFAULTS = frozenset((v1_cpu_period(PERIOD_MICROSECONDS),))
 def v1_settings(limits: Limits) -> list[Setting]:
     settings = [pids_max(limits.max_pids)]
     if limits.memory_bytes:
-        # Memory and swap may never be below the memory limit, so it is written second.
+        # The memory+swap limit must never be below the memory limit, so it is written second.
         settings += [v1_memory_limit(limits.memory_bytes), v1_memsw_limit(limits.memory_and_swap)]
     if limits.nano_cpus:
         settings += [v1_cpu_period(PERIOD_MICROSECONDS), v1_cpu_quota(limits.quota_microseconds)]
@@ -139,7 +139,7 @@ def v2_settings(limits: Limits) -> list[Setting]:
 
 
 def v1_changes(old: Limits, new: Limits) -> list[Setting]:
-    """Return what to write for a container whose limits change. Memory alone may never exceed memory and swap."""
+    """Return the writes that change a container's limits, ordered so that memory never exceeds memory+swap."""
     changes = []
     if new.pids != old.pids:
         changes.append(pids_max(new.max_pids))
@@ -153,7 +153,7 @@ def v1_changes(old: Limits, new: Limits) -> list[Setting]:
 
 
 def v2_changes(old: Limits, new: Limits) -> list[Setting]:
-    """Return what to write for a container whose limits change."""
+    """Return the writes that change a container's limits."""
     changes = []
     if new.pids != old.pids:
         changes.append(pids_max(new.max_pids))

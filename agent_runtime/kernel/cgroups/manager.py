@@ -183,7 +183,7 @@ class Cgroups:
                 folder /= part
 
     def create(self, name: str, limits: Limits) -> None:
-        """Make the container's cgroup with its limits, replacing an empty one left behind. Raises OSError."""
+        """Create the container's cgroup with its limits, replacing an empty leftover. Raises OSError."""
         folders, encoded = SyscallBatch(), self.from_parent(name).encode()
         made = [
             folders.call("mkdirat", n.AT_FDCWD, parent + encoded, 0o755, tolerated=errno.EEXIST)
@@ -240,7 +240,7 @@ class Cgroups:
                 raise
 
     def _top_of(self, setting: Setting) -> Path | None:
-        """Return the mount point of the hierarchy that a setting is for; None if there is none."""
+        """Return the mount point of the hierarchy for a setting, or None if there is none."""
         top = self.layout.v1.get(setting.controller)
         return top if top is not None or self._only_in_v1(setting) else self.layout.unified
 
@@ -256,7 +256,7 @@ class Cgroups:
         return tuple(dict.fromkeys((*self.layout.hierarchies, *more)))
 
     def attach_files(self, name: str) -> list[str]:
-        """Return the files a process with one thread writes `0` to in order to join the container's v1 cgroups."""
+        """Return the files to which a single-threaded process writes `0` to join the container's v1 cgroups."""
         # Not cgroup.procs, whose global lock has to wait for all CPUs.
         if name in self.paths.known:
             return [f"{top / self.path_of(name)}/tasks" for top in self._tops_of(name) if top != self.layout.unified]
@@ -293,7 +293,7 @@ class Cgroups:
 
     @cached_property
     def _oom_file(self) -> tuple[str, str]:
-        """The parent's directory, and the name of the file in a container's own."""
+        """The parent cgroup's directory, and the name of the file in a container's cgroup."""
         memory = self.layout.v1.get("memory")
         if memory is not None:
             return f"{memory / self.parent}/", "memory.oom_control"
@@ -311,8 +311,9 @@ class Cgroups:
             raise
 
     def notify_of_oom(self, name: str) -> int:
-        """Return an eventfd, the caller's to close, that a v1 hierarchy signals when the container's memory runs out,
-        and when the cgroup is removed. Raises OSError; FileNotFoundError when it is gone."""
+        """Return an eventfd that cgroup v1 signals when the container runs out of memory or its cgroup is removed. The
+        caller must close it. Raises OSError, or FileNotFoundError if the cgroup is gone.
+        """
         folder = self.oom_file(name).parent
         notified = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         try:
@@ -331,7 +332,7 @@ class Cgroups:
                     small_files.write_kernel_file(self.layout.unified / self.path_of(name) / "cgroup.kill", b"1")
                     return  # every process in the v1 cgroups was cloned into this one
             except FileNotFoundError:
-                pass  # Linux before 5.14: one by one, below
+                pass  # before Linux 5.14, kill them one by one below
         for pid in self.processes(name):
             try:
                 os.kill(pid, 9)
@@ -339,7 +340,7 @@ class Cgroups:
                 continue
 
     def freeze(self, name: str, *, frozen: bool) -> None:
-        """Stop or resume every process of the container; returns when all have.
+        """Freeze or thaw all processes of the container, and wait until that is complete.
 
         Raises FileNotFoundError when the cgroup is gone, OSError, TimeoutError.
         """
@@ -363,7 +364,7 @@ class Cgroups:
             raise
 
     def remove(self, name: str) -> None:
-        """Remove the container's cgroup with those it has made below. Its processes must be dead or dying.
+        """Remove the container's cgroup and its descendants. Its processes must be dead or dying.
 
         Blocks briefly; raises OSError.
         """
@@ -390,8 +391,9 @@ class Cgroups:
             self.paths.forget(name)
 
     def try_remove(self, name: str) -> bool:
-        """Remove the container's cgroup; return whether it is gone, which it is not if a process is in it. Does not
-        wait; raises OSError."""
+        """Remove the container's cgroup without waiting, and return whether it is gone: it stays while it has
+        processes. Raises OSError.
+        """
         if name in self.paths.known:
             return False
         folders, encoded = SyscallBatch(), name.encode()

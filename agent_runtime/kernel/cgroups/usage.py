@@ -21,7 +21,7 @@ Texts = Mapping[str, bytes]
 
 @dataclass(frozen=True)
 class Pressure:
-    """Per cent of the last 10, 60, 300 seconds in which some, or all, processes waited; total in microseconds."""
+    """Percentage of the last 10, 60 and 300 seconds in which some or all processes stalled; total in microseconds."""
 
     some: tuple[float, float, float] = (0.0, 0.0, 0.0)
     some_total: int = 0
@@ -98,8 +98,7 @@ def read_usage(cgroups: Cgroups, name: str) -> Usage:
 
 
 def read_usages(files: UsageFiles, containers: Sequence[tuple[str, bytes]]) -> list[Usage]:
-    """Return what containers have used, without limits and pressure, given the name and the clock of each. Raises
-    OSError."""
+    """Return the containers' usage, without limits and pressure, given each one's name and clock. Raises OSError."""
     texts = _read_texts(files.counters, [files.from_parent(name) for name, _ in containers])
     return [
         parse_usage({files.clock[1]: clock, **each}, block_io)
@@ -155,7 +154,7 @@ def _memory(texts: Texts) -> tuple[int, int, int]:
 
 
 def _read_block_io(containers: Sequence[Texts]) -> list[tuple[int, int]]:
-    """Return bytes (read, written) of containers whose counters these are. Raises OSError."""
+    """Return the bytes (read, written) for each container's counters. Raises OSError."""
     # Without io.stat, sum /proc/PID/io, which covers a process and the children it has reaped.
     pids = [() if texts.get("io.stat") else _processes(texts) for texts in containers]
     counted = iter(read_files([f"/proc/{pid}/io" for each in pids for pid in each]))
@@ -168,7 +167,7 @@ def _read_block_io(containers: Sequence[Texts]) -> list[tuple[int, int]]:
 
 
 def _processes(texts: Texts) -> tuple[int, ...]:
-    """Return the pids in a container's cgroup; one that our pid namespace does not see is 0 there."""
+    """Return the pids in a container's cgroup. A process outside our pid namespace is listed as 0."""
     return tuple(pid for word in texts.get("cgroup.procs", b"").split() if (pid := int(word)))
 
 

@@ -24,7 +24,7 @@ _FILES = {
     "blkio.throttle.io_service_bytes_recursive": "blkio",
     "blkio.throttle.io_serviced_recursive": "blkio",
 }
-"""Those of both cgroup versions, each with its controller."""
+"""The files of both cgroup versions, each with its controller."""
 _MACHINE, _NETWORK = "stat", "net/dev"
 
 
@@ -78,7 +78,7 @@ def parse_details(texts: Mapping[str, str]) -> Details:
     """Parse the contents of the files, keyed by file name."""
     processors = [line.split() for line in texts.get(_MACHINE, "").splitlines() if line.startswith("cpu")]
     return Details(
-        # From user to softirq, as Docker adds them up: its clients divide by that.
+        # Sum the fields from user to softirq, as Docker does: its clients divide by this total.
         machine_cpu_ns=sum(map(int, processors[0][1:8])) * TICK_NANOSECONDS if processors else 0,
         online_cpus=len(processors[1:]),
         cpu_ns_by_cpu=[int(word) for word in texts.get("cpuacct.usage_percpu", "").split()],

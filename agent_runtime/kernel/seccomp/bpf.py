@@ -20,7 +20,7 @@ _LOAD_WORD, _AND = 0x20, 0x54
 _JUMP, _JUMP_EQUAL, _JUMP_AT_LEAST = 0x05, 0x15, 0x35
 _RETURN = 0x06
 _MAX_JUMP = 255
-_NUMBER, _ARCHITECTURE, _ARGUMENTS = 0, 4, 16  # places in struct seccomp_data
+_NUMBER, _ARCHITECTURE, _ARGUMENTS = 0, 4, 16  # offsets in struct seccomp_data
 _ALL_BITS = 0xFFFFFFFF
 _X32_BIT = 0x40000000
 
@@ -98,7 +98,7 @@ def _intervals(table: Table, denied: Code, unknown: Code) -> list[tuple[int, Cod
     edges = {*range(table.newest + 2), *table.known, *(number + 1 for number in table.known)}
     intervals = _merged(sorted(edges), action)
     if table.machine == X86_64:
-        intervals.append((_X32_BIT, return_action(KILL)))  # a number with this bit is of x32's table
+        intervals.append((_X32_BIT, return_action(KILL)))  # this bit marks an x32 system call
     return [*intervals, (_ALL_BITS, denied)]  # -1, which a tracer sets to skip a call
 
 

@@ -61,7 +61,7 @@ NATIVE = {
     arm_fadvise64_64 arm_sync_file_range breakpoint cacheflush set_tls sync_file_range2
 """),
 }
-"""Of an architecture, or of 32-bit programs on it."""
+"""Architecture-specific calls, including those of its 32-bit programs."""
 
 WITH_CAPABILITY: dict[str, list[str]] = {
     "CAP_DAC_READ_SEARCH": ["open_by_handle_at"],
@@ -85,7 +85,7 @@ WITH_CAPABILITY: dict[str, list[str]] = {
 """Allowed only with a capability, which is either not in the default set or may be dropped from it."""
 
 SOCKET_FAMILIES = (*range(12), *range(13, 19), 21, 22, 24, *range(26, 34), 35, 36, 39, *range(41, 46))
-"""Address families a socket may have: not DECnet, Ax.25's relatives, AF_ALG (38) and AF_VSOCK (40)."""
+"""The allowed socket address families. Excludes DECnet, Ax.25's relatives, AF_ALG (38) and AF_VSOCK (40)."""
 
 SOCKET_CALLS = range(2, 21)
 """The `socketcall` operations allowed for 32-bit programs: all but creating a socket (1). Its family is behind a
@@ -112,7 +112,7 @@ class Rule:
 
 @dataclass(frozen=True)
 class Profile:
-    """What to allow plainly, conditionally, and what to answer with ENOSYS; all else is EPERM."""
+    """The calls that are allowed, allowed conditionally, or answered with ENOSYS. All others get EPERM."""
 
     allow: tuple[str, ...]
     rules: tuple[Rule, ...]

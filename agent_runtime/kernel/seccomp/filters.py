@@ -45,7 +45,7 @@ _DIRECT_ON_X86 = {
     "sendmsg": 370, "recvfrom": 371, "recvmsg": 372, "shutdown": 373, "semget": 393, "semctl": 394, "shmget": 395,
     "shmctl": 396, "shmat": 397, "shmdt": 398, "msgget": 399, "msgsnd": 400, "msgrcv": 401, "msgctl": 402,
 }  # fmt: skip
-"""Calls that the library takes for parts of `socketcall` and `ipc` there (asm/unistd_32.h)."""
+"""Calls that libseccomp treats as multiplexed through `socketcall` and `ipc` on x86 (asm/unistd_32.h)."""
 _SUBVOLUME_IOCTLS = (0x9401, 0x940E, 0x9417, 0x9418, 0x941A, 0x9425)
 """BTRFS_IOC_SNAP_CREATE, SUBVOL_CREATE, their V2, SUBVOL_SETFLAGS and SET_RECEIVED_SUBVOL: none needs a capability."""
 _NEWEST_CHECKED = 1024
@@ -63,7 +63,7 @@ class SeccompFilters:
         self._compiling = threading.Lock()
 
     def filter_for(self, capabilities: frozenset[str]) -> bytes:
-        """Return the BPF program for a container with these capabilities, as the kernel takes it."""
+        """Return the encoded BPF program for a container with these capabilities."""
         with self._compiling:
             if capabilities not in self._compiled:
                 self._compiled[capabilities] = self._load(profile(capabilities, ARCHITECTURE))
@@ -90,7 +90,7 @@ class SeccompFilters:
 
 
 def compile_profile(wanted: Profile, architecture: str = ARCHITECTURE) -> bytes:
-    """Return the profile as BPF. The library is only asked for the numbers of calls: its own filters are longer."""
+    """Return the profile as BPF. libseccomp only resolves call numbers, because the filters it generates are longer."""
     tables = [(_OF_64_BITS[architecture], _AUDIT_ARCHITECTURE[architecture]), _OF_32_BITS[architecture]]
     return write_filter(
         [Table(machine, _actions(wanted, names), newest_known_call(names)) for names, machine in tables],
@@ -121,7 +121,7 @@ def _actions(wanted: Profile, architecture: int) -> dict[int, Code]:
 
 
 def _numbers(names: Iterable[str], architecture: int) -> Iterator[int]:
-    """Yield the numbers of calls that the library and an architecture have; newer ones are answered with ENOSYS."""
+    """Yield the numbers of the calls that libseccomp knows for an architecture. Newer ones get ENOSYS."""
     direct = _DIRECT_ON_X86 if architecture == pyseccomp.Arch.X86 else {}
     for name in names:
         try:

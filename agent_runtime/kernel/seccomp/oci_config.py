@@ -23,7 +23,7 @@ _OPERATORS = {
 _NATIVE = {"x86_64": "X86_64", "aarch64": "AARCH64"}
 _EPERM = 1
 _OPTIMISED_FROM_RULES = 32
-"""A balanced tree pays from here on."""
+"""The number of rules from which a balanced tree is faster."""
 
 
 def filter_of(seccomp: Any, cache: Path) -> bytes:
@@ -88,7 +88,7 @@ def _action(name: str, errno_return: int | None) -> int:
 def _add_architecture(compiled: "pyseccomp.SyscallFilter", name: str) -> None:
     architecture = getattr(pyseccomp.Arch, name, None)
     if architecture is None or name == _NATIVE[ARCHITECTURE]:
-        return  # the native one is there; what the library does not know cannot make calls here either
+        return  # the native one is already added, and unknown ones cannot make calls here
     try:
         compiled.add_arch(architecture)
     except (FileExistsError, OSError) as error:
@@ -109,7 +109,7 @@ def _add(compiled: "pyseccomp.SyscallFilter", action: int, name: str, arguments:
         else pyseccomp.Arg(each.index, _OPERATORS[each.op], each.value)
         for each in arguments
     ]
-    # Two conditions on one argument stand for "or", as in runc: each is a rule of its own.
+    # As in runc, two conditions on one argument mean "or", so each becomes a separate rule.
     if len({each.index for each in arguments}) < len(arguments):
         for condition in conditions:
             compiled.add_rule(action, number, condition)

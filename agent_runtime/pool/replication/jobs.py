@@ -1,4 +1,4 @@
-"""The receiver's part of a round, and what becomes of its replica: PROMOTE, DROP_REPLICA, and its age in reports."""
+"""The receiving side of replication: run a round, promote or drop the replica, and report its age."""
 
 import time
 from collections.abc import Mapping
@@ -94,7 +94,7 @@ class ReplicationJobs:
         for directory, volume in volumes.items():
             if replica := self._replica(directory, volume):
                 start.replica_uuids[directory.volume_id] = replica.uuid
-            # What an interrupted round has received completely is the next parent.
+            # A snapshot that an interrupted round received completely is the next parent.
             self._catalog.prune(directory, keep_newest=True)
             start.known_uuids.extend(snapshot.uuid for snapshot in list_snapshots(directory))
         return start
@@ -111,7 +111,7 @@ class ReplicationJobs:
         self._catalog.commit(states)
 
     def _replica(self, directory: VolumeDirectory, volume: pb.JobVolume) -> Replica | None:
-        """Raises FailedPrecondition if it is newer than the job, as it is after old managers were restored."""
+        """Raises FailedPrecondition if the replica is newer than the job, as after a restore of older manager state."""
         replica = self._catalog.replica(directory)
         if replica is not None and replica.epoch > volume.pool.epoch:
             raise FailedPrecondition(

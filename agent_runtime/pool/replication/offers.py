@@ -45,7 +45,7 @@ class SnapshotOffers:
             return await pool.on_disk(_ACTION, self._hold, job, paths, parents)
 
     async def _are_unchanged(self, directories: Collection[VolumeDirectory], parents: _Parents) -> bool:
-        """If so, the parents show the set as it was at the first check, and no freeze is needed."""
+        """If so, the parents match the volumes as of the first check, and no freeze is needed."""
         for directory in directories:
             parent = parents.get(directory)
             # A named snapshot cannot serve as the replica, because the user may discard it.
@@ -90,8 +90,9 @@ def _check_primary(directory: VolumeDirectory, volume: pb.JobVolume, request: pb
     record, operation_id = directory.read_record(), request.job.operation_id
     if record.epoch != volume.pool.epoch:
         raise Unavailable(
-            f"volume {volume.name} is in epoch {record.epoch} on its node, not in epoch {volume.pool.epoch}",
-            remedy=f"If this lasts, see `pyswarm volume inspect {volume.name}`.",
+            f"volume {volume.name} is in epoch {record.epoch} on its node, but the managers expect epoch "
+            f"{volume.pool.epoch}",
+            remedy=f"If this persists, see `pyswarm volume inspect {volume.name}`.",
         )
     if request.kind == pb.SnapshotRequest.FINAL and not (
         operation_id and record.sealed_by == operation_id and path_exists(directory.final_snapshot(operation_id))

@@ -46,7 +46,7 @@ class ReplicationState(Struct, frozen=True):
 def with_hold(
     state: ReplicationState, peer_node_id: str, uuids: Iterable[str], *, now: float, interval_seconds: float
 ) -> ReplicationState:
-    """Replace a peer's hold. An equal one is renewed only when it is half over, so an idle round writes nothing."""
+    """Replace a peer's hold. An identical one is renewed only when half expired, so idle rounds write nothing."""
     hold = Hold(peer_node_id, tuple(sorted(set(uuids) - {""})), now + HOLD_SECONDS + 2 * interval_seconds)
     for each in state.holds:
         if replace(each, expires_at=hold.expires_at) == hold and hold.expires_at - each.expires_at < HOLD_SECONDS / 2:
@@ -65,7 +65,7 @@ def without_superseded_replica(state: ReplicationState, *, granted_epoch: int) -
 
 
 def age_seconds(then: Timestamp, now: Timestamp) -> float | None:
-    """Return the larger age by the two clocks. After a reboot only the wall clock is left; None if that went back."""
+    """Return the larger age by the monotonic and wall clocks. After a reboot, None if the wall clock went back."""
     wall_seconds = now.wall_seconds - then.wall_seconds
     if then.boot == now.boot:
         return max(wall_seconds, now.uptime_seconds - then.uptime_seconds)

@@ -55,7 +55,7 @@ class SnapshotStreams:
                 async with _running_btrfs(transfer, "receive", "--chroot", "-e", target):
                     yield pb.VolumeChunk()
             except FailedPrecondition:
-                await pool.ensure_space(_FREE_BYTES_MIN)  # raises the better error if the pool is full
+                await pool.ensure_space(_FREE_BYTES_MIN)  # raises a clearer error if the pool is full
                 raise
             async with pool.locked([directory.volume_id]):
                 await pool.on_disk(action, _publish, target, directory, transfer)

@@ -12,12 +12,12 @@ from typing import Final
 from pyswarm.agent_runtime.kernel import btrfs
 
 WRITE_SECONDS_MAX: Final = 60.0
-"""How long before a snapshot a write may have begun that the snapshot does not contain in full."""
+"""How long before a snapshot a write may have begun and still be incomplete in it."""
 
 
 def mark_recent_files(snapshot: Path, taken_after: float) -> None:
-    """Give recently changed files a ctime that they lack in the volume, so that the next backup reads them again."""
-    btrfs.set_limit(snapshot, 0)  # it has inherited the volume's, which may be exhausted
+    """Give recently changed files a new ctime in the snapshot only, so that the next backup reads them again."""
+    btrfs.set_limit(snapshot, 0)  # it inherited the volume's limit, which may be exhausted
     btrfs.set_read_only(snapshot, False)
     pending = [str(snapshot)]
     while pending:

@@ -83,10 +83,10 @@ class VolumeBackups:
         self._snapshotter = snapshotter
 
     async def backup(self, job: pb.VolumeJob) -> pb.VolumeJobResult:
-        """Back the volumes up as of one moment. No draft becomes a backup unless all of them were saved."""
+        """Back up the volumes at one point in time. No draft becomes a backup unless all of them were saved."""
         async with AsyncExitStack() as cleanup:
             sources = [await self._open_source(job, volume, cleanup) for volume in job.volumes]
-            began_at = time.time()  # the clock of file times
+            began_at = time.time()  # the clock that file timestamps use
             drafts, pause_seconds = await self._capture(sources, is_live=job.is_live)
             for source in sources:
                 if source.pool_directory is not None:
@@ -129,7 +129,7 @@ class VolumeBackups:
         return _Source(volume.name, folder, restic, keep, directory)
 
     async def _capture(self, sources: Sequence[_Source], *, is_live: bool) -> tuple[dict[str, BackupMessage], float]:
-        """Do what needs a freeze. Return the drafts that were saved during it, by volume name, and its length."""
+        """Do the part that needs a freeze. Return the drafts saved during it, by volume name, and its duration."""
         snapshots = {source.pool_directory: source.folder / DATA for source in sources if source.pool_directory}
         local = [] if is_live else [source for source in sources if source.pool_directory is None]
         await _map_concurrently(_Source.warm_up, local)
@@ -186,7 +186,7 @@ async def _complete(
     try:
         backups = await source.restic.forget(snapshots, source.keep, newest=backup)
     except SwarmError as error:
-        # This does not undo the backup. If the cause lasts, the next VERIFY reports it.
+        # The backup is still valid. If the error persists, the next VERIFY reports it.
         log.warning("failed to remove expired backups", volume=source.name, error=error)
         backups = [snapshot for snapshot in snapshots if snapshot.is_complete]
     return _volume_result(job, source.name, backups, protected_ids(snapshots), backup.short_id, backup.size_bytes)

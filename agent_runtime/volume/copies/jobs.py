@@ -1,4 +1,4 @@
-"""Run the volume jobs that need no backup repository: validate them, and keep containers away from their volumes.
+"""Run the volume jobs that need no backup repository: validate them, and lock containers out of their volumes.
 
 `switch.py` renames the directories, and `transfer.py` copies the files.
 """
@@ -56,7 +56,7 @@ class CopyJobs:
         return pb.VolumeJobResult(volumes=results)
 
     async def export(self, name: str, *, operation_id: str) -> AsyncGenerator[pb.VolumeChunk, None]:
-        """Yield a volume that is sealed for this operation, and still is when its digest is sent."""
+        """Yield a volume that is sealed for this operation. The seal is checked again before the digest is sent."""
         check_volume_name(name)
         check_id(operation_id, "operation")
         await self._check_sealed(name, operation_id)
@@ -92,7 +92,7 @@ class CopyJobs:
         return pb.JobVolumeResult(name=name)
 
     async def _activate(self, job: pb.VolumeJob) -> list[pb.JobVolumeResult]:
-        """Check every volume before any is replaced. Those that are done may be in use already."""
+        """Check every volume before replacing any. Volumes that are already activated may be in use."""
         steps = [(volume.name, volume.copy_id, volume.replaced_copy_id) for volume in job.volumes]
         async with self._locks.holding([volume.name for volume in job.volumes]):
             pending = [

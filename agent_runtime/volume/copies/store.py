@@ -199,4 +199,8 @@ def _erase(temporary: Path) -> None:
     try:
         remove_tree(str(temporary))
     except OSError as error:
-        log.error("failed to erase a partial copy of a volume; the next runtime will", path=temporary, error=error)
+        log.error(
+            "failed to erase a partial copy of a volume; retrying when the runtime restarts",
+            path=temporary,
+            error=error,
+        )

@@ -1,4 +1,4 @@
-"""Seal volumes, and turn copies into volumes and back. Blocking; `jobs.py` keeps containers away meanwhile.
+"""Seal volumes, and turn copies into volumes and back. Blocking; `jobs.py` locks out containers meanwhile.
 
 Each step is durable when it returns, and can be repeated after a crash at any point and after its success.
 
@@ -48,10 +48,10 @@ class VolumeSwitch:
             )
 
     def seal(self, name: str, seal: Seal) -> None:
-        """Replace any earlier seal: a volume has one operation at a time, so that one has ended."""
+        """Replace any earlier seal: a volume has only one operation at a time, so the earlier one has ended."""
         self.check_sealable(name)
         folder = self._volumes.root / name
-        with suppress(FileExistsError):  # it exists once a container has had the volume
+        with suppress(FileExistsError):  # it only exists once a container has mounted the volume
             (folder / DATA).mkdir()
             (folder / DATA).chmod(0o755)
         atomic_write(folder / SEAL, " ".join(seal), sync=Sync.FULL)
@@ -88,7 +88,7 @@ class VolumeSwitch:
         if (source := self.copy_to_activate(name, copy_id, replaced_copy_id)) is not None:
             previous = self._volumes.find(name)
             _make_volume(source, name, copy_id, previous)
-            # A volume may come back before its earlier data was retired. That order must not take the new data.
+            # A volume may move back before its earlier data was retired. That late job must not retire the new data.
             self._mark_retired(replaced_copy_id, self.seal_of(name).copy_id)
             self._retired_mark(copy_id).unlink(missing_ok=True)  # retiring into this id undoes the activation
             if previous is None:
@@ -107,7 +107,7 @@ class VolumeSwitch:
         return volume is not None and not volume.origin.is_mounted
 
     def retire(self, name: str, copy_id: str) -> None:
-        """Make a volume, sealed or not, the copy `copy_id`. Only the first call for an id takes a volume."""
+        """Turn a volume, sealed or not, into the copy `copy_id`. Repeated calls for the same id do nothing."""
         if self.needs_retiring(name, copy_id):
             self._copies.prepare()
             self._volumes.move_out(name, self._copies.path(copy_id))
@@ -157,7 +157,7 @@ def missing_copy(copy_id: str) -> NotFound:
 
 
 def _make_volume(folder: Path, name: str, copy_id: str, previous: Volume | None) -> None:
-    """Give a copy its name. One from a backup has no labels, and takes those of the volume that it replaces."""
+    """Give a copy its volume name. A restored copy has no labels, and inherits those of the volume it replaces."""
     volume = read_volume(folder)
     if volume is None:
         raise missing_copy(copy_id)

@@ -56,7 +56,7 @@ async def extract(directory: Path, chunks: AsyncIterator[bytes]) -> None:
         return in_private_mount_namespace(partial(_spawn_confined, directory, pipe, stderr))
 
     async with _running(spawn, is_input=True) as pipe:
-        with suppress(BrokenPipeError):  # tar's exit status says why
+        with suppress(BrokenPipeError):  # tar's exit status gives the reason
             async for chunk in chunks:
                 rest = memoryview(chunk)
                 while rest:

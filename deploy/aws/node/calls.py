@@ -1,4 +1,4 @@
-"""Call AWS as the machine's role: SSM in its JSON protocol, Auto Scaling and CloudFormation in their query protocol."""
+"""Call AWS with the machine's role: SSM (JSON protocol), Auto Scaling and CloudFormation (query protocol)."""
 
 import json
 from collections.abc import Mapping
@@ -21,7 +21,7 @@ _MESSAGE_CHARACTERS = 400
 
 @dataclass(frozen=True)
 class AwsResponse:
-    """`code` and `message` are those of an error."""
+    """`code` and `message` are only set for an error response."""
 
     action: str
     status: int

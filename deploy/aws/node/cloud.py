@@ -85,7 +85,7 @@ class AwsCloud:
         _check_delivered(response)
 
     async def signal(self, *, succeeded: bool, reason: str) -> None:
-        del reason  # SignalResource carries none; it is on the machine's console
+        del reason  # SignalResource takes no reason; see the machine's console
         response = await self._calls.query(
             "cloudformation",
             "SignalResource",

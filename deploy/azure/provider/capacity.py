@@ -23,7 +23,7 @@ class Size:
     name: str
     family: str
     zones: frozenset[str]
-    """Those in which this subscription may have it."""
+    """The zones in which this subscription can use the size."""
     is_offered: bool
     capabilities: Mapping[str, str]
 
@@ -37,7 +37,7 @@ class Size:
 
 
 def sizes_in(skus: Sequence[Any]) -> dict[str, Size]:
-    """Return the sizes of machines, by name."""
+    """Return the VM sizes by name."""
     return {sku["name"]: _size(sku) for sku in skus if at(sku, "resourceType") == "virtualMachines"}
 
 
@@ -132,7 +132,7 @@ def cores_needed(sizes: Mapping[str, Size], config: AzureConfig, new: Mapping[Ro
 def check_quota(usages: Sequence[Any], needed: Mapping[str, int], *, region: str) -> None:
     """`needed` is keyed by the quotas' names in lowercase."""
     short = [
-        f"{needed[key]} more of {at(usage, 'name', 'localizedValue')} are needed, and {used} of {limit} are in use"
+        f"{needed[key]} more {at(usage, 'name', 'localizedValue')} are needed, and {used} of {limit} are in use"
         for usage in usages
         if needed.get(key := str(at(usage, "name", "value")).lower())
         and (used := int(usage["currentValue"])) + needed[key] > (limit := int(usage["limit"]))

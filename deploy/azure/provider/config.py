@@ -79,7 +79,7 @@ def parse_config(options: Options) -> AzureConfig:
     )
     if config.balancing_rules > BALANCED_PORTS_MAX:
         raise DeployError(
-            f"--publish names {config.balancing_rules} ports, but Azure's load balancer forwards {BALANCED_PORTS_MAX} "
+            f"--publish lists {config.balancing_rules} ports, but Azure's load balancer forwards {BALANCED_PORTS_MAX} "
             "at most",
             remedy="Publish fewer ports, or pass --no-load-balancer.",
         )
@@ -150,7 +150,7 @@ def parameters_of(config: AzureConfig, desired: DesiredCluster, *, public_key: s
 
 
 def _joined_networks(networks: Iterable[str]) -> list[str]:
-    """Azure refuses a rule in which networks overlap, or ports do."""
+    """Merge overlapping networks: Azure rejects a rule with overlapping networks or ports."""
     return [str(each) for each in ipaddress.collapse_addresses(map(ipaddress.IPv4Network, networks))]
 
 

@@ -9,7 +9,7 @@ from pyswarm.deploy.azure.provider.group import ResourceGroup
 from pyswarm.deploy.azure.refresh import TEMPLATE
 
 _TIMEOUT_MINUTES = 45
-"""A machine gives up after the template's `wait_seconds`, and takes some minutes to create before that."""
+"""A machine gives up after the template's `wait_seconds`, and creating it takes a few more minutes."""
 
 _NAME = "pyswarm"
 _ENDED = ("Succeeded", "Failed", "Canceled")

@@ -62,7 +62,7 @@ class AzureError(DeployError):
             summary += f"\n  and {len(causes) - _CAUSES_MAX} more"
         whole = " ".join(causes).lower()
         remedy = next((remedy for sign, remedy in _REMEDIES if sign.lower() in whole), f"Fix that. {RETRY_REMEDY}")
-        # The code is the same as for a barred region.
+        # Azure uses the same code for a disallowed region.
         if "insufficient_claims" in challenge or ("requestdisallowedbyazure" in whole and _MFA.search(whole)):
             remedy = f"Azure requires a second factor for changes. {mfa_remedy(challenge)}"
         super().__init__(f"cannot {what}: {summary}", remedy=remedy)
@@ -105,7 +105,7 @@ def _as_json(text: str) -> Any:
 
 
 def _sanitized(cause: str) -> str:
-    """A cause may quote what a machine has printed: it becomes one line without control characters."""
+    """Reduce the text to one line without control characters: it may quote a machine's output."""
     line = " ".join("".join(each if each.isprintable() else " " for each in cause).split())
     half = _CHARACTERS_MAX // 2
     return line if len(line) <= _CHARACTERS_MAX else f"{line[:half]} … {line[-half:]}"

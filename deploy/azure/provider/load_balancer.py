@@ -32,7 +32,7 @@ def delete(group: ResourceGroup) -> None:
     """Delete the load balancer and its address. The scale sets must no longer refer to it."""
     _set_membership(group, is_member=False)
     group.report("deleting the load balancer")
-    # The address goes last: while it exists, the next `up` resumes.
+    # Delete the address last: as long as it exists, the next `up` resumes the deletion.
     for kind in ("loadBalancers", "publicIPAddresses"):
         group.rest.operate("delete the load balancer", "DELETE", _path(group, kind), minutes=15)
 

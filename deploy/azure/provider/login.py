@@ -17,7 +17,7 @@ class Login:
         self._tokens: dict[str, AccessToken] = {}
 
     def token(self, audience: str) -> str:
-        """Tokens are kept, since `az` takes a second for each."""
+        """Return a cached token if possible: `az` takes a second to issue one."""
         if audience not in self._tokens or self._tokens[audience].expires_on < time.time() + 120:
             try:
                 self._tokens[audience] = self._credential.get_token(f"{audience}/.default")

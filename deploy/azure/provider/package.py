@@ -44,7 +44,7 @@ def _content(artefact: Artefact) -> bytes:
     except OSError as error:
         raise DeployError(f"cannot read {artefact.file}: {error.strerror}", remedy=remedy) from error
     if hashlib.sha256(content).hexdigest() != artefact.sha256:
-        raise DeployError(f"{artefact.file} has changed since it was given", remedy=remedy)
+        raise DeployError(f"{artefact.file} has changed since its checksum was recorded", remedy=remedy)
     return content
 
 

@@ -11,7 +11,7 @@ from pyswarm.deploy.azure.provider.rest import RestClient
 from pyswarm.deploy.machines.interface import HOURS_A_MONTH, DeployError, DesiredCluster, Price, PriceItem
 
 _DISKS = ((32, "P4"), (64, "P6"), (128, "P10"), (256, "P15"), (512, "P20"), (1024, "P30"), (2048, "P40"))
-"""A disk is paid for as the smallest of these that holds it."""
+"""A disk is billed as the smallest of these tiers that it fits in."""
 
 _INCLUDED_RULES = 5
 _HOURS = {"1 Hour": 1, "1/Hour": 1, "1/Month": HOURS_A_MONTH}
@@ -65,14 +65,14 @@ def price_of(rest: RestClient, config: AzureConfig, desired: DesiredCluster) -> 
 
 
 def _is_linux(row: Any, *, is_spot: bool) -> bool:
-    """The list has the same size for Windows, for Cloud Services, and at Batch's low priority."""
+    """The price list also has rows for Windows, Cloud Services and low-priority Batch under the same size."""
     product, sku = str(at(row, "productName")), str(at(row, "skuName"))
     is_other = "Windows" in product or "CloudServices" in product.replace(" ", "") or sku.endswith(" Low Priority")
     return not is_other and sku.endswith(" Spot") == is_spot
 
 
 def _hourly(rows: Sequence[Any]) -> float | None:
-    """Return None unless the rows agree on one price. Those with an end are outdated if there are others."""
+    """Return None unless the rows agree on one price. Rows with an end date count only if there are no others."""
     current = [row for row in rows if not at(row, "effectiveEndDate")] or rows
     prices = {
         float(row["retailPrice"]) / _HOURS[row["unitOfMeasure"]]

@@ -134,7 +134,7 @@ class AzureProvider:
         needs_upload = desired.artefact.file is not None and not package.is_uploaded(group, desired.artefact)
         grants = registries.changes(group, config.registries)
         if needs_upload or not all(each.principal_id for each in grants.missing):
-            # The storage account and the identities come first, so that a failure here costs no machine.
+            # Create the storage account and the identities first, so that no machine is billed if this step fails.
             outputs = deployment.deploy(group, {**parameters, "withMachines": False})
             grants = registries.changes(group, config.registries)
             if needs_upload:
@@ -176,7 +176,7 @@ def _capacity(scale_set: Any) -> int:
 
 
 def _check_immutable_settings(config: AzureConfig, existing: Mapping[Role, Any]) -> None:
-    """Raise for what Azure cannot change in a scale set."""
+    """Raise if the options change a scale set property that is immutable in Azure."""
     alternative = "or create a new cluster under another --name"
     for role, scale_set in existing.items():
         zones = tuple(sorted(at(scale_set, "zones") or ()))

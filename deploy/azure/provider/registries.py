@@ -132,7 +132,7 @@ def _own(group: ResourceGroup, assignments: Sequence[Any]) -> list[Any]:
 
 
 def _description(group: ResourceGroup) -> str:
-    """Stored in Azure: it must not change."""
+    """Existing role assignments are recognized by this text, so it must not change."""
     return f"Image pulls of the pyswarm cluster in {group.name}"
 
 

@@ -62,7 +62,7 @@ class AzureResponse:
 
     @property
     def json(self) -> Any:
-        """None for a body that is no JSON."""
+        """Return None if the body is not JSON."""
         try:
             return json.loads(self.body)
         except ValueError:
@@ -84,12 +84,12 @@ class RestClient:
     monotonic: Callable[[], float] = time.monotonic
 
     def find(self, what: str, path: str) -> Any:
-        """Return a resource, or None if it or its group is not there."""
+        """Return a resource, or None if it or its resource group does not exist."""
         response = self.manage("GET", path)
         return None if _is_absent(response) else response.checked(what).json
 
     def list_all(self, what: str, path: str, query: Mapping[str, str] | None = None) -> list[Any]:
-        """Return all pages' items; none if the group is not there."""
+        """Return the items of all pages, or none if the resource group does not exist."""
         response = self.manage("GET", path, query=query)
         if _is_absent(response):
             return []

@@ -17,7 +17,7 @@ _NOT_JOINED = "exit status="
 
 
 def scale_sets(group: ResourceGroup) -> dict[Role, Any]:
-    """Return those that exist."""
+    """Return the scale sets that exist."""
     listed = group.rest.list_all("list scale sets", f"{group.path}/{_COMPUTE}/virtualMachineScaleSets")
     by_name = {each["name"]: each for each in listed}
     return {role: by_name[name] for role in Role if (name := _name(group, role)) in by_name}
@@ -88,7 +88,7 @@ def delete(group: ResourceGroup, role: Role, names: Sequence[str]) -> None:
 
 
 def delete_failed(group: ResourceGroup) -> None:
-    """Delete the machines that have never become nodes, so that the next deployment makes others."""
+    """Delete the machines that never became nodes, so that the next deployment replaces them."""
     failed = [(role, each) for role, each in _virtual_machines(group) if _provisioning(each) == "Failed"]
     lost = [(role, each["name"]) for role, each in failed if _has_never_joined(group, each)]
     for role in sorted({role for role, _ in lost}):
@@ -130,12 +130,12 @@ def _has_not_booted(machine: Any) -> bool:
 def console(group: ResourceGroup, name: str) -> str:
     what = f"read the console of {name}"
     response = group.rest.manage("POST", f"{group.path}/{_COMPUTE}/virtualMachines/{name}/retrieveBootDiagnosticsData")
-    # A machine that was never started has none.
+    # A machine that was never started has no console log.
     url = None if response.status in (404, 409) else at(response.checked(what).json, "serialConsoleLogBlobUri")
     if not url:
         return ""
     log = group.rest.send("GET", url)
-    # The log is a page blob, filled up with zeros.
+    # The log is a page blob, padded with zeros.
     return "" if log.status == 404 else log.checked(what).body.replace(b"\0", b"").decode(errors="replace")
 
 

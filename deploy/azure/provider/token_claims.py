@@ -31,7 +31,7 @@ def _address_warnings(claims: Any, admin_from: Sequence[str]) -> list[str]:
 
 
 def _mfa_warnings(claims: Any) -> list[str]:
-    """Only a person's token lists authentication methods. Whether the tenant requires a second one is not visible."""
+    """Only a user's token lists authentication methods, and it does not show whether the tenant requires MFA."""
     methods = at(claims, "amr")
     if not isinstance(methods, list) or "mfa" in methods:
         return []

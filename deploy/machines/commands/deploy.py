@@ -1,4 +1,4 @@
-"""`pyswarm deploy`: the group of its commands."""
+"""The `pyswarm deploy` command group."""
 
 import sys
 

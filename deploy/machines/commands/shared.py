@@ -56,7 +56,7 @@ timeout_option: Decorator = click.option(
 
 
 def example(words: str) -> str:
-    """Return the end of a command's help."""
+    """Return a help epilog with an example."""
     return f"\b\nExample:\n  pyswarm deploy {words}"
 
 
@@ -100,7 +100,7 @@ def given_artefact(package: str | None, sha256: str) -> Artefact | None:
 def echo_cluster_state(
     cluster_state: ClusterState, *, load_balancer: str = "", format_: str = "", quiet: bool = False
 ) -> None:
-    """`load_balancer` is its address. It follows the table; with --format it is a field of each row."""
+    """Print the table, then the `load_balancer` address. With --format, the address is a field of each row."""
     is_known = not cluster_state.query_error
     rows = [{**_row(each, is_known=is_known), "LoadBalancer": load_balancer} for each in cluster_state.members]
     columns = [each for each in _COLUMNS if format_ or not rows or any(row[each.key] for row in rows)]
@@ -109,7 +109,8 @@ def echo_cluster_state(
         click.echo(f"\nLoad balancer: {strip_control_characters(load_balancer)}")
     warnings = [f"{m.machine.id}: {problem}" for m in cluster_state.members if m.node for problem in m.node.problems]
     warnings += [
-        f"node {n.hostname} ({n.id}, {n.state}) is on none of these machines" for n in cluster_state.unmatched_nodes
+        f"node {n.hostname} ({n.id}, {n.state}) is not on any machine of this deployment"
+        for n in cluster_state.unmatched_nodes
     ]
     for warning in warnings[:_WARNINGS_SHOWN]:
         echo_progress(f"Warning: {warning}")

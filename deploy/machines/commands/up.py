@@ -84,7 +84,7 @@ def _flag(option: Option) -> shared.Decorator:
 
 
 def _refused_flag(provider: str, option: Option) -> shared.Decorator:
-    """Return a hidden flag that only says what to do instead."""
+    """Return a hidden flag for an unsupported option, which fails with a remedy."""
 
     def refuse(_context: click.Context, _parameter: click.Parameter, value: object) -> None:
         if value:

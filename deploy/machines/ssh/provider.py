@@ -50,7 +50,8 @@ class SshProvider:
         )
         check_distinct([*self._claimed.hosts, *(host for host in self._checked if host.destination not in known)])
         return distribution_warnings({host.destination: info for host, info in self._checked.items()}) + [
-            f"{host.destination} has pyswarm {info.version} already. It gets this package, and keeps it after `down`."
+            f"{host.destination} already has pyswarm {info.version}. This package replaces it, and stays installed "
+            "after `down`."
             for host, info in self._checked.items()
             if info.version and not info.owner
         ]

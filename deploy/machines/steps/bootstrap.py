@@ -11,7 +11,7 @@ from pyswarm.deploy.machines.steps.polling import Pending, wait_until
 
 INSTALL_SECONDS = 1800.0
 JOIN_SECONDS = 1500.0
-"""A slow machine gets ten minutes for each of its daemons."""
+"""Allows a slow machine ten minutes to start each daemon."""
 
 
 def form_cluster(deployment: Deployment, cluster: Cluster, machines: Sequence[Machine]) -> None:
@@ -63,7 +63,7 @@ def _ensure_installed(deployment: Deployment, machine: Machine, info: MachineInf
 
 
 def install(deployment: Deployment, machine: Machine, artefact: Artefact) -> None:
-    """Install it, or restart a node's daemons as those of this package."""
+    """Install the package. On a node, this restarts the daemons with the new version."""
     deployment.report(f"{machine.id}: installing {artefact.name}")
     shell = deployment.provider.shell(machine)
     if artefact.file is None:
@@ -99,7 +99,7 @@ def _join(
         checked_output(result, f"{machine.id} failed to join", remedy=_doctor_remedy(deployment, machine, managers[0]))
 
     if role is Role.MANAGER:
-        # Consensus admits one member at a time, and none after one that has failed.
+        # Raft allows one membership change at a time, and no further one after a join has failed.
         for machine in machines:
             join(machine)
     else:

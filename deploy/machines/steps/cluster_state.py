@@ -42,7 +42,7 @@ class Member:
         if self.node.state != "ready":
             return f"its node is {self.node.state}"
         if self.node.is_manager and self.node.reachability != "reachable":
-            return "the other managers do not reach it"
+            return "the other managers cannot reach it"
         return ""
 
 
@@ -56,7 +56,7 @@ class ClusterState:
 
 
 def cluster_state_of(machines: Sequence[Machine], nodes: Sequence[Node], *, query_error: str = "") -> ClusterState:
-    # An address may have been a dead node's before: the one that is ready comes last, and wins.
+    # A dead node may have had the same address. The ready node is sorted last, so it takes precedence.
     by_address = {node.address: node for node in sorted(nodes, key=lambda node: node.state == "ready") if node.address}
     ordered = sorted(machines, key=lambda machine: (machine.role, len(machine.id), machine.id))
     # An address may already belong to a new machine while a stopped one is still listed.

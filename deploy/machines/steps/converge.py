@@ -95,7 +95,7 @@ def _check_registry_support(record: DeploymentRecord) -> None:
 
 
 def _set_registries(deployment: Deployment, cluster_state: ClusterState) -> None:
-    """Bring --registry to the running machines: a changed template only reaches new ones."""
+    """Apply --registry to the running machines: a changed template only affects new ones."""
     hosts = registries_of(deployment.record.options)
 
     def set_on(machine: Machine) -> None:

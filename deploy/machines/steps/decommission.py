@@ -13,7 +13,7 @@ from pyswarm.deploy.machines.steps.polling import Pending, wait_until
 from pyswarm.proto.errors import Unreachable
 
 _DRAIN_SECONDS = 3600.0
-"""A node's own limit, 5 minutes unless it was changed, ends a drain long before, unless volumes are being copied."""
+"""The node's own drain timeout (5 minutes by default) expires much earlier, unless volumes are being copied."""
 _LEAVE_SECONDS = 600.0
 
 _DRAIN_REMEDY = (
@@ -51,7 +51,8 @@ def decommission(deployment: Deployment, cluster: Cluster, machines: Sequence[Ma
         if member.is_ready:
             _leave(deployment, member.machine)
         if node.state == "down":
-            # No drain has moved its cluster volumes. Without --force, the managers refuse if it has any.
+            # It was not drained, so its cluster volumes have not moved. Without --force, the managers refuse if it has
+            # any.
             result = cluster.attempt("node", "rm", node.id)
             checked_output(result, f"{member.machine.id} was not removed", remedy=_DOWN_REMEDY.format(node.id))
         else:

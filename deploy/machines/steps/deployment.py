@@ -1,4 +1,4 @@
-"""A deployment while a command works on it: its record, its provider, and the callbacks to the user."""
+"""The context of a running command: the deployment's record, its provider, and the callbacks to the user."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -90,7 +90,7 @@ def run_parallel(items: Sequence[T], do: Callable[[T], R], *, at_once: int = _MA
     try:
         outcomes = list(pool.map(tried, items))
     finally:
-        # After Ctrl-C nothing more is begun.
+        # Start no further calls after Ctrl-C.
         pool.shutdown(cancel_futures=True)
     if failures := [each for each in outcomes if isinstance(each, SwarmError)]:
         *first, last = failures

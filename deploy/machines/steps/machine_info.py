@@ -10,7 +10,7 @@ from pyswarm.deploy.machines.package_requirements import UBUNTU_IS_UNTESTED, Req
 
 _BUILT_FOR = re.compile(r"-py3\.[0-9]{1,3}[-_]([a-z0-9_]{1,20})\.(?:deb|tar\.gz)$")
 UNREADABLE = "unreadable"
-"""In place of a cluster's id, where the node's record is damaged."""
+"""Used as the cluster id if the node's record is damaged."""
 
 
 @dataclass(frozen=True)
@@ -25,7 +25,7 @@ class MachineInfo:
     version: str = ""
     owner: str = ""
     installed: str = ""
-    """The checksum of the package that `deploy` has installed, and the version that was there afterwards."""
+    """The checksum of the package that `deploy` installed, and the resulting version."""
     cluster_id: str = ""
     is_manager: bool = False
     glibc: str = ""
@@ -70,7 +70,7 @@ def kind_of(artefact: Artefact) -> str:
 
 
 def check_package_fits(machine: str, info: MachineInfo, artefact: Artefact, requirements: Requirements) -> None:
-    """Raise if the package cannot be installed there. Only its installer checks a renamed file's architecture."""
+    """Raise if the package cannot be installed there. The installer checks the architecture of a renamed file."""
     if info.system != "Linux":
         raise DeployError(f"{machine} runs {info.system or 'no known system'}", remedy="Nodes need Linux.")
     if artefact.is_deb and not info.architecture:

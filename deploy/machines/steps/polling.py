@@ -36,7 +36,7 @@ def wait_until(deployment: Deployment, get_pending: Callable[[], Pending]) -> No
         if now - reported_at >= _REPORT_INTERVAL_SECONDS:
             reported_at = now
             interaction.report(f"waiting for {'; '.join(line.splitlines()[0] for line in _lines(pending))}")
-        # Listing thousands of nodes, or any on a throttled machine, loads a manager that is busy with joins.
+        # Listing nodes is expensive in a large cluster or on a throttled machine, and the manager is busy with joins.
         interaction.pause(max(pause, min(now - checked_at, _REPORT_INTERVAL_SECONDS)))
         checked_at = interaction.now()
         pause = min(pause * 1.5, _PAUSE_SECONDS_MAX)

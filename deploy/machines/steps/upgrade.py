@@ -1,8 +1,8 @@
 """`upgrade`: install the package on one manager after another, then on the workers. Nothing is drained: containers keep
 running.
 
-A manager is restarted only while all others vote, and the next machine waits until it is back. So a package that does
-not start costs one node, and never the quorum.
+A manager is restarted only while all others are up-to-date voters, and the next one waits until it is back. A broken
+package therefore takes down one node, but never the quorum.
 """
 
 from collections.abc import Mapping, Sequence
@@ -25,7 +25,7 @@ from pyswarm.proto.errors import Unreachable
 def upgrade(
     deployment: Deployment, artefact: Artefact | None, *, workers_at_once: int = 1, is_dry_run: bool = False
 ) -> ClusterState | None:
-    """Without an artefact, as in a lab, the daemons are restarted from the installation that they run from."""
+    """Without an artefact, as in a lab, the daemons are restarted from their current installation."""
     before, report = deployment.record, deployment.report
     desired = replace(before.desired, artefact=artefact)
     warnings = deployment.provider.check(desired)
@@ -74,9 +74,9 @@ def upgrade(
             if each in behind:
                 _wait_until_safe_to_restart(deployment, cluster, each, is_alone=sum(map(is_manager, members)) == 1)
                 _install_or_restart(deployment, each.machine, artefact)
-            # Also one that was upgraded just before an interruption.
+            # This includes a machine that was upgraded just before an interruption.
             _wait_until_rejoined(deployment, cluster, [each], unlock_key=unlock_key)
-        # Only now: machines that join by themselves must not be newer than their managers.
+        # Update the provider's package only now: a new machine must not be newer than the managers.
         if deployment.spec.is_self_bootstrapping:
             deployment.provider.apply(deployment.record.desired)
         _upgrade_workers(
@@ -118,7 +118,7 @@ def _checked_info(deployment: Deployment, member: Member, artefact: Artefact | N
 
 
 def _unlock_key(cluster: Cluster) -> str:
-    """Return what a restarted manager of an autolocked cluster needs; it stays in this process's memory."""
+    """Return the unlock key of an autolocked cluster, for restarted managers. It is only kept in memory."""
     result = cluster.attempt("unlock-key", "--quiet")
     if "not autolocked" in result.errors:
         return ""

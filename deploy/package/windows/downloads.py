@@ -82,6 +82,6 @@ def _cached(directory: Path, pins: str, download: Callable[[Path], None]) -> Pat
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(parents=True)
         download(directory.resolve())
-        # Last, so that an interrupted download is not current.
+        # Written last, so that an interrupted download is not treated as complete.
         marker.write_text(digest)
     return directory

@@ -17,7 +17,7 @@ class ImportClosure:
 
 
 def import_closure(sources: Path, module: str) -> ImportClosure:
-    """Return all that `module` may import, also inside functions, but not what only a type checker imports."""
+    """Return everything `module` may import, including inside functions, except imports for type checking only."""
     files: set[Path] = set()
     external: set[str] = set()
     pending = [module]

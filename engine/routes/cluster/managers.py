@@ -1,7 +1,7 @@
 """Call the cluster's managers, and translate their errors into Docker's messages.
 
-On a manager, the engine calls the local manager. On a worker it calls any manager with the node's certificate, and can
-only list services, tasks and nodes.
+On a manager, the API server calls the local manager. On a worker it calls any manager with the node's certificate, and
+can only list services, tasks and nodes.
 """
 
 from collections.abc import AsyncIterator, Iterator
@@ -96,7 +96,7 @@ async def _read(node: Node, method: str, rpc_request: object) -> Any:
 
 @contextmanager
 def docker_not_found(kind: str, *names: str) -> Iterator[None]:
-    """Reword a NotFound for one of these names as Docker words it."""
+    """Convert a NotFound for one of these names to Docker's wording."""
     try:
         yield
     except NotFound as error:
@@ -113,10 +113,10 @@ def requested_version(request: Request, kind: str) -> int:
     version = request.integer("version")
     if version is None or version < 0:
         raise InvalidArgument(
-            f"invalid {kind} version '{request.text('version')}'", remedy="Give its Version.Index as version=."
+            f"invalid {kind} version '{request.text('version')}'", remedy="Pass the object's Version.Index as ?version."
         )
     if not version:
-        raise OutOfSequence(f"no {kind} is at version 0")
+        raise OutOfSequence(f"invalid {kind} version 0: versions start at 1")
     return version
 
 

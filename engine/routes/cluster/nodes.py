@@ -64,7 +64,7 @@ async def _find_node(request: Request) -> Node:
 
 
 async def _responses(request: Request, nodes: Sequence[Node]) -> list[Json]:
-    """Nodes differ in what they trust only in a root rotation. Workers get no reports, and show their own roots."""
+    """Nodes trust different roots only during a root rotation. Workers get no reports, and show their own roots."""
     if not any(node.trust for node in nodes):
         trusted = tls_info(read_certificates(request.node.paths.certificates).root.decode())
         return [node_response(node, trusted) for node in nodes]

@@ -82,7 +82,7 @@ async def _has_quorum_with_others(node: Node) -> bool:
 
 
 async def _apply_settings(node: Node, node_id: str, body: RecordingObject) -> None:
-    """The writes name no version: the new leader is still updating both objects, though not their specs."""
+    """The writes specify no version: the new leader is still updating both objects, though not their specs."""
     async with manager(node) as control:
         stored = from_message(await control.GetCluster(_WITHOUT_TOKENS), objects.Cluster).spec
         if ignored := ignored_in_recovery(body, stored):

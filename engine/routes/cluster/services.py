@@ -191,7 +191,7 @@ async def _pin_image(request: Request, spec: ServiceSpec, stored: ServiceSpec | 
 
 
 async def _manager_warnings(request: Request, spec: ServiceSpec) -> list[str]:
-    """Return none on an error: either the managers are older, or the write that follows fails and reports it."""
+    """Return no warnings on an error: either the managers are older, or the following write fails and reports it."""
     has_ports = spec.endpoint_spec.ports or spec.endpoint_spec.routes
     if not (mounts_of(spec.task_template) or spec.mode.is_per_node or has_ports):
         return []

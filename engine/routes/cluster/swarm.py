@@ -64,7 +64,7 @@ async def unlock_key(request: Request) -> Response:
 
 async def _update_ca(request: Request, update: CAUpdate, spec: ClusterSpec, version: int) -> None:
     """Change the CA and the other settings in one write, so that a refused CA changes nothing."""
-    # Imported late: most engines never need them.
+    # Imported lazily: most servers never need them.
     from pyswarm.common.clients.root_rotation import ROTATE_TIMEOUT_SECONDS, rotate_request
     from pyswarm.proto.v1.root_rotation_pb2_grpc import RootRotationsStub
 
@@ -80,7 +80,7 @@ async def _update_ca(request: Request, update: CAUpdate, spec: ClusterSpec, vers
 
 
 def _read_servers(config: RecordingObject, root_ca: RootCA) -> tuple[ExternalCA, ...]:
-    # Imported late: cryptography would double the size of an engine that only changes other settings.
+    # Imported lazily: cryptography would double the memory of a server that only changes other settings.
     from pyswarm.common.pki.pem_files import read_regular_file
     from pyswarm.engine.docker_json.ca_config import read_external_cas
 

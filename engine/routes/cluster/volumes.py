@@ -1,4 +1,4 @@
-"""What the routes in ../volumes.py do for cluster volumes. They import this module only on a manager."""
+"""The cluster volume part of the routes in ../volumes.py, which import this module only on a manager."""
 
 from pyswarm.common.clients.cluster_volumes import ClusterVolumesClient
 from pyswarm.common.docker_api.cluster.meta_json import Json

@@ -59,7 +59,7 @@ def test_the_spec_has_the_containers_initial_oom_score(own: int, asked: int, adj
 
 
 def test_an_image_without_a_command_needs_one() -> None:
-    with pytest.raises(InvalidArgument, match="nothing to run"):
+    with pytest.raises(InvalidArgument, match="no command specified"):
         spec_of({})
 
 

@@ -156,5 +156,5 @@ async def test_a_slow_subscriber_gets_its_queued_events_and_then_an_error() -> N
         for _ in range(MAX_QUEUED_EVENTS + 5):
             events.emit("update", RECORD)
         assert [(await anext(listening)).action for _ in range(MAX_QUEUED_EVENTS)] == ["update"] * MAX_QUEUED_EVENTS
-        with pytest.raises(Unavailable, match="faster than they were read"):
+        with pytest.raises(Unavailable, match="reading events too slowly"):
             await anext(listening)

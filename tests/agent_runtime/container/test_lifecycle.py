@@ -110,7 +110,7 @@ async def test_create_is_idempotent_unless_the_config_differs(host: RuntimeHost)
 async def test_a_container_runs_once(host: RuntimeHost) -> None:
     await host.start("once", "true")
     await host.wait("once")
-    with pytest.raises(FailedPrecondition, match="run already"):
+    with pytest.raises(FailedPrecondition, match="already run"):
         await host.stub.StartContainer(pb.ContainerId(id="once"))
 
 

@@ -47,7 +47,7 @@ async def test_a_directory_of_the_node_is_a_volume_and_what_is_in_it_stays(layer
         options = {"type": "none", "device": str(tmp_path / "own"), "o": "bind"}
         request = pb.CreateVolumeRequest(name="own", options=options)
         assert (await host.stub.CreateVolume(request)).options == options
-        with pytest.raises(AlreadyExists, match="with other options"):
+        with pytest.raises(AlreadyExists, match="with different options"):
             await host.stub.CreateVolume(pb.CreateVolumeRequest(name="own", options=TMPFS))
         by_name = [types.Mount(type=types.VOLUME, source="own", target="/etc")]
         with pytest.raises(FailedPrecondition, match=r"volume own: cannot mount .*/own: No such file") as refused:

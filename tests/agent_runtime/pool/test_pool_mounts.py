@@ -67,7 +67,7 @@ async def test_a_task_starts_only_with_an_active_unsealed_copy(shared_host: Runt
     await host.remove("writer", force=True)
     await host.create("late", "true", **task("db"))
     await run_job(host, Job.SEAL, "db")
-    with pytest.raises(SwarmError, match="is sealed"):
+    with pytest.raises(SwarmError, match="while it is being moved"):
         await host.stub.StartContainer(pb.ContainerId(id="late"))
     assert not (host.paths.volumes / "db").exists()
 

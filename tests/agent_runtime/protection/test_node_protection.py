@@ -99,7 +99,7 @@ async def test_a_cap_waits_for_containers_that_are_above_it_and_is_restored_when
     await host.follow_until("large", "allocated")
 
     await restart(host, is_capped=True)
-    assert "they will be capped once they use less" in host.log()
+    assert "they are capped once they use less" in host.log()
     assert host.cgroups.oom_kills("large") == 0
 
     await host.remove("large", force=True)

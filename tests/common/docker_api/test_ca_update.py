@@ -54,7 +54,7 @@ def test_force_rotate_rotates_once_for_each_value() -> None:
 def test_new_servers_sign_for_the_certificate_that_is_sent_or_else_the_current_one() -> None:
     assert send(EXTERNAL, SigningCACert=NEW, ExternalCAs=OTHER_SERVERS)[0] == CAUpdate(NEW, external_cas=OTHER)
     assert send(EXTERNAL, ExternalCAs=OTHER_SERVERS)[0] == CAUpdate(OLD, external_cas=OTHER)
-    with pytest.raises(InvalidArgument, match="ForceRotate generates a CA"):
+    with pytest.raises(InvalidArgument, match="ForceRotate generates a new root CA"):
         send(EXTERNAL, ExternalCAs=OTHER_SERVERS, ForceRotate=1)
 
 

@@ -45,7 +45,7 @@ def test_every_route_is_classified_as_documented():
 
 
 def test_a_route_without_a_classification_is_closed_even_to_admins():
-    with pytest.raises(RoleTooLow, match="not open to users"):
+    with pytest.raises(RoleTooLow, match="not available with a user certificate"):
         authorize(UserSpec("ada", UserRole.ADMIN), "GET /new")
 
 

@@ -88,7 +88,7 @@ class CompanionRuntime(FakeRuntime):
         await self.fault()
         container = self._existing(container_id)
         if container.state == pb.STOPPED and not container.config.restartable:
-            raise FailedPrecondition(f"container {container_id} has run already")
+            raise FailedPrecondition(f"container {container_id} has already run")
         if not is_alive(container):
             name = self.name(container_id)
             if container.config.restartable:

@@ -80,13 +80,13 @@ class FakeRuntime:
         self._called("create")
         container = self.kept.setdefault(container_id, pb.Container(id=container_id, config=config, state=pb.CREATED))
         if container.config != config:
-            raise AlreadyExists(f"container {container_id} already exists with another configuration")
+            raise AlreadyExists(f"container {container_id} already exists with a different configuration")
         return container
 
     async def start(self, container_id: str) -> pb.Container:
         self._called("start")
         if (container := self._existing(container_id)).state == pb.STOPPED and not container.config.restartable:
-            raise FailedPrecondition(f"container {container_id} has run already")
+            raise FailedPrecondition(f"container {container_id} has already run")
         started = self.change(container_id, pb.CONTAINER_RUNNING)
         if self.on_start is not None:
             self.on_start(container_id)

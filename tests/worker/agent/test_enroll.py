@@ -111,7 +111,7 @@ async def test_a_token_of_another_cluster_is_detected_before_it_is_sent(
     manager: CAManager, paths: NodePaths, caplog: pytest.LogCaptureFixture
 ):
     other = ClusterCA("theirs").root.join_tokens.worker
-    with pytest.raises(JoinTokenInvalid, match=r"another cluster than the one at 127\.0\.0\.1"):
+    with pytest.raises(JoinTokenInvalid, match=r"a different cluster than the one at 127\.0\.0\.1"):
         await enroll(paths, _options(manager, token=other), SYSTEM_CLOCK)
     assert "join refused" not in caplog.text, "the manager never saw the token"
     _nothing_is_left(manager, paths)

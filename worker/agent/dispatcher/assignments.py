@@ -61,7 +61,7 @@ class AssignmentUpdate(Struct, frozen=True):
     """The content of one assignments message. `unread` maps the id of each unparsable task to the reason."""
 
     is_complete: bool
-    """Whatever is not in this update must be removed."""
+    """Whether this is the complete set, so that anything not in it must be removed."""
     tasks: tuple[Accepted, ...] = ()
     unread: Mapping[str, str] = {}
     needs: Mapping[str, Mapping[str, object]] = {}

@@ -27,7 +27,7 @@ class Contact:
         self.connected = asyncio.Event()
         """Set while there is a session."""
         self.is_duplicate = False
-        """Whether the managers refuse this machine because another one is this node."""
+        """Whether the managers reject this machine because another one has the same node identity."""
         self._problem: SwarmError | None = None
         self._failed = asyncio.Event()
 

@@ -1,7 +1,8 @@
 """The digests of the assignments that this agent holds, with which it resumes its next session (pure).
 
 The leader computes them (manager/dispatcher/resume.py). They are kept only in memory: a new process has no secrets or
-logins, and needs the complete set. An older leader sends no digests, so the session after it starts anew as well.
+logins, and needs the complete set. An older leader sends no digests, so the next session also starts with the complete
+set.
 """
 
 from collections.abc import Collection, Mapping
@@ -11,7 +12,7 @@ from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.worker.agent.dispatcher.assignments import AssignmentUpdate
 
 UNKNOWN = 0
-"""In place of a digest: the item is to be sent again or withdrawn."""
+"""A placeholder digest, which makes the leader resend or withdraw the item."""
 
 
 class HeldAssignments:
@@ -42,12 +43,12 @@ class HeldAssignments:
                 self._tasks.pop(id, None)
 
     def clear(self) -> None:
-        """Have the next session start with the complete set."""
+        """Make the next session start with the complete set."""
         self._digests.clear()
         self._tasks.clear()
 
     def digests(self, known_task_ids: Collection[str]) -> dict[str, int]:
-        """Return what to open a session with. A live task that the agent has no status of is requested again."""
+        """Return the digests for opening a session. A live task without a local status is requested again."""
         if not self._digests:
             return {}
         missing = [id for id, has_ended in self._tasks.items() if not has_ended and id not in known_task_ids]

@@ -30,7 +30,7 @@ class NetworkReporter:
         """The sequence number of the latest assignments that still need a receipt."""
 
     def on_assignments(self, group: asyncio.TaskGroup, *, has_node_view: bool, receipt: int) -> None:
-        """The agent has taken assignments; `receipt` is their number if one is wanted. `group` is the session's."""
+        """Handle applied assignments. `receipt` is their number if a receipt is requested; `group` is the session's."""
         if receipt:
             if not self._pending_receipt:
                 group.create_task(self._send_receipts(), name="receipts")

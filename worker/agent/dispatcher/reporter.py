@@ -12,7 +12,7 @@ from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
 
 GATHER_SECONDS = 0.2
-"""How long the states on the way to RUNNING wait for the next one."""
+"""How long an intermediate state is held back, in case the next one follows."""
 
 _STARTING_STATES = (TaskState.ACCEPTED, TaskState.PREPARING, TaskState.STARTING)
 """A READY task is not among them: it may be waiting for the managers."""
@@ -38,7 +38,7 @@ class Reporter:
             self._urgent.set()
 
     def mute(self) -> None:
-        """Take no more reports: the next session, after the machine's reboot, begins with every task's status."""
+        """Stop accepting reports. The next session, after the reboot, begins with every task's status."""
         self._is_muted = True
 
     async def take(self, *, start_seconds: float = 0.0) -> dict[str, TaskStatus]:
@@ -66,7 +66,7 @@ class Reporter:
                     await self._changed.wait()
 
     def requeue(self, unsent: dict[str, TaskStatus]) -> None:
-        """Keep statuses for the next attempt, unless something newer came meanwhile."""
+        """Requeue statuses for the next attempt, unless newer ones have arrived."""
         self._waiting = {**unsent, **self._waiting}
         if self._waiting:
             self._has_pending.set()

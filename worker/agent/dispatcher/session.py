@@ -58,13 +58,13 @@ log = get_logger(__name__)
 RPC_SECONDS = 5.0
 
 REPORT_INTERVAL_SECONDS_MAX = 2.0
-"""After a report, the next waits as long as the managers took to respond, up to this limit, or as long as they request:
-when thousands of agents report at once, each sends larger batches.
+"""After a report, the next one waits as long as the managers took to respond (up to this limit), or as long as they
+request. When thousands of agents report at once, each then sends larger batches.
 """
 
 START_SECONDS_MAX = 2.0
-"""A report waits for tasks that are starting for half the interval that the managers request, up to this limit. That
-saves a report and a write for each, and their RUNNING states need not wait a whole interval.
+"""A report waits for starting tasks for half the interval that the managers request, up to this limit. That saves a
+report and a write per task, and their RUNNING states need not wait a whole interval.
 """
 
 REPORT_SECONDS = 60.0
@@ -76,7 +76,7 @@ CONDITIONS_POLL_SECONDS = 0.5
 """How soon a change of the node's conditions is noticed."""
 
 TIME_REPORT_INTERVAL_SECONDS = 30.0
-"""How often the leader is sent this machine's time while the clock does not jump: it may drift."""
+"""How often this machine's time is sent to the leader to detect drift, as long as the clock does not jump."""
 
 RECONNECT_SECONDS = 5.0
 """For this long after a session, the next one is tried regardless of `wait_until_ready`. If only this machine's
@@ -123,7 +123,7 @@ class Sessions:
         self._time_sent_at = 0.0
         self._instance = instance
         self._previous_session = ("", 0)
-        """Its id, and how many heartbeats and reports were sent in it."""
+        """The previous session's id, and how many heartbeats and reports were sent in it."""
         self._conditions = conditions
         self._sent_conditions: tuple[NodeCondition, ...] = ()
         self._usage = usage
@@ -149,7 +149,7 @@ class Sessions:
         """When the managers last answered, on the loop's clock."""
         self._opening_seconds = session_open_seconds(0, None)
         self._unanswered = 0
-        """Heartbeats that were not answered since one last was in good time."""
+        """The number of unanswered heartbeats since the last timely response."""
         self._is_heartbeat_in_flight = False
 
     @property
@@ -201,7 +201,7 @@ class Sessions:
             # The new connection may take long on a busy machine, which must not get the node marked down.
             await self.announce_restart()
         except SwarmError as error:
-            log.info("failed to announce a reconnect", reason=error.message)
+            log.info("failed to notify the manager of a reconnect", reason=error.message)
         self._is_reconnecting = True
         self._is_open.clear()
         await self._pool.reconnect()
@@ -213,7 +213,7 @@ class Sessions:
         return await stub.SyncTrust(request, timeout=SYNC_SECONDS)
 
     async def _drop_tasks(self) -> None:
-        """Stop and forget all tasks, with their secrets and networks: they are the original machine's."""
+        """Stop and forget all tasks, with their secrets and networks: they belong to the machine that was cloned."""
         await self._agent.resumed()
         if not self._is_leaving:
             self._apply(pb.AssignmentsMessage(type=pb.AssignmentsMessage.COMPLETE))
@@ -225,7 +225,7 @@ class Sessions:
         which. If every agent switched managers on each leader change, their handshakes would overload the new leader.
         """
         if isinstance(error, Unreachable | PermissionDenied):
-            # A refusal may be for the certificate that this connection was opened with, or from a wrong clock.
+            # The refusal may be caused by the certificate that this connection was opened with, or by a wrong clock.
             return True
         return isinstance(error, Unavailable | NotLeader) and not self._session_id
 
@@ -337,7 +337,7 @@ class Sessions:
             await self._on_message(await stream.session_messages.get())
 
     async def _heartbeats(self, stream: SessionStream) -> None:
-        """Send a heartbeat when the managers have heard nothing of this node for a period, or its conditions change."""
+        """Send a heartbeat when nothing has been sent to the managers for a period, or when the conditions change."""
         now = asyncio.get_running_loop().time
         while True:
             wait = self._last_response_at + self._period_seconds - now()
@@ -377,7 +377,7 @@ class Sessions:
         self._pool.period = self._period_seconds or None
 
     async def _heartbeat_response(self, stream: SessionStream) -> float:
-        """Return the period that the managers answer a heartbeat with. Raises Unreachable when they do not."""
+        """Return the period from the managers' heartbeat response. Raises Unreachable on timeout."""
         deadline = heartbeat_timeout_seconds(self._period_seconds, self._unanswered)
         began = asyncio.get_running_loop().time()
         self._is_heartbeat_in_flight = True
@@ -398,7 +398,7 @@ class Sessions:
         sequence, is_resuming = 0, bool(self._held)
         while True:
             message = await stream.assignments.get()
-            # After a boot, managers may be there before the runtime is. Heartbeats go on: the node's tasks may run.
+            # After a boot, the managers may be reachable before the runtime. Heartbeats continue: tasks may be running.
             await self._agent.resumed()
             if message.type == pb.AssignmentsMessage.INCREMENTAL and message.applies_to != sequence:
                 self._held.clear()
@@ -418,7 +418,7 @@ class Sessions:
             update = read_assignments(message)
             self._agent.take(update)
         except BaseException:
-            self._held.clear()  # the update may be applied in part
+            self._held.clear()  # the update may have been partly applied
             raise
         self._held.record(update, message.digests)
         return update

@@ -42,7 +42,7 @@ class SessionStream:
         """Only the latest is kept, since each is complete."""
 
     def send(self, request: pb.SessionRequest) -> None:
-        """Send a request: a further heartbeat, or further reports, only once the last were answered."""
+        """Send a request. Only one heartbeat and one batch of reports may be unanswered at a time."""
         self.requests += not request.HasField("open")
         self._outgoing.put_nowait(request)
 
@@ -61,7 +61,7 @@ class SessionStream:
         raise SessionEnded("the manager did not open a session")
 
     async def listen(self) -> None:
-        """Sort what comes into the queues until the stream ends; always ends by raising."""
+        """Dispatch incoming messages to their queues until the stream ends. Always ends by raising."""
         now = asyncio.get_running_loop().time
         parts: pb.AssignmentsMessage | None = None
         async for response in self._responses:

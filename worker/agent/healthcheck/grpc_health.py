@@ -19,7 +19,7 @@ _NO_STATUS: Final = "no gRPC health status: check that the port serves grpc.heal
 
 
 class HealthCall:
-    """Send `request`, then `feed` what arrives until `outcome` says whether the check passed, and why."""
+    """Send `request`, then `feed` the response until `outcome` has the result of the check and its reason."""
 
     def __init__(self, service: str, *, authority: str, timeout_seconds: float) -> None:
         name = service.encode()

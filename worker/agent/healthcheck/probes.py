@@ -23,7 +23,7 @@ from pyswarm.worker.runtime.port import RuntimePort
 log = get_logger(__name__)
 
 RETRY_SECONDS = 1.0
-"""Pause after a probe that could not be made."""
+"""Delay after a probe that could not be run."""
 
 STATUS_LINE_BYTES = 1024
 
@@ -36,11 +36,11 @@ class ProbeResult:
     passed: bool
     output: str = ""
     exec_result: tuple[int, str] | None = field(default=None, compare=False)
-    """The exit code of a program, and what it wrote."""
+    """Return a program's exit code and output."""
 
 
 Probe = Callable[[], Awaitable[ProbeResult | None]]
-"""Make one probe; None when it could not be made."""
+"""Run one probe. Return None if it could not be run."""
 
 SocketFactory = Callable[[], Awaitable[tuple[str, socket.socket]]]
 """Return a container's address, and a new TCP socket that reaches it."""
@@ -77,7 +77,7 @@ class Prober:
 async def probe_container(
     runtime: RuntimePort, container_id: str, config: HealthConfig, open_socket: SocketFactory
 ) -> ProbeResult | None:
-    """Make one probe of a running container."""
+    """Run one probe against a running container."""
     kind, *words = config.test
     match kind:
         case "HTTP" | "HTTPS":
@@ -125,7 +125,7 @@ async def _within(timeout_seconds: float, probe: Awaitable[ProbeResult]) -> Prob
 
 
 def _reason_of(error: OSError) -> str:
-    """On Linux, asyncio replaces the system's text with its own. On Windows, the errno may be a stand-in."""
+    """On Linux, asyncio replaces the system's error text with its own. On Windows, the errno may be a substitute."""
     if getattr(error, "winerror", None):
         return error.strerror or str(error)
     return os.strerror(error.errno) if error.errno else str(error)
@@ -149,7 +149,7 @@ async def _open_connection(
 
 @cache
 def _unverified_tls() -> ssl.SSLContext:
-    """No certificate names a task's address, and the probe reaches that address without leaving the node."""
+    """No certificate is valid for a task's address, and the probe's traffic never leaves the node."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

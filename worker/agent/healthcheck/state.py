@@ -24,7 +24,7 @@ class HealthState(Enum):
 
 
 class Health(Struct, frozen=True):
-    """`failures` count in a row, the last one at `counted_at`; before the first, that is when the container started."""
+    """`failures` counts consecutive failures. `counted_at` is the time of the last one, initially the start time."""
 
     verdict: HealthState
     started_at: float

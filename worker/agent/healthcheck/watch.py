@@ -29,7 +29,7 @@ WINDOWS_SHELL = ("cmd", "/S", "/C")
 
 
 class HealthWatch:
-    """`changed` is called whenever a check has another verdict."""
+    """`changed` is called whenever a check's result changes."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class HealthWatch:
         self._changed = changed
         self._checks: Checks | None = None
         self.image: pb.Image | None = None
-        """The container's image, once it is there: it may have a health check of its own."""
+        """The container's image, once it is pulled. It may define a health check."""
 
     async def update(self, group: asyncio.TaskGroup) -> Checks:
         """Return the container's checks; start them once it runs, and report changes to the runtime."""
@@ -83,7 +83,7 @@ class HealthWatch:
             and TaskState.STARTING <= state <= TaskState.RUNNING
             and self._checks.exist
         ):
-            # The journal has the task's readiness. For a sidecar, that is all that is known of its health.
+            # The journal stores the task's readiness, which is all that is known of a sidecar's health.
             was_ready = self._is_first_run and accepts_connections(self._record.accepted)
             self._checks.begin(
                 group,
@@ -113,12 +113,12 @@ class HealthWatch:
         open_socket = partial(self._context.network.probe_socket, network_request_of(self._record.accepted))
         pause_reports = self._container.pause_reports
         result = await probe_container(self._context.runtime, self._container.id, config, open_socket)
-        # A probe that a pause has overtaken, such as a backup's freeze, may have timed out because of it.
+        # A probe that overlapped a pause, such as a backup's freeze, may have timed out because of it.
         was_paused = self._container.pause_reports != pause_reports
         if result is not None and result.passed:
             self._excused_probes = [each for each in self._excused_probes if each != config]
         elif result is not None and was_paused and config not in self._excused_probes:
-            # Only once until it passes again: a standby's snapshots may overtake every probe of a hung task.
+            # Excuse only one such failure in a row: a standby's snapshots may overlap every probe of a hung task.
             self._excused_probes.append(config)
             return None
         return result

@@ -45,7 +45,7 @@ async def forward_connection(
         try:
             await _copy_both_ways(connection, inputs, outbox)
         except BaseException as error:
-            # The task must not take an aborted connection for a complete one.
+            # The task must not mistake an aborted connection for a cleanly closed one.
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
             if isinstance(error, OSError):
                 message = f"the connection to port {port} in task {name} broke: {_cause(error)}"

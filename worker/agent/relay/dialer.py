@@ -21,10 +21,10 @@ log = get_logger(__name__)
 INVITATIONS_QUEUED_MAX: Final = 1024
 
 IDLE_SECONDS: Final = 30.0
-"""An unused connection is closed after one to two such periods. Until then, further streams save the TLS handshake."""
+"""An unused connection is closed after one to two such periods. Until then, new streams reuse it."""
 
 _Key = tuple[str, Certificates]
-"""A manager's address, and the certificates shown to it: after a renewal, new streams get a new connection."""
+"""A manager's address and our certificates: after a renewal, new streams get a new connection."""
 
 
 @dataclass
@@ -45,7 +45,7 @@ class RelayDialer:
         self._connections: dict[_Key, _Connection] = {}
 
     def invite(self, address: str, stream_id: str) -> None:
-        """Serve a stream of the manager at `address` soon."""
+        """Schedule a relayed stream to the manager at `address`."""
         try:
             self._invitations.put_nowait((address, stream_id))
         except asyncio.QueueFull:
@@ -67,7 +67,7 @@ class RelayDialer:
             log.warning("a relayed stream failed", manager=address, reason=error.message)
 
     async def _serve_on_connection(self, group: asyncio.TaskGroup, key: _Key, stream_id: str) -> None:
-        # Not at the top: a node that nobody enters does not pay for their memory.
+        # Imported lazily, to save memory on nodes that never relay a stream.
         from pyswarm.worker.agent.relay.operations import Operations
         from pyswarm.worker.agent.relay.stream import serve_stream
 

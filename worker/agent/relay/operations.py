@@ -1,6 +1,7 @@
 """Carry out a relayed request with the runtime's calls. The manager has checked the caller.
 
-The agent sets the container itself and accepts only those of tasks: standalone containers stay with the node's root.
+The agent sets the container itself and accepts only those of tasks: standalone containers are only accessible to root
+on the node.
 """
 
 from collections.abc import AsyncIterator, Callable
@@ -83,7 +84,9 @@ class Operations:
         except NotFound as error:
             raise _not_running(task_id, companion) from error
         if not task_id or container.config.labels.get("pyswarm.task") != task_id:
-            raise PermissionDenied(f"container {task_id} is not a task", remedy="Run the command as root on its node.")
+            raise PermissionDenied(
+                f"container {task_id} is not a task", remedy="Run the command as root on the container's node."
+            )
         if container.state not in _HAS_PROCESS:
             raise _not_running(task_id, companion)
         return container
@@ -114,7 +117,7 @@ class Operations:
                     return
                 yield runtime_pb2.WriteFilesRequest(data=message.input.data)
             is_truncated = True
-            # An exception makes gRPC cancel the call. Returning would make the runtime unpack what it has.
+            # An exception makes gRPC cancel the call. Returning would make the runtime unpack the partial archive.
             raise _truncated_archive()
 
         try:
@@ -167,7 +170,7 @@ async def _copy_process_output(call: Any, outbox: Outbox, *, is_detached: bool) 
 def _no_exit_status(cause: str) -> Unavailable:
     return Unavailable(
         f"the runtime on the task's node gave no exit status: {cause}",
-        remedy="What you started may still be running. Check that before you run the command again.",
+        remedy="The process may still be running. Check that before you run the command again.",
     )
 
 

@@ -1,4 +1,4 @@
-"""The outputs of one relayed stream that wait to be sent. Data that is already waiting is combined into one message."""
+"""The send queue of one relayed stream. Queued data is coalesced into one message."""
 
 import asyncio
 from collections import deque
@@ -38,7 +38,7 @@ class Outbox:
             self._has_messages.set()
 
     def close(self, *, last: pb.RelayOutput | None = None) -> None:
-        """End `messages` after those that are waiting, and `last`. Never blocks."""
+        """End `messages` after the queued ones and `last`. Never blocks."""
         if last is not None:
             self._waiting.append(last)
         self._is_closed = True

@@ -38,7 +38,7 @@ class CompanionState(NamedTuple):
 
 
 class CompanionStep(NamedTuple):
-    """`companion` is the index of the one that the step concerns or waits for."""
+    """`companion` is the index of the companion that the step concerns or waits for."""
 
     step: Step
     companion: int | None = None
@@ -58,7 +58,7 @@ def next_companion_step(
     `has_rebooted`: the machine has restarted since the task was prepared.
     """
     is_any_alive = any(is_alive(companion.container) for companion in companions)
-    # To the managers, a final state means that the task's volumes are free. So nothing may run by then.
+    # The managers treat a final state as meaning that the task's volumes are free, so all containers must stop first.
     if state.is_terminal:
         return CompanionStep(Step.STOP_COMPANIONS if is_any_alive else step)
     if desired > TaskState.COMPLETE:
@@ -78,7 +78,7 @@ def next_companion_step(
 
 
 def _next_in_order(main: pb.Container | None, companions: Sequence[CompanionState]) -> CompanionStep | None:
-    """Return the step for the first companion that needs one or holds up the others; None if there is none."""
+    """Return the step for the first companion that needs one or blocks the others; None if there is none."""
     containers = (*(companion.container for companion in companions), main)
     last_started = max((index for index, container in enumerate(containers) if has_started(container)), default=0)
     for index, companion in enumerate(companions):
@@ -93,7 +93,7 @@ def _next_in_order(main: pb.Container | None, companions: Sequence[CompanionStat
 
 
 def _next_of_init_container(container: pb.Container | None) -> Step | None:
-    # One that is gone is not created again, because it may have run.
+    # A companion whose container is gone is not recreated, because it may have run.
     if container is None:
         return Step.COMPANION_FAILED
     if is_alive(container):

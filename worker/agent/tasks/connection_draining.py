@@ -24,7 +24,7 @@ async def drain_connections(
         return
     pid, address, deadline = container.latest.pid, request.on_proxy_network.address, now() + CONNECTION_DRAIN_SECONDS
     if request.is_proxy:
-        # It gets no more route changes, so it must end its keep-alive connections. It exits after the others.
+        # A proxy gets no more route changes, so it must close its keep-alive connections. It exits once the others end.
         await container.signal(accepted.spec.container_spec.stop_signal)
     while may_wait() and container.is_alive and now() < deadline:
         if not request.is_proxy and not await network.has_connection(address, pid):

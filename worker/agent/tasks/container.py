@@ -45,7 +45,7 @@ class TaskContainer:
 
     def observe(self, container: pb.Container | None) -> None:
         if container is not None and container.started_at == self._superseded_run:
-            return  # a watch event from before the start, which the response has overtaken
+            return  # a stale watch event from before the start
         self.latest = container
         if container is not None and container.state == pb.CONTAINER_PAUSED:
             self.pause_reports += 1
@@ -67,7 +67,7 @@ class TaskContainer:
         self.observe_response(await self._runtime.start(self.id))
 
     async def start_new_run(self) -> None:
-        """Start a container that may have run before, so that its states alone do not show which report is newer."""
+        """Start a container that may have run before, so its state alone cannot show which report is newer."""
         assert self.latest is not None
         before = self.latest.started_at
         response = await self._runtime.start(self.id)
@@ -88,7 +88,7 @@ class TaskContainer:
             await self._runtime.kill(self.id, name)
 
     async def end(self, spec: ContainerSpec, *, grace_seconds: float | None = None) -> None:
-        """Stop it, within the spec's grace period unless another is given. The hook is for one that still runs."""
+        """Stop it within the given grace period, by default the spec's. The hook only runs if it is still running."""
         clock = asyncio.get_running_loop()
         grace = spec.stop_grace_period_seconds if grace_seconds is None else grace_seconds
         ends_at = clock.time() + grace

@@ -36,7 +36,7 @@ class TaskContext(Struct, frozen=True):
     """`RequiredVolumes.lost_to`: returns the service whose data has vanished with a volume, or ""."""
 
     def template_values(self, task: Accepted) -> dict[str, str]:
-        """Return the values of the placeholders of a task that has joined its networks, also under an earlier agent."""
+        """Return the placeholder values of a task that has joined its networks, possibly under a previous agent."""
         if addresses := network_request_of(task).addresses:
             return template_values(task, self.node_id, self.node, addresses[0].address)
         return template_values(task, self.node_id, self.node, self.network.default_address(task.task.id))

@@ -20,7 +20,7 @@ class FileUpdater:
         self._context = context
         self.may_be_stale = False
         self._signals_due: set[tuple[str, str]] = set()
-        """The signals still to be sent for replaced files, each after its container's id."""
+        """The signals still to be sent for replaced files, as pairs of container id and signal."""
 
     async def update(self, task: Accepted) -> None:
         """Replace outdated files and signal their containers. Raises Unavailable if the caller should retry."""

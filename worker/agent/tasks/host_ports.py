@@ -31,7 +31,7 @@ async def choose_host_ports(accepted: Accepted, context: TaskContext) -> tuple[i
 
 
 def _candidates(task_id: str) -> Iterator[int]:
-    """Each task starts somewhere else, so that a client of an ended task is unlikely to reach the next one."""
+    """Each task starts at a different port, so that a client of an ended task is unlikely to reach the next one."""
     offset = zlib.crc32(task_id.encode()) % len(FREE_PORTS)
     return chain(FREE_PORTS[offset:], FREE_PORTS[:offset])
 
@@ -51,7 +51,7 @@ async def _next_free(
         try:
             await context.network.check([(protocol, number, target_port)])
         except AlreadyExists:
-            continue  # a process or a standalone container has it
+            continue  # in use by a process or a standalone container
         return protocol, number
     raise ResourceExhausted(
         f"no port from {FREE_PORTS.start} to {FREE_PORTS.stop - 1} is free on this node for {target_port}/{protocol}",

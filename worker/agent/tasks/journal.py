@@ -98,7 +98,7 @@ class Journal:
                 log.warning("failed to record a task's removal in the journal", task=task_id, reason=error)
 
     async def synced(self) -> None:
-        """Wait until everything written so far is on the disk. Raises OSError when it refuses."""
+        """Wait until everything written so far is on disk. Raises OSError if the sync fails."""
         await self._syncs.outcome()
 
     def close(self) -> None:
@@ -117,7 +117,7 @@ class Journal:
         try:
             self._size += _write(file, json.encode(line) + b"\n")
         except OSError:
-            # Half a line would spoil the next one.
+            # A partial line would corrupt the next one.
             os.ftruncate(file, self._size)
             raise
 
@@ -155,7 +155,7 @@ class Journal:
         }
         self._size = self._compacted_size = size
         sync_directory(self._path.parent)
-        self._descriptor()  # now, since the process may have no descriptor left when it must write
+        self._descriptor()  # open it now: the process may be out of descriptors later
 
     def _resume_existing(self) -> None:
         """Open the existing file for appending, and terminate an incomplete last line."""

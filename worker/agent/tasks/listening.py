@@ -20,7 +20,7 @@ WAIT_SECONDS_MAX = 3.0
 
 WATCH_SECONDS_MIN = 2.0
 WATCH_SECONDS_MAX = 30.0
-"""The bounds of the time between two looks at a task that serves all its ports. It grows while nothing changes."""
+"""Bounds of the polling interval for a task that serves all its ports. The interval grows while nothing changes."""
 
 UNSERVED_WATCH_SECONDS_MIN = 0.05
 UNSERVED_WATCH_SECONDS_MAX = 10.0
@@ -42,7 +42,7 @@ async def until_listening(is_listening: Callable[[], Awaitable[bool]], *, should
 class ListenerWatch:
     """Keeps the listeners in a task's status up to date, and calls `changed` when they have changed.
 
-    The first look is reported together with the state RUNNING, so a task that keeps listening costs no further write.
+    The first result is reported together with the state RUNNING, so a task that keeps listening costs no further write.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class ListenerWatch:
         self._may_begin = has_target_ports(record.accepted)
 
     async def begin(self, group: asyncio.TaskGroup) -> None:
-        """Look now and from now on, unless that has begun or ended already."""
+        """Start polling, unless it has already started or ended."""
         if self._may_begin and self._container.is_running:
             self._may_begin = False
             if await self._look() is not None:
@@ -90,7 +90,7 @@ class ListenerWatch:
         if container is None:
             return None
         listeners = await self._network.listeners(self._record.task_id, pid=container.pid)
-        # A program that is exiting has closed its ports, which is not worth a report.
+        # A program that is exiting has closed its ports, which is not worth reporting.
         is_alive = self._container.is_alive and self._record.state <= TaskState.RUNNING
         if listeners is not None and is_alive and differ(self._record.status.listeners, listeners, self._targets()):
             self._record.record_listeners(listeners)

@@ -19,7 +19,7 @@ class AssignedLogins:
         self.is_complete.set()
 
     def to_try(self, reference: str) -> tuple[Login, ...]:
-        """Return the logins for an image in order. The last one is empty, which leaves it to the node's own."""
+        """Return the logins to try for an image, in order. The last one is empty, which selects the node's own."""
         return (*self._logins.get(reference, ()), ANONYMOUS)
 
     def take(self, logins: Mapping[str, tuple[Login, ...]]) -> None:

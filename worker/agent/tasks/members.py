@@ -12,7 +12,7 @@ from pyswarm.proto.model.states import CompanionKind
 from pyswarm.worker.agent.tasks.journal import Accepted
 
 _ID_LENGTH = 25
-"""As long as a task's id."""
+"""The same length as a task's id."""
 
 
 class TaskMember(NamedTuple):
@@ -35,7 +35,7 @@ class TaskMember(NamedTuple):
 
     @property
     def label(self) -> str:
-        """What messages call it."""
+        """Its name in messages."""
         if self.companion is None:
             return "its container"
         return f"{'sidecar' if self.is_sidecar else 'init container'} {self.companion.name}"
@@ -74,7 +74,7 @@ def companion_id(task_id: str, name: str) -> str:
 
 
 def _with_task_settings(own: ContainerSpec, main: ContainerSpec) -> ContainerSpec:
-    """Return a companion's spec with the settings that the main container makes for the whole task."""
+    """Return a companion's spec with the task-wide settings from the main container's spec."""
     return replace(
         own,
         labels={**main.labels, **own.labels},

@@ -81,7 +81,7 @@ def next_step(
 
 
 def _next_of_starting(health: HealthState, *, is_ready: bool) -> Step:
-    """A container that runs is a RUNNING task only once its probes pass (swarm mistake 57)."""
+    """A running container becomes a RUNNING task only once its probes pass."""
     if health is HealthState.FAILING:
         return Step.UNHEALTHY
     return Step.RUN if health is HealthState.PASSING and is_ready else Step.WAIT

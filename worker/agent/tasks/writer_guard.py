@@ -54,7 +54,7 @@ class WriterGuard:
         return ""
 
     def assign(self, accepted: Accepted) -> None:
-        """Take a new task, or a new desired state of a known one."""
+        """Record a new task, or a new desired state of a known one."""
         task, mounts = accepted.task, mounts_of(accepted.spec)
         if mounts and (claims := claims_of(mounts, template_values(accepted, self._node_id, self._node))):
             is_removed = task.desired_state >= TaskState.REMOVE
@@ -62,7 +62,7 @@ class WriterGuard:
                 task.id, accepted.service_name, task.slot, claims, "", not task.is_wanted, is_removed
             )
             if accepted.spec.companions and accepted.status.state >= TaskState.STARTING:
-                # An earlier agent has let it start.
+                # A previous agent allowed it to start.
                 self._starting.add(task.id)
                 self._activate(self._tasks[task.id])
 
@@ -72,14 +72,14 @@ class WriterGuard:
             self._tasks[task_id] = writer._replace(is_stopping=True, is_removed=True)
 
     def task_ended(self, task_id: str) -> None:
-        """The task will start nothing any more. Its container still counts for as long as it is alive."""
+        """The task will start no more containers. Its container still counts as a writer while it is alive."""
         self._wakers.pop(task_id, None)
         self._starting.discard(task_id)
         if task_id not in self._containers and (writer := self._tasks.pop(task_id, None)) is not None:
             self._deactivate(writer)
 
     def observe(self, container: pb.Container) -> None:
-        """Take the runtime's latest report of any container of the node."""
+        """Record the runtime's latest report of any container on the node."""
         if not container.removed and container.state in (pb.CONTAINER_RUNNING, pb.CONTAINER_PAUSED):
             if container.id not in self._writer_ids and (writer := _container_writer(container)).claims:
                 self._writer_ids[container.id] = writer.id

@@ -18,7 +18,7 @@ def read_machine(at: float, proc: Path = PROC) -> Reading:
 
 
 def busy_ticks(stat: str, cpus: Collection[int]) -> int:
-    """Return the time that these CPUs have worked. They are the ones that the node counts as its capacity."""
+    """Return the busy time of these CPUs, which are the ones that the node counts as its capacity."""
     names = {f"cpu{number}" for number in cpus}
     ticks = 0
     for line in stat.splitlines():

@@ -81,7 +81,7 @@ def combine_rows(one: TaskRow, other: TaskRow) -> TaskRow:
     """Return the row for two containers of one task.
 
     They share a network namespace, so its traffic counts once. The task has a limit only if each container has one, and
-    is under as much pressure as the worst off.
+    its pressure is the maximum of theirs.
     """
     highest = TaskRow(*map(max, one, other))
     return highest._replace(

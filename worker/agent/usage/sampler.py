@@ -1,4 +1,4 @@
-"""Take a sample of the node and its tasks in every period, and hold the latest for the session to send.
+"""Sample the usage of the node and its tasks periodically, and keep the latest for the session to send.
 
 If the tasks or the disk cannot be read, the rest is still sent. Without the machine's own counters there is no sample.
 """
@@ -96,7 +96,7 @@ class UsageSampler:
         earlier, self._tasks = self._tasks, {}
         rows: dict[str, TaskRow] = {}
         for stats in all_stats:
-            # A container that has stopped meanwhile comes without any figure, not even its memory limit.
+            # A container that has stopped meanwhile has no figures, not even its memory limit.
             if (container := containers.get(stats.id)) is not None and stats.memory_limit_bytes:
                 window = extend_window(earlier.get(stats.id, ()), container_reading(container, stats, at=now))
                 self._tasks[stats.id] = window
@@ -113,7 +113,7 @@ class UsageSampler:
             return await self._get_stats(())
 
     async def _sample_disk(self, group: asyncio.TaskGroup) -> usage_pb2.DiskSpace | None:
-        """A file system that hangs keeps one thread, and gives no figure until it answers."""
+        """A hung file system blocks one thread, and is not reported until it responds."""
         if self._disk_read is None or self._disk_read.done():
             self._disk_read = group.create_task(self._read_disk(), name="disk-usage")
         await asyncio.wait({self._disk_read}, timeout=DISK_WAIT_SECONDS)

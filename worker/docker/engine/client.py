@@ -60,7 +60,7 @@ class EngineClient:
         return parse_info(await self.get("/info", action="describe itself"))
 
     async def api_version(self) -> ApiVersion:
-        """Return the version that requests use."""
+        """Return the API version used for requests."""
         if (version := self._version) is None:
             action = "report its version"
             async with self._deadline(self.request_seconds, action), self._open("GET", "/version", action) as response:
@@ -186,5 +186,5 @@ def _connector(address: str) -> aiohttp.BaseConnector:
         return aiohttp.UnixConnector(path, limit=0)
     raise InvalidArgument(
         f"unsupported Docker Engine address: {address!r}",
-        remedy=f"Give the socket of an Engine on this machine, such as {DEFAULT_ADDRESS}.",
+        remedy=f"Give the socket of a Docker Engine on this machine, such as {DEFAULT_ADDRESS}.",
     )

@@ -117,7 +117,7 @@ class OwnContainers:
             return inspection_of_damaged(listed, container_id, error.message)
 
     async def all(self) -> list[pb.Container]:
-        """Raises only Unavailable: whatever keeps the Engine from listing, the agent can only wait for it."""
+        """Raises only Unavailable: whatever makes the listing fail, the agent can only wait for Docker Engine."""
         try:
             inspected = [await self.find(container_id) for container_id in await self._statuses()]
         except SwarmError as error:
@@ -231,7 +231,7 @@ class OwnContainers:
         return inspected.container
 
     async def _statuses(self) -> dict[str, str]:
-        """Return the Engine's word for the state of each container, by pyswarm's id."""
+        """Return Docker Engine's status string for each container, keyed by pyswarm's id."""
         return {id: listed.text("State") for id, listed in (await self._list()).items()}
 
     async def _list(self) -> dict[str, JsonObject]:

@@ -83,7 +83,7 @@ def create_request(
 
 
 def config_digest(config: pb.ContainerConfig) -> str:
-    """Return the value of DIGEST_LABEL, which tells a repeated create from a different one."""
+    """Return the value of DIGEST_LABEL, which distinguishes a repeated create from a different one."""
     return hashlib.sha256(config.SerializeToString(deterministic=True)).hexdigest()[:32]
 
 
@@ -187,7 +187,7 @@ def _tuning(tuning: types_pb2.Tuning) -> Json:
 
 
 def _swappiness(tuning: types_pb2.Tuning) -> Json:
-    """The only number for which 0 is a value."""
+    """The only numeric setting for which 0 does not mean unset."""
     return {"MemorySwappiness": int(tuning.swappiness)} if tuning.swappiness else {}
 
 

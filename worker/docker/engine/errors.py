@@ -13,7 +13,7 @@ from pyswarm.proto.errors import (
     Unavailable,
 )
 
-ENGINE_LOG_REMEDY: Final = "See the Engine's log on the node (`journalctl -u docker`, or Windows' Application log)."
+ENGINE_LOG_REMEDY: Final = "See Docker Engine's log on the node (`journalctl -u docker`, or Windows' Application log)."
 MESSAGE_CHARACTERS_MAX: Final = 2000
 
 
@@ -32,7 +32,7 @@ def error_of_response(status: int, body: bytes, action: str) -> SwarmError:
         case HTTPStatus.BAD_REQUEST:
             return InvalidArgument(message, remedy="Change the service, or constrain it to other nodes.")
         case HTTPStatus.UNAUTHORIZED | HTTPStatus.FORBIDDEN:
-            return PermissionDenied(message, remedy="Check the Engine's authorization plugins and registry logins.")
+            return PermissionDenied(message, remedy="Check Docker Engine's authorization plugins and registry logins.")
         case HTTPStatus.NOT_FOUND:
             return NotFound(message)
         case HTTPStatus.CONFLICT:

@@ -19,9 +19,9 @@ from pyswarm.worker.runtime.port import OUTPUT_BYTES, ExecResult
 
 POLL_SECONDS: Final = 0.05
 STALL_SECONDS = 2.0
-"""If the Engine takes longer to describe an exec that timed out, the Engine was slow and not the program."""
+"""If Docker Engine takes longer than this to describe a timed-out exec, the timeout is blamed on it."""
 TIMED_OUT_EXIT_CODE: Final = 137
-"""What pyswarm's own runtime reports, which kills the program."""
+"""The exit code that pyswarm's own runtime reports, since it kills the program."""
 
 
 class EngineExecs:

@@ -40,7 +40,7 @@ class EngineImages:
         """By id. Listings lack the health check, and an image's config never changes."""
 
     async def pull(self, reference: str, login: Login) -> AsyncIterator[pb.PullProgress]:
-        """An image that is named by digest or id, and is already there, needs no registry."""
+        """An image that is named by digest or id and is already present needs no registry."""
         if reference.startswith("sha256:"):
             yield pb.PullProgress(image=await self._inspect(reference))
             return

@@ -1,4 +1,4 @@
-"""The description of an Engine, the API version to use with it, and the checks that refuse it (pure)."""
+"""Parse Docker Engine's description, choose the API version, and check that a node can use it (pure)."""
 
 from typing import Final
 
@@ -79,12 +79,12 @@ def negotiate_version(version: JsonObject, address: str) -> ApiVersion:
     if newest is None:
         raise FailedPrecondition(
             f"the server at {address} is not a Docker Engine: it reports no API version",
-            remedy="Give the address of the Engine's socket.",
+            remedy="Pass the address of Docker Engine's socket.",
         )
     if any(component.text("Name") == "pyswarm" for component in version.each("Components")):
         raise FailedPrecondition(
             f"the server at {address} is pyswarm's own Docker API, not a Docker Engine",
-            remedy="Join without `--runtime docker`, or give the address of the Engine's socket.",
+            remedy="Join without `--runtime docker`, or pass the address of Docker Engine's socket.",
         )
     if newest < API_VERSION_MIN:
         raise FailedPrecondition(
@@ -106,13 +106,13 @@ def check_engine(info: EngineInfo) -> None:
     if info.os_type not in ("linux", "windows"):
         raise FailedPrecondition(
             f"this machine's Docker Engine runs containers for an unsupported system: {info.os_type!r}",
-            remedy="Use an Engine for Linux or Windows containers.",
+            remedy="Use a Docker Engine that runs Linux or Windows containers.",
         )
     if info.is_rootless or info.remaps_users:
         raise FailedPrecondition(
             f"this machine's Docker Engine {'is rootless' if info.is_rootless else 'uses userns-remap'}: "
             "its containers could not read their secrets and configs",
-            remedy="Use an Engine that runs as root without userns-remap, or join without `--runtime docker`.",
+            remedy="Use a Docker Engine that runs as root without userns-remap, or join without `--runtime docker`.",
         )
 
 

@@ -106,7 +106,7 @@ class EngineRuntime:
         target = await self._own.find(container_id) or await self._create(container_id, request)
         if target.json.inner("Config").text_map("Labels").get(DIGEST_LABEL) != config_digest(config):
             raise AlreadyExists(
-                f"container {container_id} already exists with another configuration", remedy="Remove it first."
+                f"container {container_id} already exists with a different configuration", remedy="Remove it first."
             )
         if target.container.state != pb.CREATED:
             return target.container
@@ -151,7 +151,8 @@ class EngineRuntime:
             raise Unavailable(conflict.message, remedy=ENGINE_LOG_REMEDY) from conflict
         if (target := await self._own.find(container_id)) is None:
             raise AlreadyExists(
-                f"cannot create container {container_id}: a container that is not this node's has that name",
+                f"cannot create container {container_id}: the name is in use by a container that this node does not "
+                "manage",
                 remedy=f"Rename or remove it on the node: `docker inspect {container_id}` shows it.",
             ) from conflict
         return target

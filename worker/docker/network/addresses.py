@@ -49,7 +49,7 @@ class TaskAddresses:
             entry.expires_at = 0.0
 
     async def get(self, task_id: str) -> str:
-        """Return a task's address; "" if it has none, or if the Engine has never said."""
+        """Return a task's address; "" if it has none, or if Docker Engine has never reported one."""
         if (entry := self._entries.get(task_id)) is None:
             return ""
         with suppress(TimeoutError):

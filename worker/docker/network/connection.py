@@ -31,7 +31,7 @@ async def copy_both_ways(client: socket.socket, task: socket.socket) -> None:
 
 
 def reset_on_close(end: socket.socket) -> None:
-    """Make `close` send a reset, so that the peer does not take a broken stream for a complete one."""
+    """Make `close` send a reset, so that the peer does not mistake a broken stream for a complete one."""
     with suppress(OSError):  # Windows refuses options on a connection that is already reset
         end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
 

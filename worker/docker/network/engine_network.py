@@ -64,7 +64,7 @@ class EngineNetwork:
         return ()
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
-        """Return the ports that ready tasks should have, and another program has."""
+        """Return the ports that ready tasks need but another program is using."""
         return self._relay.problems()
 
     # -- tasks

@@ -21,7 +21,7 @@ from pyswarm.worker.docker.network.connection import copy_both_ways, reset_on_cl
 log = get_logger(__name__)
 
 CONNECTIONS_MAX = 16_384
-"""Of all ports together; fewer if the agent has a low limit of open files."""
+"""The limit for all ports together; lower if the agent has a low limit of open files."""
 
 CONNECT_SECONDS = 3.0
 TASKS_TRIED_MAX = 5
@@ -81,7 +81,7 @@ class IngressRelay:
                 bind_port("tcp", number, self._host).close()
 
     async def add(self, task_id: str, targets: Mapping[int, int], *, waits_for_ports: bool = False) -> None:
-        """Send a task its part of the new connections. `targets` are its ports by published number.
+        """Start sending new connections to a task. `targets` are its ports by published number.
 
         A port that is taken raises AlreadyExists, and nothing is changed. With `waits_for_ports` it is listed in
         `problems` instead, and retried.
@@ -102,7 +102,7 @@ class IngressRelay:
                 raise
 
     async def remove(self, task_id: str) -> None:
-        """Send a task no new connections. The open ones continue."""
+        """Stop sending new connections to a task. Open ones continue."""
         async with self._changing:
             await self._remove(task_id)
 

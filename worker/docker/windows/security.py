@@ -1,4 +1,4 @@
-"""Keep the agent's data and program away from users who are not administrators.
+"""Protect the agent's data and program from users who are not administrators.
 
 The service runs as SYSTEM, so whoever can change its program or its configuration controls the machine. By default,
 every user can create directories in ProgramData and in the root of a drive.
@@ -71,7 +71,7 @@ def prepare_data_directory(directory: Path) -> bool:
     _refuse_link(directory, remedy)
     if (owner := _security_of(directory).owner) not in _trusted_accounts():
         raise FailedPrecondition(f"{directory} already exists and belongs to {_account_name(owner)}", remedy=remedy)
-    # First, so that nobody adds a file after the check.
+    # Do this first, so that no file can be added after the check.
     make_private(directory)
     _check_tree(directory, remedy)
     return False

@@ -36,13 +36,13 @@ table inet trial {
   chain prerouting { type filter hook prerouting priority raw; fib daddr type local notrack; }
 }
 """
-"""A use of each part of nftables that is a module of its own."""
+"""Rules that use each part of nftables that is a separate kernel module."""
 _MESH_RULES = """\
 create table netdev pyswarm_trial
 add chain netdev pyswarm_trial out { type filter hook egress device "lo" priority 0; }
 create table netdev pyswarm_trial
 """
-"""The last line fails everywhere, so nothing is committed; nft has an error for each line that was refused."""
+"""The last line always fails, so nothing is committed. nft reports an error for each rejected line."""
 
 
 class _Kernel(NamedTuple):
@@ -54,7 +54,7 @@ class _Kernel(NamedTuple):
 
 
 def data_path_of(paths: NodePaths, *, address: str, towards: str) -> DataPath:
-    """Describe the calling thread's machine. Raises nothing for one that lacks something.
+    """Describe the calling thread's machine. A missing feature is not an error.
 
     Without an `address`, it is the one that packets for `towards` would come from, and empty while there is no route.
     Both may be names, and have a port.
@@ -115,7 +115,7 @@ def _public_key(paths: NodePaths) -> str:
 @cache
 def _test_kernel(scratch: Path) -> _Kernel:
     def inside() -> tuple[str, str]:
-        namespaces.remove(scratch)  # from here on this thread alone keeps the namespace
+        namespaces.remove(scratch)  # from here on, only this thread keeps the namespace alive
         return _overlay_lacks(), _reason_if_fails("the kernel has no WireGuard", lambda: _create("wireguard"))
 
     try:

@@ -20,7 +20,7 @@ class Fault(NamedTuple):
 
 
 def problems_of(faults: Iterable[Fault], *, own: Peer, port: int) -> list[NetworkTrouble]:
-    """Return what is wrong between the node `own` and its peers; `port` is the data path port."""
+    """Return the problems between the node `own` and its peers; `port` is the data path port."""
     alike: dict[tuple[int, str], list[Fault]] = {}
     for fault in faults:
         udp_port = port + (fault.tunnel is Tunnel.ENCRYPTED)
@@ -71,8 +71,8 @@ def _problem(faults: Sequence[Fault], own: Peer, port: int) -> NetworkTrouble:
             lower = f"Set the MTU of the interface that has {own.address} to the path MTU between the nodes"
             is_of_mesh = any(fault.tunnel is Tunnel.MESH for fault in faults)
             return NetworkTrouble(
-                f"only small packets pass from {own.hostname} to {names} on udp {port}: those of {longest} bytes are "
-                "lost",
+                f"only small packets pass from {own.hostname} to {names} on udp {port}: packets of {longest} bytes "
+                "are lost",
                 f"{lower}, and restart pyswarmd"
                 + ("." if is_of_mesh else f"; or create the networks with a lower `--opt {MTU_OPTION}=BYTES`."),
             )
@@ -89,13 +89,13 @@ def _open(port: int) -> str:
 def _other_family(faults: Sequence[Fault], own: Peer) -> NetworkTrouble:
     ours, theirs = ("IPv6", "IPv4") if ":" in own.address else ("IPv4", "IPv6")
     return NetworkTrouble(
-        f"{own.hostname} uses {ours} for the data path, and {_names(faults)[0]} {theirs}",
+        f"{own.hostname} uses {ours} for the data path, but {_names(faults)[0]} uses {theirs}",
         "Join all nodes with a `--data-path-addr` of the same IP version.",
     )
 
 
 def _names(faults: Iterable[Fault]) -> tuple[str, bool]:
-    """Return the peers as a sentence names them, and whether it is one."""
+    """Return the peers' names as a phrase for a message, and whether there is only one."""
     peers = {fault.target.peer for fault in faults}
     names = sorted(peer.hostname or peer.address for peer in peers)
     if len(names) > _NAMED_MAX + 1:

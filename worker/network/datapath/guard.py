@@ -27,18 +27,18 @@ RESYNC_SECONDS = 2.0
 
 
 class Guard:
-    """Made in the machine's network namespace."""
+    """Create it in the host's network namespace."""
 
     def __init__(self, data_path: DataPath) -> None:
         self.failures = RepairFailures()
         self._data_path = data_path
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="guard")
         self._ports: Ports | None = None
-        """What the table is to guard; None while there is to be none."""
+        """The ports that the table should guard; None if there should be no table."""
         self._peers: Counter[Address] = Counter()
         """Two peers briefly share an address when a machine rejoins, or takes over another's address."""
         self._checked_generation = 0
-        """Which generation of the machine's rules is known to hold the table."""
+        """The generation of the host's ruleset that is known to contain the table."""
 
     async def converge(self, views: Views) -> None:
         await self._run(lambda: self._converge(views))
@@ -57,7 +57,7 @@ class Guard:
         )
 
     async def resync(self) -> None:
-        """Restore what others have changed, and remove a table that has no peers any more."""
+        """Restore what other programs have changed, and remove the table if there are no peers left."""
         if self._ports is not None:
             await self._run(self._resync)
 
@@ -111,7 +111,7 @@ class Guard:
             self._ports = None
             self._compare()
         elif (generation := self._filter.generation()) != self._checked_generation:
-            # The comparison knows rules by their comments, so it misses an inserted rule or a changed policy.
+            # Rules are compared by their comments, so an inserted rule or a changed policy is not detected.
             was_changed = TABLE in self._filter.take_foreign_changes().tables
             if self._compare(rewrites_rules=was_changed):
                 log_restored([f"nftables table {TABLE}"])
@@ -120,7 +120,7 @@ class Guard:
             self._filter.release_idle_cache()
 
     def _compare(self, *, rewrites_rules: bool = False) -> bool:
-        """Do what differs between the kernel's table and the wanted one; return whether anything did."""
+        """Apply the differences between the kernel's table and the desired one. Return whether there were any."""
         exists = TABLE in dumps.tables()
         if self._ports is None:
             scripts = [removal(TABLE)] if exists else []

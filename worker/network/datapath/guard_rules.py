@@ -23,10 +23,10 @@ TABLE = Table("inet", "pyswarm_guard")
 Address = IPv4Address | IPv6Address
 
 _VNI = "@th,96,24"
-"""Behind 8 bytes of UDP and 4 of VXLAN's flags (RFC 7348)."""
+"""The VNI follows 8 bytes of UDP header and 4 bytes of VXLAN flags (RFC 7348)."""
 
 _OUR_VNIS = f"{OVERLAY_VNI}-{ENCRYPTED_VNI}"
-"""A range costs each packet two comparisons, a set a hash."""
+"""A range costs two comparisons per packet, whereas a set costs a hash lookup."""
 
 assert (OVERLAY_VNI + 1, OVERLAY_VNI + 2) == (MESH_VNI, ENCRYPTED_VNI), "the VNIs must be consecutive"
 
@@ -47,7 +47,7 @@ class Ports(Struct, frozen=True):
 
 
 def address_of(text: str) -> Address | None:
-    """Return a peer's address without a zone, None if it has none: nothing else gets into a script."""
+    """Return a peer's validated address without a zone, or None. Only such addresses may enter a script."""
     try:
         return ip_address(ip_address(text).packed)
     except ValueError:
@@ -55,7 +55,7 @@ def address_of(text: str) -> Address | None:
 
 
 def table(ports: Ports) -> str:
-    """Return a script that makes the table, or replaces its rules and keeps its elements."""
+    """Return a script that creates the table, or replaces its rules and keeps its elements."""
     lines = [
         f"add table {TABLE}",
         f"add set {TABLE} peers4 {{ type ipv4_addr; }}",
@@ -79,8 +79,9 @@ def elements(verb: str, addresses: Iterable[Address]) -> Iterable[str]:
 
 
 def has_rules(listing: str, ports: Ports) -> bool:
-    """Whether nft's listing of the table has these rules in force. They are known by their comments, which every
-    version of nft prints alike."""
+    """Whether nft's listing of the table has these rules in force. They are identified by their comments, which every
+    version of nft prints the same way.
+    """
     wanted = [why for _, rules in _chains(ports).values() for _, why in rules]
     return sorted(re.findall(r'comment "([^"]*)"', listing)) == sorted(wanted) and "dormant" not in listing
 
@@ -108,21 +109,21 @@ def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
         (f"{to_port} goto judge", f"for {port}"),
     ]
     if ports.address is not None:
-        # Nearly all packets are these: one rule decides, without a route lookup.
+        # Fast path for nearly all packets: one rule decides, without a route lookup.
         family, name = _FAMILIES[ports.address.version == 6]
         fast_path = (
             f"{ours} {family} daddr {ports.address} {family} saddr @{name} iifname != {{ {links} }} notrack accept"
         )
         arriving.insert(0, (fast_path, f"for {ports.address}"))
     leaving = [
-        # Not of the mesh: its packets bear the socket of the program whose connection they carry.
+        # This excludes the mesh: its packets carry the socket of the program whose connection they belong to.
         (f"{to_port} {_VNI} {OVERLAY_VNI} meta skuid != 0 drop", "forged by a user"),
         *((f"{ours} {family} daddr @{name} notrack accept", f"to {name}") for family, name in _FAMILIES),
     ]
     if ports.is_encrypted:
         arriving.append((f"udp dport {port + 1} fib daddr type local goto judge", f"for {port + 1}"))
     if ports.is_encrypted and ports.address is not None:
-        # WireGuard cannot be bound to an address, and the kernel may choose one that the peers do not hear.
+        # WireGuard cannot be bound to an address, and the kernel may choose a source that the peers do not accept.
         family, name = _FAMILIES[ports.address.version == 6]
         encrypted = f"udp sport {port + 1} udp dport {port + 1} {family} daddr @{name}"
         leaving.append((f"{encrypted} notrack {family} saddr set {ports.address}", f"encrypted by {ports.address}"))

@@ -22,7 +22,7 @@ def key_file(paths: NodePaths) -> Path:
 
 
 def private_key(paths: NodePaths) -> bytes:
-    """Return the node's key, making it if there is none or the file is damaged. Raises OSError."""
+    """Return the node's key, generating one if the file is missing or damaged. Raises OSError."""
     file = key_file(paths)
     if path_exists(file) and file.stat().st_size != KEY_BYTES:
         log.warning("the node's WireGuard key is corrupt; generating a new one", file=file)
@@ -33,13 +33,13 @@ def private_key(paths: NodePaths) -> bytes:
 
 
 def public_key(private: bytes) -> str:
-    """Return what peers know the owner of a key by, in base64."""
+    """Return the public key for a private key, in base64."""
     return base64.b64encode(X25519PrivateKey.from_private_bytes(private).public_key().public_bytes_raw()).decode()
 
 
 def _create(file: Path) -> None:
     file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    # Readable by its owner alone from the first byte on. Of two threads that make one, the first one's counts.
+    # The file is private from its creation. If two threads generate a key, the first one wins.
     with tempfile.NamedTemporaryFile(dir=file.parent, prefix=f"{file.name}.") as temporary:
         temporary.write(X25519PrivateKey.generate().private_bytes_raw())
         temporary.flush()

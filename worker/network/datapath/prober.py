@@ -93,7 +93,7 @@ class DataPathProber:
         if changes_paths(changes):
             self._has_changes.set()
         if any(each.settings.new is None for each in changes.networks):
-            await self._close_taps()  # the overlay namespace may be meant to go
+            await self._close_taps()  # the overlay namespace may be about to be removed
 
     async def run(self) -> None:
         """Probe the peers until cancelled."""
@@ -205,7 +205,7 @@ class DataPathProber:
                 self._rounds.record_peer_probe(PeerPath(tunnel, probe.sender))
                 self._send(tunnel, probe.answer())
 
-    # -- what follows from the verdicts
+    # -- reactions to the verdicts
 
     async def _report_reachability(self) -> None:
         silent, port = self._reachability.silent, self._views.place.port

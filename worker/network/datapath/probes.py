@@ -15,7 +15,7 @@ from pyswarm.worker.network.tunnel_addressing import tunnel_address, tunnel_hard
 
 GROUP = IPv4Address("224.0.0.254")
 GROUP_AT = 30
-"""Where a frame has the address that it goes to."""
+"""The offset of the destination address in a frame."""
 
 _PORT = 1021
 _UDP = 17
@@ -32,7 +32,7 @@ _SMALL_BYTES = _IP.size + _DATAGRAM.size + _BODY.size
 
 
 class Kind(IntEnum):
-    """`OFFLOADED` is small, and leaves its checksum to the card. `FULL` is as long as a packet may be."""
+    """`OFFLOADED` is small, and leaves its checksum to the network card. `FULL` has the maximum packet size."""
 
     SMALL = 0
     OFFLOADED = 1
@@ -40,7 +40,7 @@ class Kind(IntEnum):
 
 
 class Probe(NamedTuple):
-    """An answer is small and plain whatever it answers, so that a fault shows in the direction that has it."""
+    """An answer is always small and not offloaded, so that a fault is attributed to the right direction."""
 
     kind: Kind
     sender: int
@@ -52,7 +52,7 @@ class Probe(NamedTuple):
 
 
 def encode(probe: Probe, *, full_bytes: int = 0) -> bytes:
-    """Return what a packet socket is to send. `full_bytes` is the length of a full packet."""
+    """Return the bytes to send on a packet socket. `full_bytes` is the length of a full packet."""
     kind = Kind.SMALL if probe.is_answer else probe.kind
     length = max(_SMALL_BYTES, full_bytes if kind is Kind.FULL else 0)
     source = IPv4Address(tunnel_address(probe.sender)).packed
@@ -76,7 +76,7 @@ def encode(probe: Probe, *, full_bytes: int = 0) -> bytes:
 
 
 def decode(received: bytes) -> Probe | None:
-    """Return the probe that a packet socket has received; None if it is none, or its checksum is wrong."""
+    """Return the probe in a received frame; None if it is not a probe or its checksum is wrong."""
     frame = received[_OFFLOAD.size :]
     packet = frame[_ETHERNET.size :]
     if len(packet) < _SMALL_BYTES:

@@ -28,7 +28,7 @@ ATTEMPTS_AT_ONCE = 64
 
 _PROPAGATION_SECONDS = 10.0
 _ANSWERS_FOR_A_VERDICT = 8
-"""So many small probes are answered before another kind, sent along with each, counts as one that does not pass."""
+"""A probe kind counts as blocked once this many small probes were answered while it was not."""
 
 _DEFAULT_MTU = 1500
 
@@ -54,9 +54,9 @@ class Target(NamedTuple):
 class Verdict(Enum):
     OPEN = auto()
     PEER_SILENT = auto()
-    """Nothing comes from the peer."""
+    """No probes or answers arrive from the peer."""
     NO_ANSWERS = auto()
-    """The peer's probes come, and no answers."""
+    """The peer's probes arrive, but no answers."""
     CHECKSUMS = auto()
     ONLY_SMALL = auto()
 
@@ -79,7 +79,7 @@ def paths_of(views: Views, own: DataPath) -> dict[PeerPath, Target]:
 
 
 def tunnels_of(views: Views) -> frozenset[Tunnel]:
-    """Return the tunnels through which probes may come."""
+    """Return the tunnels on which probes may arrive."""
     groups = [(tunnel_of(view), view.peers) for view in views.networks.values()]
     groups += [(Tunnel.MESH, views.mesh.peers)] if views.mesh.shares else []
     return frozenset(tunnel for tunnel, peers in groups if len(peers) > (views.place.number in peers))
@@ -96,7 +96,7 @@ def changes_paths(changes: Changes) -> bool:
 
 
 def _mesh_peers(views: Views) -> list[int]:
-    """Nothing passes between two nodes that serve no port. An entry stays a peer while it is down."""
+    """No traffic flows between two nodes that serve no port. An entry node stays a peer while it is down."""
     serving = {number for _, _, number in views.mesh.shares}
     serves = views.place.number in serving
     return [number for number, peer in views.mesh.peers.items() if not peer.is_down and (serves or number in serving)]
@@ -110,7 +110,7 @@ def tunnel_of(view: View) -> Tunnel:
 class _Round:
     target: Target
     ticket: int = 0
-    """Which entry of the schedule counts."""
+    """Identifies its current entry in the schedule."""
     verdict: Verdict | None = None
     attempts: int = 0
     small_answers: int = 0
@@ -211,5 +211,5 @@ class Rounds:
 
 def _verdict_on_timeout(over: _Round) -> Verdict | None:
     if len(over.missing) < len(Kind):
-        return over.verdict  # some were answered, and too few to tell what the others lack
+        return over.verdict  # too few were answered to judge the other kinds
     return Verdict.NO_ANSWERS if over.has_peer_probe else Verdict.PEER_SILENT

@@ -21,7 +21,7 @@ _ALL_PROTOCOLS = 3
 """A socket for IPv4 alone is served after the IP stack, which then copies the headers of each packet it forwards."""
 
 _BUFFER_BYTES = 2 << 20
-"""Probes for machines that are gone count against it for as long as the kernel asks for those."""
+"""Probes to dead machines count against the buffer while the kernel tries to resolve their addresses."""
 
 _FRAME_BYTES = 1 << 16
 _FRAMES_AT_ONCE = 512
@@ -43,7 +43,7 @@ def tap(vni: int) -> "Tap | None":
 
 
 class Tap:
-    """It keeps its namespace from going until it is closed. All methods raise OSError once the device is gone."""
+    """Keeps its namespace alive until it is closed. All methods raise OSError once the device is gone."""
 
     def __init__(self, link: Link) -> None:
         self.name = link.name
@@ -70,7 +70,7 @@ class Tap:
         self._socket.send(probes.encode(probe, full_bytes=min(full_bytes, self._mtu)))
 
     def received(self) -> Iterator[Probe]:
-        """Yield the probes that wait."""
+        """Yield the queued probes."""
         for _ in range(_FRAMES_AT_ONCE):
             try:
                 frame = self._socket.recv(_FRAME_BYTES)

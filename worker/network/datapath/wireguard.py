@@ -1,7 +1,7 @@
 """The WireGuard device between nodes: one peer for each node, whose only allowed IP is its tunnel address.
 
 The device is created from the host's namespace, where its UDP socket stays, and lives in the overlay namespace. The
-overlay decides what goes into it. Methods block briefly: call them from one thread, in the host's namespace.
+overlay decides what is routed through it. Methods block briefly: call them from one thread, in the host's namespace.
 """
 
 import errno
@@ -31,14 +31,14 @@ _ANSWER_BYTES = 64 * 1024
 
 
 class WireGuard:
-    """It holds no socket between calls: one in the overlay namespace would keep that from going."""
+    """Holds no socket between calls: one in the overlay namespace would keep that namespace alive."""
 
     def __init__(self, paths: NodePaths) -> None:
         self._paths = paths
         self._set_up: tuple[Path, LocalNodeInfo] | None = None
 
     def converge(self, *, namespace: Path, place: LocalNodeInfo, peers: Collection[Peer], mtu: int) -> list[str]:
-        """Have the device be up in `namespace` with these peers; `mtu` is of what goes into it.
+        """Ensure that the device is up in `namespace` with these peers. `mtu` applies to the inner packets.
 
         Returns what was changed. Raises FailedPrecondition when the kernel has no WireGuard or another program has the
         port.
@@ -68,7 +68,7 @@ class WireGuard:
         return changed
 
     def follow(self, deltas: Iterable[Delta[Peer]]) -> None:
-        """Take in peers that came, went, or have another address or key, after a `converge`."""
+        """Apply added, removed and changed peers. Call `converge` first."""
         assert self._set_up is not None, "converge() must be called first"
         namespace, place = self._set_up
         listed = list(deltas)
@@ -81,19 +81,19 @@ class WireGuard:
                 control.change(previous, wanted)
 
     def remove(self, namespace: Path) -> None:
-        """Remove the device, and so its UDP socket, if it is there."""
+        """Remove the device and its UDP socket, if it exists."""
         self._set_up = None
         if namespaces.is_pinned(namespace):
             with namespaces.within(namespace, RtnetlinkSocket) as rtnl:
                 rtnl.execute([rtnetlink.del_link(DEVICE)], accept=GONE)
 
     def close(self) -> None:
-        """Follow no more; the device stays."""
+        """Stop following changes. The device stays."""
         self._set_up = None
 
 
 class _Control:
-    """A socket of generic netlink to the device, in the namespace of the thread that made it."""
+    """A generic netlink socket for the device, in the namespace of the thread that created it."""
 
     def __init__(self) -> None:
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _GENERIC_NETLINK)
@@ -157,7 +157,7 @@ def _set_address(rtnl: RtnetlinkSocket, link: Link, address: str) -> None:
     requests = [rtnetlink.del_address(*each) for each in present if each.address != address]
     if len(requests) == len(present):
         requests.append(rtnetlink.new_address(link.ifindex, address, 32))
-    # The kernel takes a route that is there already as no change.
+    # Adding an existing route is a no-op for the kernel.
     rtnl.execute(
         [*requests, rtnetlink.put_route(Route(tunnel_address(0), _TUNNEL_ADDRESS_PREFIX_LENGTH, link.ifindex))]
     )

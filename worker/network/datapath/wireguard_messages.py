@@ -16,7 +16,7 @@ from pyswarm.worker.network.rtnetlink import wire
 from pyswarm.worker.network.tunnel_addressing import tunnel_address
 
 CONTROLLER = 0x10
-"""The family that knows the numbers of the others."""
+"""The generic netlink family that resolves the ids of the others."""
 
 _HEAD = struct.Struct("=BBxx")
 _GET_FAMILY, _FAMILY_ID, _FAMILY_NAME = 3, 1, 2
@@ -31,7 +31,7 @@ _PEERS_AT_ONCE = 256
 
 
 class WireGuardPeer(NamedTuple):
-    """A peer as WireGuard knows it: where its packets go, and the (address, prefix length) they may have inside."""
+    """A WireGuard peer: its endpoint, and the (address, prefix length) allowed for its inner packets."""
 
     key: bytes
     address: str
@@ -48,7 +48,7 @@ class WireGuardDevice(NamedTuple):
 
 
 def to_wireguard_peer(peer: Peer, port: int) -> WireGuardPeer | None:
-    """Return None for a peer without a key or an address: nothing is sent to it, and nothing taken from it."""
+    """Return None for a peer without a key or an address: no packets are exchanged with it."""
     try:
         key, address = base64.b64decode(peer.public_key, validate=True), ip_address(ip_address(peer.address).packed)
     except ValueError:
@@ -134,7 +134,7 @@ def _decode_endpoint(value: bytes) -> tuple[str, int]:
 
 
 def _entries(row: bytes) -> Iterator[dict[int, bytes]]:
-    """Yield what each attribute of a list holds; they are all of one kind."""
+    """Yield the payload of each attribute in a list; they all have the same type."""
     at = 0
     while at + 4 <= len(row):
         (length,) = struct.unpack_from("=H", row, at)

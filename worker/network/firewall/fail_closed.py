@@ -1,8 +1,8 @@
 """A tc filter on each bridge that drops packets routed from other interfaces unless the firewall has marked them.
 
 `nft flush ruleset` removes the firewall's table together with its marking rule, but not this filter, which needs no
-process either. So a flush closes the way to containers instead of opening it, even while no worker runs.
-Formats: linux/bpf.h, linux/pkt_cls.h, linux/pkt_sched.h.
+process either. So a flush blocks access to containers instead of opening it, even while no worker runs. Formats:
+linux/bpf.h, linux/pkt_cls.h, linux/pkt_sched.h.
 """
 
 import ctypes

@@ -89,7 +89,7 @@ class Firewall:
         """Set the bridges of local networks, which get the tc filter too."""
         if tuple(ifindexes) != self._local_bridges:
             self._local_bridges = tuple(ifindexes)
-            self._forwarding.observe()  # while the bridge that enabled IPv6 forwarding is there
+            self._forwarding.observe()  # while the bridge that enabled IPv6 forwarding still exists
             self._converge_tc_filter()
 
     def cloud_rules(self) -> str:

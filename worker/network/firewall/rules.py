@@ -86,7 +86,7 @@ def table(name: Table, policy: Policy, members: Members) -> str:
             # Spoofed packets that match an existing connection do not pass `new_connections`.
             f'ip saddr {{ {subnets} }} fib saddr oifname "{BRIDGE}" drop',
             f"ip6 saddr {SUBNET6} drop",
-            # The kernel takes these from another machine once DNAT has replaced the destination.
+            # The kernel accepts these from another machine once DNAT has replaced the destination.
             "ct original ip daddr 127.0.0.0/8 drop",
             # Published ports, replies to masqueraded connections, and ICMP errors about either.
             "accept" if policy.allow_direct_routing else "ct status snat,dnat accept",

@@ -52,7 +52,7 @@ class Addresses:
         return self._held
 
     def joining_of(self, task_id: str) -> Joining:
-        """Return how a task is joined; in the plain way, of one that is not known."""
+        """Return how a task is joined. An unknown task is joined in the plain way."""
         entry = self._entries.get(task_id, "")
         return PLAIN if isinstance(entry, str) else entry[1]
 
@@ -76,7 +76,7 @@ class Addresses:
             os.close(self._file)
 
     def remove(self) -> None:
-        """Take the file away: the node leaves its cluster."""
+        """Delete the file, when the node leaves its cluster."""
         path, self._path = self._path, None
         if path is not None:
             path.unlink(missing_ok=True)
@@ -101,7 +101,7 @@ class Addresses:
 
 
 def _read(file: Path) -> dict[str, _Entry]:
-    """Return the entries by task id. A line that cannot be read is named in the log: a power cut has torn it."""
+    """Return the entries by task id. A corrupt line, torn by a power cut, is logged and skipped."""
     held: dict[str, _Entry | None] = {}
     if not path_exists(file):
         return {}

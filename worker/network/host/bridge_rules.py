@@ -45,7 +45,7 @@ class BridgeRules:
         self._written = dumps.RuleCounts()
 
     def start(self, opened: Opened, isolated: Mapping[str, IsolatedContainer], *, has_ipv6: bool) -> None:
-        """Replace a predecessor's rules by ones with the same ports, so that no traffic is interrupted."""
+        """Replace the previous worker's rules with ones for the same ports, so that no traffic is interrupted."""
         self.open_ports.change(removed=frozenset(), added=opened)
         self._isolated, self._has_isolation = dict(isolated), bool(isolated)
         self._has_answering = not all(each.may_call_out for each in isolated.values())
@@ -86,7 +86,7 @@ class BridgeRules:
         self._needs_rewrite, self._written = False, dumps.RuleCounts(wanted)
 
     def resync(self, *, have_rules_changed: bool) -> bool:
-        """Restore what others have removed, and follow the machine to another resolver; return whether it did."""
+        """Restore removed rules, and follow a change of the host's resolver. Return whether anything changed."""
         is_stale = self._needs_rewrite or self._host_resolver() != self._resolver
         if have_rules_changed and not self._written.is_intact():
             log.warning("the node's nftables rules were removed: restoring them")
@@ -115,7 +115,7 @@ class BridgeRules:
         return tables
 
     def _change(self, work: Callable[[], object]) -> None:
-        """Make a change that counts on the tables being as they were left, or else replace them."""
+        """Apply an incremental change. If the tables are not as expected, replace them instead."""
         if not self._needs_rewrite:
             try:
                 work()

@@ -65,7 +65,7 @@ class OtherFirewalls:
         """The rules of a firewalld that refused to trust the link; it is asked again once they change."""
 
     def add_rules(self, families: Iterable[Family]) -> None:
-        """Have them let containers' packets through, as far as they do not."""
+        """Add any missing rules that let containers' packets through."""
         for family in families:
             _add_missing(family, _RULES.get((self._link, family), ()))
         rules = self._rules_of_firewalld()
@@ -85,7 +85,7 @@ class OtherFirewalls:
         return f'"{self._link}"' in rules
 
     def _rules_of_firewalld(self) -> str:
-        """Return its rules, "" while it does not run."""
+        """Return firewalld's rules, or "" if it is not running."""
         return self._filter.run(f"list table {_FIREWALLD}") if _FIREWALLD in self._filter.tables() else ""
 
 
@@ -98,7 +98,7 @@ class LocalBridgeFirewalls:
         self._zones: dict[str, OtherFirewalls] = {}
 
     def update(self, bridges: Collection[str], families: Collection[Family], *, recheck: bool) -> None:
-        """Have the firewalls pass these bridges' packets. With `recheck`, what was done before is verified."""
+        """Make the firewalls pass these bridges' packets. With `recheck`, earlier changes are verified."""
         for name in self._zones.keys() - set(bridges):
             self._zones.pop(name).remove_rules()
         if recheck:
@@ -117,7 +117,7 @@ class LocalBridgeFirewalls:
 
 
 def allow_marked_connections(mark: int) -> None:
-    """Have the firewalls forward the mesh's connections to nodes that use Docker Engine. firewalld does so anyway."""
+    """Make the firewalls forward the mesh's connections to Docker Engine nodes. firewalld does so anyway."""
     _add_missing(IPV4, [_of_marked(mark)])
 
 
@@ -147,7 +147,7 @@ def _iptables(family: Family, action: str, rule: Sequence[str], *, may_fail: boo
 
 
 def _run(name: str, *arguments: str, may_fail: bool = False) -> bool:
-    """Return whether it was done, or the answer is yes."""
+    """Return whether the command succeeded, which for a check means yes."""
     program = shutil.which(name)
     if program is None:
         return False

@@ -60,7 +60,7 @@ class HostSettings(NamedTuple):
 
 
 class Member(NamedTuple):
-    """A task that is attached. `address` is "" for one without a link."""
+    """An attached task. `address` is "" if it has no link."""
 
     address: str
     joining: Joining
@@ -78,7 +78,7 @@ class Member(NamedTuple):
 
 
 class HostSide:
-    """In the namespace of the thread that makes it."""
+    """Acts in the namespace of the thread that creates it."""
 
     def __init__(self, settings: HostSettings) -> None:
         self._filter = MonitoredPacketFilter()
@@ -103,7 +103,7 @@ class HostSide:
         self._once_opened: dict[str, Opened] = {}
         """Connections to a task outlast its ports."""
         self._checked_generation = 0
-        """Which generation of the machine's rules lets containers' packets through."""
+        """The generation of the host's ruleset that is known to let containers' packets through."""
 
     @property
     def local_bridges(self) -> "LocalBridges":
@@ -122,9 +122,9 @@ class HostSide:
         return self._local_bridges
 
     def start(self, members: Mapping[str, Member], ports: Mapping[str, Ports]) -> None:
-        """Take over from a predecessor whose tasks these were, and of which those have ports open."""
+        """Take over the previous worker's tasks and their open ports."""
         self._firewall.converge(self.bridge.subnets)
-        can_ipv6 = sysctls.has_ipv6()  # the machine may have been started without since
+        can_ipv6 = sysctls.has_ipv6()  # the machine may since have booted without IPv6
         members = {task_id: each for task_id, each in members.items() if can_ipv6 or not each.joining.has_ipv6}
         has_ipv6 = any(member.address and member.joining.has_ipv6 for member in members.values())
         if has_ipv6:
@@ -155,13 +155,13 @@ class HostSide:
         self.bridge.attach(task_id, member.address, member.joining)
 
     def check(self, ports: Ports) -> None:
-        """Raise AlreadyExists when a process of the machine has one of the ports that are not open yet."""
+        """Raise AlreadyExists if a host process uses one of the ports that are not open yet."""
         for protocol, number, _ in ports:
             if not self._rules.open_ports.targets(Port(IPV4, protocol, number)):
                 listeners.probe(protocol, number)
 
     def open(self, task_id: str, wanted: Opened) -> None:
-        """Have these be a task's open ports, and no others."""
+        """Set a task's open ports to exactly these."""
         previous = self._opened.pop(task_id, _NONE)
         if wanted:
             self._opened[task_id] = self._once_opened[task_id] = wanted
@@ -169,7 +169,7 @@ class HostSide:
         if not removed and not added:
             return
         targets = self._rules.open_ports.targets
-        # The mesh stops leaving connections to this node before a port is shut, and begins only when it is open.
+        # The mesh stops routing connections to this node before a port is closed, and starts only once it is open.
         left = {port: len(targets(port)) for port, _ in removed}
         for port, _ in removed:
             left[port] -= 1
@@ -190,7 +190,7 @@ class HostSide:
             self._rules.rewrite()
 
     def resync(self) -> None:
-        """Restore what others have removed or changed. A step that fails holds no other back."""
+        """Restore what other programs have removed or changed. A failing step does not block the others."""
         run_all(
             self._restore_firewall_and_bridge,
             self._rewrite_changed_tables,

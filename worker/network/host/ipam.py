@@ -12,12 +12,12 @@ SUBNETS = tuple(
 """Candidate subnets for containers, unless `config.toml` sets one: the first that the host does not use."""
 
 SUBNET6 = ipaddress.IPv6Network("fd70:7377:6e6f:6465::/64")
-"""Of the containers that have IPv6, the same on every node: it never leaves the machine. The bytes spell "pswnode"."""
+"""The IPv6 subnet for containers. It never leaves the machine, so all nodes share it. The bytes spell "pswnode"."""
 
 GATEWAY6 = "fe80::1"
 
 _ADDRESS_CACHE_SIZE = 1_024
-"""As many as a bridge has ports. Each claim looks at all that are taken, and to parse one takes 2 µs."""
+"""The maximum number of bridge ports. Each claim checks all taken addresses, and parsing one takes 2 µs."""
 
 
 def address6_of(address: str) -> str:

@@ -119,7 +119,7 @@ class IsolatedContainer(NamedTuple):
 
 
 def checked(container: IsolatedContainer) -> IsolatedContainer:
-    """Raises InvalidArgument for a link's name that would be more than a name in a script."""
+    """Raises InvalidArgument for a link name that is unsafe in an nftables script."""
     if not _LINK_NAME.fullmatch(container.link):
         raise InvalidArgument(
             f"invalid interface name {container.link!r}", remedy="Use a container ID of letters and digits."
@@ -128,7 +128,7 @@ def checked(container: IsolatedContainer) -> IsolatedContainer:
 
 
 def table_script(table: Table, containers: Iterable[IsolatedContainer], *, has_answering: bool) -> str:
-    """Return a script that makes one of the tables. Unless it `has_answering`, all must be such as may call out."""
+    """Return a script that creates one of the tables. Without `has_answering`, all containers must allow egress."""
     members: dict[str, list[str]] = {}
     for container in containers:
         for name, parts in _elements(container)[table.family].items():
@@ -139,7 +139,7 @@ def table_script(table: Table, containers: Iterable[IsolatedContainer], *, has_a
 
 
 def change(*, removed: IsolatedContainer | None, added: IsolatedContainer | None) -> bytes:
-    """Return a transaction that takes one container out of the tables and puts one in."""
+    """Return a transaction that removes one container from the tables and adds another."""
     return nftnetlink.transaction(
         nftnetlink.element(Table(family, _NAME), name, [part.packed for part in parts], is_removed=is_removed)
         for container, is_removed in ((removed, True), (added, False))

@@ -6,8 +6,8 @@ from msgspec import Struct
 class Joining(Struct, frozen=True, omit_defaults=True):
     """`link` is the container's name for its link to the gateway; with "" it has only loopback, and no address.
 
-    One that `is_apart` reaches the node's other containers only at published ports. Unless it `may_call_out`, it can
-    only reply. Without a `hardware_address`, one is derived from its address.
+    With `is_apart`, it reaches the node's other containers only at published ports. Without `may_call_out`, it can only
+    reply. Without a `hardware_address`, one is derived from its address.
     """
 
     link: str = "eth0"
@@ -18,9 +18,9 @@ class Joining(Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_isolated(self) -> bool:
-        """Whether it has isolation rules. One that may not connect out is also isolated from its neighbours."""
+        """Whether it has isolation rules. A container without egress is also isolated from its neighbours."""
         return bool(self.link) and (self.is_apart or not self.may_call_out)
 
 
 PLAIN = Joining()
-"""Of a container without networks."""
+"""The attachment of a container without networks."""

@@ -59,12 +59,12 @@ class Links:
         os.close(self._namespace)
 
     def ensure_bridge(self, address: str, prefix_length: int) -> None:
-        """Make the node's bridge with its address, and have the kernel forward; may be repeated.
+        """Create the node's bridge with its address, and enable forwarding. Idempotent.
 
-        One that is there keeps the addresses it has: containers know it by them.
+        An existing bridge keeps its addresses, since containers use them.
         """
-        # A hardware address of its own: else the bridge takes the lowest of its ports', and every container loses its
-        # gateway for a while when that port's container ends.
+        # Set a fixed hardware address. Otherwise the bridge takes the lowest of its ports', and every container briefly
+        # loses its gateway when that port's container exits.
         self._rtnl.execute([rtnetlink.new_bridge(BRIDGE, hardware_address_of(address))], accept=EXISTS)
         index = socket.if_nametoindex(BRIDGE)
         self._rtnl.execute([rtnetlink.link_up(index)])
@@ -137,7 +137,7 @@ class Links:
             rtnl.execute(list(map(rtnetlink.del_link, ends)), accept=GONE)
 
     def add_bridge_ports(self, names: Iterable[str]) -> None:
-        """Make ports of those of these links that there are."""
+        """Add these links to the bridge, skipping those that do not exist."""
         bridge, existing = socket.if_nametoindex(BRIDGE), {link.name for link in self._rtnl.links()}
         for name in existing.intersection(names):
             self._rtnl.execute(_as_port(name, bridge), accept=GONE)
@@ -150,9 +150,9 @@ class Links:
     def create_veth(
         self, name: str, namespace: Path, address: str, prefix_length: int, gateway: str, joining: Joining = PLAIN
     ) -> None:
-        """Make a namespace and join it to the bridge by a pair of links, the inner one with `address`.
+        """Create a namespace and connect it to the bridge with a veth pair, whose inner end gets `address`.
 
-        Once this returns packets pass: one that is lost is sent again only a second later. May be repeated.
+        Returns only once packets pass, because a lost one is only retransmitted after a second. Idempotent.
         """
         bridge = socket.if_nametoindex(BRIDGE)
         state = container_link_state(address, prefix_length, gateway, joining)
@@ -180,7 +180,7 @@ class Links:
                     await_ipv6_address(self._rtnl, gateway6)
 
     def delete(self, name: str) -> None:
-        """Remove a link and its peer, if it is there."""
+        """Delete a link and its peer, if it exists."""
         self._rtnl.execute([rtnetlink.del_link(name)], accept=GONE)
 
 
@@ -200,7 +200,7 @@ def container_link_state(address: str, prefix_length: int, gateway: str, joining
 
 
 def create_empty_namespace(namespace: Path) -> None:
-    """Make a namespace that has its loopback and no other link; may be repeated."""
+    """Create a namespace with only a loopback interface. Idempotent."""
     with namespaces.create_and_run_here(namespace, RtnetlinkSocket) as rtnl:
         rtnl.execute([rtnetlink.link_up(LOOPBACK_INDEX)])
 
@@ -244,7 +244,7 @@ def _as_port(name: str, bridge: int) -> list[Request]:
 
 
 def await_carrier(*links: tuple[RtnetlinkSocket, str]) -> None:
-    """Return once packets pass all these links. Nothing is wrong with the task if that takes longer than it may."""
+    """Wait until all these links pass packets. A timeout is not the task's fault."""
     deadline = time.monotonic() + _CARRIER_SECONDS
     for rtnl, name in links:
         if not rtnl.await_carrier(name, deadline=deadline):

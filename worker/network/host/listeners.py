@@ -32,7 +32,7 @@ def _ports(protocol: str) -> Iterator[int]:
                 if state == _LISTENING_STATES[protocol]:
                     yield int(local.rpartition(":")[2], 16)
                 elif protocol == "tcp":
-                    break  # those that listen come first, and there may be a million others
+                    break  # listening sockets come first, and a million others may follow
 
 
 def probe(protocol: str, port: int) -> None:
@@ -53,7 +53,7 @@ def bind_error(protocol: str, address: str, port: int) -> str:
     """Return why no process could listen there now, "" if one could. Raises InvalidArgument for a foreign address."""
     kind = socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind) as trial:
-        # For TCP it only overlooks connections that have ended; two UDP sockets with it would share the port.
+        # For TCP this option only ignores closed connections, but two UDP sockets with it would share the port.
         trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol != "udp")
         if ":" in address:
             trial.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
@@ -75,7 +75,7 @@ def is_local_address(address: str) -> bool:
         try:
             trial.bind((address, 0))
         except OSError as error:
-            # The second is the answer for an address that is nothing without its link.
+            # The second errno is for a link-local address without an interface.
             if error.errno not in (errno.EADDRNOTAVAIL, errno.EINVAL):
                 raise
             return False

@@ -54,7 +54,7 @@ class RuleCounts:
         self._identities = _identities(self._tables)
 
     def is_intact(self) -> bool:
-        """Whether no rule is missing. Chains without a hook may come and go, but each must have at least one rule.
+        """Whether no rule is missing. Chains without a hook may come and go; such a chain has at least one rule.
 
         A table that was disabled does not count, nor one that a reload replaced by a saved copy with outdated ports.
         """

@@ -92,10 +92,7 @@ class OverlayNamespace:
         """What the current comparison of links and routes has changed, for the log."""
 
     def converge(self, networks: Iterable[NetworkSettings]) -> list[Route]:
-        """Set up everything except routes, and return the routes it needs.
-
-        Rules come first, since they enable conntrack.
-        """
+        """Set up all but the routes, and return the routes it needs. Rules come first: they enable conntrack."""
         if not namespaces.is_pinned(self.path):
             self.namespace.pin(self.path)
             self.changes.append(f"bind mount {self.path}")

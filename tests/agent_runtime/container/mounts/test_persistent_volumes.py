@@ -81,7 +81,7 @@ async def test_a_failed_create_leaves_no_volume(host: RuntimeHost) -> None:
         await host.create_standalone("c", "true", mounts=[volume("/a")], volumes_from=["absent"])
     with pytest.raises(InvalidArgument, match="invalid mode: z"):
         await host.create_standalone("c", "true", mounts=[volume("/a")], volumes_from=["c:z"])
-    with pytest.raises(InvalidArgument, match="nothing to run"):
+    with pytest.raises(InvalidArgument, match="no command specified"):
         await host.create_standalone("c", mounts=[volume("/a")], no_entrypoint=True)
     assert await listed(host) == {}
 

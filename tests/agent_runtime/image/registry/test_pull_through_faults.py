@@ -131,7 +131,7 @@ async def test_a_manifest_that_is_not_the_pinned_one_is_refused(registry: Faulty
 async def test_a_layer_that_unpacks_to_something_else_is_refused(tmp_path: Path) -> None:
     lying = make_image(layer_tar(entry("file", b"x")), diff_ids=[f"sha256:{'0' * 64}"])
     async with faulty_registry(lying) as registry:
-        with pytest.raises(WrongDigest, match="unpacks to"):
+        with pytest.raises(WrongDigest, match="layer digest mismatch"):
             await ImageStore(tmp_path).pull(registry.reference, ignore)
     assert kept(tmp_path) == []
 

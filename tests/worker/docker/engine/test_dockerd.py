@@ -88,7 +88,7 @@ async def test_foreign_containers_are_invisible_even_with_inherited_labels(subje
     assert dockerd.inspect("theirs")["Config"]["Labels"]["pyswarm.node"] == "n1"
 
     assert [each.id for each in await runtime.containers()] == ["ours"]
-    with pytest.raises(AlreadyExists, match="not this node's"):
+    with pytest.raises(AlreadyExists, match="this node does not manage"):
         await runtime.create("theirs", subject.config())
     for name in ("theirs", dockerd.inspect("theirs")["Id"][:12]):
         with pytest.raises(NotFound):

@@ -123,7 +123,7 @@ def test_peers_with_the_same_fault_share_one_message_across_tunnels():
     faults = [Fault(tunnel, Verdict.NO_ANSWERS, Target(peer(n), 1450)) for tunnel in Tunnel for n in range(2, 9)]
     faults.append(Fault(Tunnel.MESH, Verdict.PEER_SILENT, Target(peer(9, address="fd09::9"), 1450)))
     assert [problem.what for problem in problems_of(faults, own=peer(1), port=4789)] == [
-        "n1 uses IPv4 for the data path, and n9 IPv6",
+        "n1 uses IPv4 for the data path, but n9 uses IPv6",
         "n2, n3, n4 and 4 more nodes receive no packets from n1 on udp 4789",
         "n2, n3, n4 and 4 more nodes receive no packets from n1 on udp 4790",
     ]
