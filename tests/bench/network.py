@@ -115,11 +115,11 @@ class Bench:
             addresses = {side: side.address(server, node) for side in sides}
             for how, count in REQUESTS.items():
                 asking = (side.inside("client", 0, "ask", addresses[side], "80", str(count), how) for side in sides)
-                cpu.append(self._ratio(f"n1_cpu_{server}_{how}", *asking, "<= 1.05"))
+                cpu.append(self._ratio(f"cpu_{server}_{how}", *asking, "<= 1.05"))
             pouring = (side.inside("client", 0, "pour", addresses[side], "0.25") for side in sides)
-            throughput.append(self._ratio(f"n1_throughput_{server}", *pouring, ">= 0.9"))
-        self._report("n1_cpu_vs_docker", max(cpu), "<= 1.05", "the worst of these")
-        self._report("n1_throughput_vs_docker", min(throughput), ">= 0.9", "the worst of these")
+            throughput.append(self._ratio(f"throughput_{server}", *pouring, ">= 0.9"))
+        self._report("cpu_vs_docker", max(cpu), "<= 1.05", "the worst of these")
+        self._report("throughput_vs_docker", min(throughput), ">= 0.9", "the worst of these")
 
     def balancing(self) -> None:
         ours, lab = self.ours, self.ours.lab
@@ -127,28 +127,26 @@ class Bench:
         # A node with a published port has more rules. Without IPVS Docker can publish none, so this has no aim.
         ends = ((ours, ours.address("published", 1)), (self.peer, self.peer.address("far", 1)))
         asking = (side.inside("client", 0, "ask", to, "80", str(REQUESTS["keep"]), "keep") for side, to in ends)
-        self._ratio("n1_cpu_far_keep_published", *asking, "")
+        self._ratio("cpu_far_keep_published", *asking, "")
         mesh = []
-        for how, key, aim in (("keep", "n2_vip_vs_direct", "<= 1.05"), ("new", "n2_vip_vs_direct_new", "<= 1.15")):
+        for how, key, aim in (("keep", "vip_vs_direct", "<= 1.05"), ("new", "vip_vs_direct_new", "<= 1.15")):
             words = (str(REQUESTS[how]), how)
             addresses = (ours.virtual_address("published"), ours.address("published", 1))
             self._ratio(key, *(ours.inside("client", 0, "ask", to, "80", *words) for to in addresses), aim)
             asking = (talker.outside(lab, "ask", lab.host(name).address, str(PORT), *words) for name in HOSTS)
-            mesh.append(self._ratio(f"n3_mesh_{how}", *asking, "<= 2"))
-        self._report("n3_mesh_vs_local", max(mesh), "<= 2", "the worse of these")
+            mesh.append(self._ratio(f"mesh_{how}", *asking, "<= 2"))
+        self._report("mesh_vs_local", max(mesh), "<= 2", "the worse of these")
         change, of_a_chain = network_rules.change_ms(), network_rules.change_of_a_chain_ms()
-        self._report("n4_change_ms", change, "<= 2", "1,000 services of 10 backends")
-        self._report(
-            "n4_vs_chains", change / of_a_chain, "<= 0.2", f"with a chain for each service {of_a_chain:.1f} ms"
-        )
+        self._report("change_ms", change, "<= 2", "1,000 services of 10 backends")
+        self._report("vs_chains", change / of_a_chain, "<= 0.2", f"with a chain for each service {of_a_chain:.1f} ms")
 
     def joining(self) -> None:
         on_network, plain = network_joining.joining_ms()
-        self._report("n8_join_ms", on_network - plain, "<= 1.5", f"{on_network:.1f} ms, without a network {plain:.1f}")
+        self._report("join_ms", on_network - plain, "<= 1.5", f"{on_network:.1f} ms, without a network {plain:.1f}")
 
     def names(self) -> None:
         sides = (self.ours, self.peer)
-        self._ratio("n7_lookup_vs_docker", *(s.inside("client", 0, "lookup", "far", "1000") for s in sides), "<= 1.5")
+        self._ratio("lookup_vs_docker", *(s.inside("client", 0, "lookup", "far", "1000") for s in sides), "<= 1.5")
         came, went = [], []
         # One task stays: Docker forwards queries for unknown names to upstream servers, which never answer here.
         self.ours.create("comer", 1)
@@ -160,12 +158,10 @@ class Bench:
                 (task,) = (each for each in self.ours.tasks.cluster.running("comer") if each.id != stays)
                 came.append(known_at - float(self.ours.pyswarm("container", "logs", task.id, on=task.host)))
                 went.append(_seconds_until_gone(self.ours, until))
-        self._report("n5_name_p99_s", max(came), "<= 0.5", f"the longest of {NAME_ROUNDS}, from the program's start")
+        self._report("name_p99_s", max(came), "<= 0.5", f"the longest of {NAME_ROUNDS}, from the program's start")
         if theirs := self._docker_forgets_in():
             mine, other = statistics.median(went), statistics.median(theirs)
-            self._report(
-                "n5_gone_vs_docker", mine / other, "<= 0.5", f"{mine:.2f} and {other:.2f} s from typing `scale`"
-            )
+            self._report("gone_vs_docker", mine / other, "<= 0.5", f"{mine:.2f} and {other:.2f} s from typing `scale`")
 
     def _docker_forgets_in(self) -> list[float]:
         """Return the seconds of each round, up to one in which Docker's other node does not follow."""
@@ -187,14 +183,14 @@ class Bench:
         with talker.meanwhile(talker.outside(lab, "load", lab.host("m1").address, str(PORT + 1), "1000")) as report:
             for _ in range(self._rounds):
                 ours.pyswarm("service", "update", "--force", "--quiet", "rolling")
-        self._report("n6_failed_requests", report["failed"], "0", f"of {report['requests']}; {report['first']}")
+        self._report("failed_requests", report["failed"], "0", f"of {report['requests']}; {report['first']}")
         ours.pyswarm("service", "rm", "rolling")
         ours.create("dealt", 1, 0)
         ours.pyswarm("service", "create", "-d", "--name", "plain", "--replicas", "0", talker.IMAGE)
         pairs = [[self._seconds_to_stop(name) for name in ("dealt", "plain")] for _ in range(2 * self._rounds)]
         on_network, plain = map(statistics.median, zip(*pairs, strict=True))
         self._report(
-            "n6_extra_stop_p50_s", on_network - plain, "<= 0.3", f"{on_network:.2f} s, without a network {plain:.2f} s"
+            "extra_stop_p50_s", on_network - plain, "<= 0.3", f"{on_network:.2f} s, without a network {plain:.2f} s"
         )
 
     def _seconds_to_stop(self, service: str) -> float:
@@ -212,7 +208,7 @@ class Bench:
     def daemons(self) -> None:
         host, cluster = self.ours.lab.host("w1"), self.ours.tasks.cluster
         time.sleep(REST_SECONDS)
-        self._report("n9_names_mib", _pss_mib(host, "worker.dns.main"), "<= 12")
+        self._report("names_mib", _pss_mib(host, "worker.dns.main"), "<= 12")
         for role, name in zip(("manager", "worker"), HOSTS, strict=True):
             self._report(f"p7_{role}_mib", _pss_mib(self.ours.lab.host(name), DAEMONS), "<= 160", "all its daemons")
         with talker.meanwhile(self.ours.inside("far", 1, "lookup", "near", "0")) as report:
@@ -220,7 +216,7 @@ class Bench:
                 pid = daemon_pid(host, name)
                 host.run("kill", "-KILL", str(pid))
                 cluster.until(lambda name=name, pid=pid: daemon_pid(host, name) != pid, f"another {name}")
-        self._report("n7_lost_lookups", report["lost"], "0", f"of {report['asked']}, in {self._kills} kills")
+        self._report("lost_lookups", report["lost"], "0", f"of {report['asked']}, in {self._kills} kills")
 
 
 def _pss_mib(host: LabHost, pattern: str) -> float:

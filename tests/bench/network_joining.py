@@ -1,4 +1,4 @@
-"""Benchmark the extra cost of attaching a container to a network, beyond its link to the gateway (N8).
+"""Benchmark the extra cost of attaching a container to a network, beyond its link to the gateway.
 
     python tests/bench/network_joining.py
 

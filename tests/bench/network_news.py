@@ -1,4 +1,4 @@
-"""Benchmark the leader's cost of sending network updates to thousands of nodes: memory (N9) and CPU time (N10).
+"""Benchmark the leader's cost of sending network updates to thousands of nodes: memory and CPU time.
 
     python tests/bench/network_news.py                  # 5,000 nodes, 100,000 endpoints, 50 nodes a network
     python tests/bench/network_news.py --agents 500 --endpoints 10000
@@ -159,19 +159,19 @@ async def measure(size: Size) -> dict[str, float]:
         more - less for more, less in zip(await allocated_mb(size, has_networks=True), without, strict=True)
     )
     update_costs = await measure_updates(size)
-    print(f"N9: {size.endpoints:,} endpoints take {memory:.1f} MB, {peak:.1f} at the peak (aim for 100,000: {AIM_MB})")
+    print(f"{size.endpoints:,} endpoints take {memory:.1f} MB, {peak:.1f} at the peak (aim for 100,000: {AIM_MB})")
     print(
-        f"N10: {size.changes_per_second:g} changes a second among {size.agents:,} nodes are "
+        f"{size.changes_per_second:g} changes a second among {size.agents:,} nodes are "
         f"{update_costs['messages_per_s']} "
         f"messages a second and {update_costs['core']:.1%} of a core (aim: {AIM_CORE:.0%})"
     )
     sizes = {
-        "n9_endpoints": size.endpoints,
-        "n9_manager_mb": round(memory, 1),
-        "n9_peak_mb": round(peak, 1),
-        "n10_agents": size.agents,
+        "endpoints": size.endpoints,
+        "manager_mb": round(memory, 1),
+        "peak_mb": round(peak, 1),
+        "updates_agents": size.agents,
     }
-    return sizes | {f"n10_{name}": value for name, value in update_costs.items()}
+    return sizes | {f"updates_{name}": value for name, value in update_costs.items()}
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""O4: what usage samples cost a node and the leader. `measure` returns the figures; run alone, it prints them as JSON.
+"""What usage samples cost a node and the leader. `measure` returns the figures; run alone, it prints them as JSON.
 
     python tests/bench/usage_cost.py [NODES]
 

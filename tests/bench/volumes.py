@@ -1,14 +1,14 @@
 """Benchmark volumes that hold PostgreSQL. Each figure is a ratio against a peer in the same run.
 
-    python tests/bench/volumes.py [--scale 10] [--rounds 3] [--only V1,V6]
+    python tests/bench/volumes.py [--scale 10] [--rounds 3] [--only snapshot,backup]
 
-    V1  freeze for a snapshot       a final rsync pass
-    V2  CPU time of a standby       rsync through ssh
-    V3  outage in a move            a restart in place
-    V4  first copy to a standby     btrfs send through ssh
-    V6  backup and restore          one plain restic command
-    V7  commits per second          a `local` volume
-    V8  restoring a cluster         setting it up, and restic restore
+    snapshot    freeze for a snapshot       a final rsync pass
+    standby     CPU time of a standby       rsync through ssh
+    move        outage in a move            a restart in place
+    first-copy  first copy to a standby     btrfs send through ssh
+    backup      backup and restore          one plain restic command
+    commits     commits per second          a `local` volume
+    cluster     restoring a cluster         setting it up, and restic restore
 
 Uses a lab, and a directory as the backup target. Prints a table, and as its last line one JSON object. A missed goal is
 marked; lost data ends the run with an error. Needs root.
@@ -32,15 +32,15 @@ from volumes_replication import first_copy, snapshot_freeze, standby_rounds
 
 from pyswarm.deploy.lab.lab import running_lab
 
-# In the order of execution: a move leaves snapshots that would shorten a first copy, and V8 destroys the cluster.
+# In the order of execution: a move leaves snapshots that would shorten a first copy, and `cluster` ends the lab.
 MEASUREMENTS = {
-    "V7": commit_rate,
-    "V4": first_copy,
-    "V2": standby_rounds,
-    "V1": snapshot_freeze,
-    "V3": move_outage,
-    "V6": backup_and_restore,
-    "V8": cluster_restore,
+    "commits": commit_rate,
+    "first-copy": first_copy,
+    "standby": standby_rounds,
+    "snapshot": snapshot_freeze,
+    "move": move_outage,
+    "backup": backup_and_restore,
+    "cluster": cluster_restore,
 }
 
 
@@ -50,7 +50,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="of each measurement; the median counts (3)")
     parser.add_argument("--only", default=",".join(MEASUREMENTS), help="measurements, separated by commas (all)")
     options = parser.parse_args()
-    selected = set(options.only.upper().split(","))
+    selected = set(options.only.split(","))
     if not selected <= MEASUREMENTS.keys():
         parser.error(f"--only takes {', '.join(sorted(MEASUREMENTS))}")
     if min(options.scale, options.rounds) < 1:
@@ -59,17 +59,17 @@ def main() -> None:
         raise SystemExit("volumes: needs root: the lab makes namespaces, mounts and cgroups")
     with (
         tempfile.TemporaryDirectory(prefix="vb-") as folder,
-        running_lab("volumes", managers=1, workers=4 if "V8" in selected else 2, labs=Path(folder)) as lab,
+        running_lab("volumes", managers=1, workers=4 if "cluster" in selected else 2, labs=Path(folder)) as lab,
     ):
         bench = VolumeBench(Cluster(lab), scale=options.scale, rounds=options.rounds)
         figures: dict[str, float] = {"megabytes": bench.megabytes()}
-        for promise, measure in MEASUREMENTS.items():
-            for comparison in measure(bench) if promise in selected else ():
-                figures[f"{promise.lower()}_{comparison.name}_ratio"] = report(promise, comparison)
+        for subject, measure in MEASUREMENTS.items():
+            for comparison in measure(bench) if subject in selected else ():
+                figures[f"{subject.replace('-', '_')}_{comparison.name}_ratio"] = report(subject, comparison)
     print(json.dumps(figures))
 
 
-def report(promise: str, comparison: Comparison) -> float:
+def report(subject: str, comparison: Comparison) -> float:
     """Print a row, and return the ratio of the medians."""
     ours, theirs = (median(each) for each in zip(*comparison.samples, strict=True))
     ratio, unit, goal = ours / theirs, comparison.unit, ""
@@ -78,7 +78,7 @@ def report(promise: str, comparison: Comparison) -> float:
     if comparison.at_least is not None:
         goal = f">= {comparison.at_least:<5}{'met' if ratio >= comparison.at_least else 'MISSED'}"
     sides = f"{comparison.name:<22}{ours:9.3f} {unit:<4}{comparison.peer:<24}{theirs:9.3f} {unit:<4}"
-    print(f"{promise}  {sides}{ratio:7.3f}x  {goal}", flush=True)
+    print(f"{subject:<12}{sides}{ratio:7.3f}x  {goal}", flush=True)
     return round(ratio, 3)
 
 

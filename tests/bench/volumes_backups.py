@@ -1,4 +1,4 @@
-"""Backups and restores of volumes (V6) and of a whole cluster (V8), compared with restic by hand.
+"""Backups and restores of volumes and of a whole cluster, compared with restic by hand.
 
 The peer does less: it does not freeze or snapshot, applies no retention, and does not verify a restore.
 """

@@ -1,4 +1,4 @@
-"""What a database's clients notice: the commit rate (V7), and the outage in a move (V3)."""
+"""What a database's clients notice: the commit rate, and the outage in a move."""
 
 import re
 import time

@@ -1,4 +1,4 @@
-"""Snapshots (V1), a standby's rounds (V2) and its first copy (V4), compared with rsync and btrfs send through ssh."""
+"""Snapshots, a standby's rounds and its first copy, compared with rsync and btrfs send through ssh."""
 
 import os
 import resource

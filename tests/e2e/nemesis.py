@@ -70,7 +70,7 @@ def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description="inject faults into real managers and check that their histories are linearizable"
     )
-    parser.add_argument("--gray", action="store_true", help="half-broken nodes, checked against promise P11")
+    parser.add_argument("--gray", action="store_true", help="partial failures, which a node must repair or report")
     parser.add_argument("--rounds", type=int, default=100)
     parser.add_argument("--managers", type=int, default=3, choices=(3, 5, 7))
     parser.add_argument("--jobs", type=int, default=1, help="labs side by side")

@@ -1,4 +1,4 @@
-"""Promise O6 on a lab: requests through the routing mesh cost real CPU time, and the replicas follow their rate."""
+"""Autoscaling on a lab: requests through the routing mesh cost real CPU time, and the replicas follow their rate."""
 
 import json
 import os

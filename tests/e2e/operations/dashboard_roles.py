@@ -1,4 +1,4 @@
-"""Each of the dashboard's actions with each role, by keyboard only, against real managers over TLS (O8)."""
+"""Each of the dashboard's actions with each role, by keyboard only, against real managers over TLS."""
 
 import subprocess
 import sys

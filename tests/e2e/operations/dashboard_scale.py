@@ -1,4 +1,4 @@
-"""The dashboard with 5 to 5,000 nodes and up to 150,000 tasks (O7). `-s` prints the times, which are not asserted.
+"""The dashboard with 5 to 5,000 nodes and up to 150,000 tasks. `-s` prints the times, which are not asserted.
 
 The store, the API, the dashboard and the browser are real. There are no agents, and no Raft or usage samples.
 """

@@ -1,4 +1,4 @@
-"""Debian's Prometheus scrapes a lab from inside it: the dashboard's queries, 100 deploys, and a lost quorum (O5)."""
+"""Debian's Prometheus scrapes a lab from inside it: the dashboard's queries, 100 deploys, and a lost quorum."""
 
 import json
 import re

@@ -1,1 +1,1 @@
-"""The gray mode of the nemesis: nodes that keep running but are half broken, checked against promise P11."""
+"""The gray mode of the nemesis: nodes that keep running but are half broken."""

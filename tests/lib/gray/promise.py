@@ -1,4 +1,4 @@
-"""Check promise P11 against what was observed in one round (pure).
+"""Check what was observed in one round against the promise below (pure).
 
 A node that cannot run tasks is repaired or reported within 30 s, and gets no new task meanwhile.
 """

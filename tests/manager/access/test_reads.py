@@ -1,4 +1,4 @@
-"""No answer to a viewer has a planted secret or, for a scoped one, a name of another stack (U3).
+"""No answer to a viewer has a planted secret or, for a scoped one, a name of another stack.
 
 The methods come from the descriptors, and each is called on a real manager with every planted name and id in each of
 its text fields. The same calls as root show that the search would find them.

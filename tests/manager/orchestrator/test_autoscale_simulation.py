@@ -1,4 +1,4 @@
-"""Promise O6, and the autoscaler's behaviour over time, in a simulation with the real orchestrator and scheduler."""
+"""The autoscaler's behaviour over time, in a simulation with the real orchestrator and scheduler."""
 
 import math
 
