@@ -43,7 +43,7 @@ def test_a_converted_volume_is_listed_beside_its_old_directory():
 
 def test_a_failover_states_the_whole_set_the_loss_and_that_the_node_must_be_off():
     notice = failover_notice(MAIL.cluster_info)
-    assert "mail, spool from the standby on w2" in notice
+    assert "mail, spool to the standby on w2" in notice
     assert "up to 9s before w1 failed will be lost" in notice
     assert "w1 is off" in notice
     assert "is off" not in failover_notice(MAIL.cluster_info, is_node_lost=False)

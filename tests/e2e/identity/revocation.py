@@ -105,7 +105,7 @@ def test_an_isolated_manager_stops_serving_users_within_ten_seconds(cluster: Clu
             cut_at = time.time()
             ((ended_at, message),) = endings(client)
         print(f"an isolated {role} ended the stream after {ended_at - cut_at:.1f} s")
-        assert "serves no users" in message
+        assert "refuses all users" in message
         assert ended_at - cut_at <= ISOLATED_SECONDS
         cluster.recover()
 

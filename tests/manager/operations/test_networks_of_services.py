@@ -244,5 +244,5 @@ def test_a_container_that_has_ended_is_not_connected():
     world = a_world()
     (task,) = world.running("web")
     ended = replace(task, status=replace(task.status, state=TaskState.FAILED))
-    with pytest.raises(FailedPrecondition, match="does not run"):
+    with pytest.raises(FailedPrecondition, match="is not running"):
         connect(world.snapshot, world.network("b"), ended)

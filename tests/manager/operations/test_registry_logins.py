@@ -99,7 +99,7 @@ def test_the_number_of_cluster_logins_is_limited_but_one_can_always_be_replaced(
 def test_a_mixed_cluster_refuses_logins_with_a_remedy() -> None:
     cluster, service = replace(CLUSTER, format=2), replace(WEB, logins=())
     snapshot = Snapshot.of(cluster, service, a_revision(service), version=1)
-    with pytest.raises(NotUpgradedYet, match=r"cannot store registry logins.*\nUpgrade the managers"):
+    with pytest.raises(NotUpgradedYet, match=r"cannot store registry logins.*\nUpgrade the remaining managers"):
         updated(snapshot, "a.test/web:1", login=NEW)
     with pytest.raises(NotUpgradedYet):
         set_cluster_login(snapshot, cluster, "a.test", NEW, now=1)
