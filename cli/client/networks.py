@@ -6,13 +6,14 @@ from typing import TYPE_CHECKING, Any
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, connect
 from pyswarm.cli.client.local_socket import for_root_only, is_served
+from pyswarm.cli.client.older_managers import none_if_unknown
 from pyswarm.cli.records import NetworkList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.deferred_loop import ensure_event_loop
 from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, Reason
+from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.network_views import NetworkViewUpdate
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Attachment, Network, Service
@@ -44,11 +45,9 @@ class NetworksClient:
 
     async def networks(self, names: Sequence[str] = (), *, with_views: bool = False) -> NetworkList:
         """Return the stored networks of these ids, names or unique id prefixes; all, if none is named."""
-        try:
-            response = await self._call("ListNetworks", pb.ListNetworksRequest(ids=names, with_views=with_views))
-        except PermissionDenied as error:
-            if error.reason != Reason.UNKNOWN_METHOD:
-                raise
+        request = pb.ListNetworksRequest(ids=names, with_views=with_views)
+        response = await none_if_unknown(self._call("ListNetworks", request))
+        if response is None:
             return NetworkList(awaits_upgrade=True)
         return NetworkList(
             tuple(from_message(message, Network) for message in response.networks),

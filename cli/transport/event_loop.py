@@ -10,6 +10,7 @@ from types import FrameType
 from typing import Any, TypeVar, TypeVarTuple
 
 from pyswarm.cli.standard_streams import discard_output
+from pyswarm.common.exception_groups import first_error
 from pyswarm.common.timeouts import repair_timeouts
 
 T = TypeVar("T")
@@ -33,7 +34,7 @@ def run_on_event_loop(command: Coroutine[Any, Any, T], *, cleanup_seconds: float
             return runner.run(_interruptible(command, cleanup_seconds) if handles_signals else command)
     except ExceptionGroup as group:
         # Report the failure itself, not the TaskGroup around it.
-        raise _first_exception(group) from group
+        raise first_error(group) from group
 
 
 class _LoopForLateEvents(_DefaultLoop):
@@ -119,8 +120,3 @@ def _force_exit(number: int) -> None:
 
 def _exception_for(number: int) -> BaseException:
     return KeyboardInterrupt() if number == signal.SIGINT else SystemExit(128 + number)
-
-
-def _first_exception(group: ExceptionGroup[Exception]) -> Exception:
-    first = group.exceptions[0]
-    return _first_exception(first) if isinstance(first, ExceptionGroup) else first

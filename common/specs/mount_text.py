@@ -92,12 +92,6 @@ def propagation_of(mount: Mount) -> str:
     return mount.propagation or ("rslave" if mount.rslave else "rprivate")
 
 
-def parse_tmpfs(text: str) -> Mount:
-    """Return the mount in `/run` or `/run:size=64m,exec`. Raises InvalidArgument."""
-    target, _, options = text.partition(":")
-    return tmpfs_mount(target, options.split(","))
-
-
 def tmpfs_mount(target: str, options: Iterable[str]) -> Mount:
     """Return a tmpfs mount for options in the syntax of mount(8). Raises InvalidArgument."""
     size, read_only, others = 0, False, []

@@ -4,6 +4,7 @@ The proxy's stored maps say where requests go now, so a new leader needs no othe
 service on the proxy's network.
 """
 
+from collections.abc import Sequence
 from functools import cache, partial
 from typing import NamedTuple
 
@@ -14,7 +15,7 @@ from pyswarm.common.values.routes import format_address
 from pyswarm.manager.routes.haproxy.config import Backend, current_target, parse_certificate_list, parse_route_maps
 from pyswarm.manager.routes.network import PROXY_NETWORK, attached_services, backend_address
 from pyswarm.manager.routes.ownership import PROXY_LABEL, proxy_service
-from pyswarm.manager.routes.table import all_routes
+from pyswarm.manager.routes.table import ServiceRoute, all_routes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.errors import FailedPrecondition
@@ -37,14 +38,14 @@ class _ReadyTasks(NamedTuple):
     unattached: int
 
 
-def pending_handovers(snapshot: Snapshot) -> dict[Route, Handover]:
-    """Return the routes that wait for their service. The keys are as in `all_routes`."""
+def pending_handovers(snapshot: Snapshot, routes: Sequence[ServiceRoute] | None = None) -> dict[Route, Handover]:
+    """Return the routes that wait for their service. `routes` is the result of `all_routes`, if already known."""
     maps = parse_route_maps(_proxy_files(snapshot))
     by_address = {address: each for each in attached_services(snapshot) if (address := backend_address(each))}
     ready_tasks = cache(partial(_ready_tasks, snapshot))
     serves_port = cache(partial(_serves_port, snapshot))
     handovers = {}
-    for route, service in all_routes(snapshot):
+    for route, service in routes or all_routes(snapshot):
         address, port = current_target(maps, route)
         previous = by_address.get(address)
         if previous is None or previous.id == service.id or previous.stack != service.stack:
@@ -57,12 +58,12 @@ def pending_handovers(snapshot: Snapshot) -> dict[Route, Handover]:
     return handovers
 
 
-def plain_http_backends(snapshot: Snapshot) -> list[Backend]:
+def plain_http_backends(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> list[Backend]:
     """Return the backends of former HTTP routes that must not redirect yet, since the proxy lacks their certificate."""
     files = _proxy_files(snapshot)
     maps, certificates = parse_route_maps(files), parse_certificate_list(files)
     backends = []
-    for route, service in all_routes(snapshot):
+    for route, service in routes:
         if route.protocol == "https" and route.host not in certificates:
             plain = replace(route, protocol="http")
             address = backend_address(service)

@@ -57,10 +57,10 @@ def plan_proxy(snapshot: Snapshot, *, new_id: NewId) -> ProxyPlan:
         return ProxyPlan()
     payloads, settings = _Payloads(snapshot, new_id), with_defaults(proxy.spec)
     certificates = dict(_certificates(snapshot, with_shared_certificates(snapshot, routes), payloads))
-    held = {route: handover.backend for route, handover in pending_handovers(snapshot).items()}
+    held = {route: handover.backend for route, handover in pending_handovers(snapshot, routes).items()}
     backends = [held.get(route) or Backend(route, backend_address(service)) for route, service in routes]
     files = render(
-        [*backends, *plain_http_backends(snapshot)],
+        [*backends, *plain_http_backends(snapshot, routes)],
         {host: secret.id for host, secret in certificates.items()},
         proxy.account_thumbprint,
     )

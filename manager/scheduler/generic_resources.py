@@ -26,9 +26,6 @@ class GenericResourcePool:
             if unit.name:
                 self._put(unit)
 
-    def suffice(self, wanted: Wanted) -> bool:
-        return all(self.left(need.kind) >= need.count for need in wanted)
-
     def left(self, kind: str) -> int:
         return self._counted[kind] + (len(self._named[kind]) if kind in self._named else 0)
 

@@ -5,11 +5,12 @@ import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, BinaryIO, cast
+from typing import BinaryIO
 
 import click
 
 from pyswarm.cli.atomic_file import open_atomic
+from pyswarm.cli.client.build import builder_of
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, runtime_channel
@@ -21,7 +22,7 @@ from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.values.container_name import is_standalone_config
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import build_pb2 as pb
-from pyswarm.proto.v1 import build_pb2_grpc, local_pb2, local_pb2_grpc, runtime_pb2
+from pyswarm.proto.v1 import local_pb2, local_pb2_grpc, runtime_pb2
 
 _changes_option = click.option(
     "-c",
@@ -31,10 +32,6 @@ _changes_option = click.option(
     metavar="INSTRUCTION",
     help="Apply a Dockerfile instruction, such as ENV or CMD",
 )
-
-
-def _builder(channel: Any) -> "build_pb2_grpc.BuilderAsyncStub":
-    return cast("build_pb2_grpc.BuilderAsyncStub", build_pb2_grpc.BuilderStub(channel))
 
 
 async def _get_container(settings: Settings, name: str) -> runtime_pb2.Container:
@@ -51,7 +48,7 @@ def diff(settings: Settings, container: str) -> None:
     async def listed() -> pb.FileChanges:
         message = await _get_container(settings, container)
         async with runtime_channel(settings) as channel:
-            return await _builder(channel).ListChanges(runtime_pb2.ContainerId(id=message.id))
+            return await builder_of(channel).ListChanges(runtime_pb2.ContainerId(id=message.id))
 
     for change in run(listed()).changes:
         path = change.path.decode(errors="surrogateescape")
@@ -81,7 +78,7 @@ def commit(
                 standalone = await local.GetOwnContainer(wanted, timeout=CALL_TIMEOUT_SECONDS)
             request.config_json = json.dumps(committed_config(standalone.spec)).encode()
         async with runtime_channel(settings) as channel:
-            return await _builder(channel).CommitContainer(request)
+            return await builder_of(channel).CommitContainer(request)
 
     click.echo(run(committed()).image_id)
 
@@ -94,7 +91,7 @@ def export(settings: Settings, file: str | None, container: str) -> None:
     async def export_to(archive: BinaryIO) -> None:
         message = await _get_container(settings, container)
         async with runtime_channel(settings) as channel:
-            async for chunk in _builder(channel).ExportContainer(runtime_pb2.ContainerId(id=message.id)):
+            async for chunk in builder_of(channel).ExportContainer(runtime_pb2.ContainerId(id=message.id)):
                 archive.write(chunk.data)
         archive.flush()
 
@@ -127,7 +124,7 @@ def import_image(
 
     async def imported(archive: BinaryIO) -> pb.BuildResult:
         async with runtime_channel(settings, starts=True) as channel:
-            return await _builder(channel).ImportImage(inputs(archive))
+            return await builder_of(channel).ImportImage(inputs(archive))
 
     with ExitStack() as opened:
         archive = sys.stdin.buffer if address or source == "-" else opened.enter_context(Path(source).open("rb"))

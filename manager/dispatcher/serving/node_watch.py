@@ -330,9 +330,6 @@ class NodeWatch:
         if not session_id or not self._liveness.is_current(node_id, session_id):
             raise SessionOver(f"session {session_id} of node {node_id} has ended")
 
-    def end_of(self, node_id: str) -> SessionEnd:
-        return self._ends[node_id]
-
     async def leave(self, node_id: str, session_id: str, *, has_left: bool = False) -> None:
         """Handle a node's graceful disconnect: DISCONNECTED at once, or DOWN if it has left the cluster."""
         self.check(node_id, session_id)

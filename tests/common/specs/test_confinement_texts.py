@@ -5,7 +5,7 @@ import pytest
 from pyswarm.common.rules import kernel_support
 from pyswarm.common.specs import cdi
 from pyswarm.common.specs.device_text import device_text, parse_device, parse_devices, parse_gpus
-from pyswarm.common.specs.mount_text import parse_tmpfs, parse_volume
+from pyswarm.common.specs.mount_text import parse_volume, tmpfs_mount
 from pyswarm.common.specs.security_options import parse_security_options, security_texts
 from pyswarm.common.validation.confinement import confinement_problems, tuning_problems
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
@@ -17,6 +17,10 @@ from pyswarm.proto.model.states import MountType
 GPU = ("gpu",)
 
 
+def tmpfs_at_t(options: str) -> Mount:
+    return tmpfs_mount("/t", options.split(","))
+
+
 @pytest.mark.parametrize(("parse", "text", "found"), [
     (parse_device, "/dev/a:r", Device("/dev/a", "", "r")),
     (parse_device, "/dev/a:/dev/b:rwm", Device("/dev/a", "/dev/b")),
@@ -26,7 +30,7 @@ GPU = ("gpu",)
     (parse_volume, "/data", Mount(MountType.VOLUME, "", "/data")),
     (parse_volume, "db:/d:nocopy,ro", Mount(MountType.VOLUME, "db", "/d", read_only=True, no_copy=True)),
     (parse_volume, "/a:/b:z,shared", Mount(MountType.BIND, "/a", "/b", propagation="shared", create_source=True)),
-    (parse_tmpfs, "/t:size=1k,exec,ro", Mount(MountType.TMPFS, "", "/t", True, 1024, tmpfs_options=("exec",))),
+    (tmpfs_at_t, "size=1k,exec,ro", Mount(MountType.TMPFS, "", "/t", True, 1024, tmpfs_options=("exec",))),
 ])  # fmt: skip
 def test_texts_mean_what_they_mean_to_docker(parse, text, found):
     assert parse(text) == found
@@ -41,7 +45,7 @@ def test_texts_mean_what_they_mean_to_docker(parse, text, found):
     (parse_volume, "db:b", "mount path must be absolute"),
     (parse_volume, "/a:/", "destination can't be '/'"),
     (parse_volume, "/a:/b:nocopy", "VolumeOptions must not be specified"),
-    (parse_tmpfs, "/t:bind", "invalid tmpfs option"),
+    (tmpfs_at_t, "bind", "invalid tmpfs option"),
     (lambda text: parse_security_options([text]), "colour=red", "invalid --security-opt"),
 ])  # fmt: skip
 def test_invalid_text_is_rejected_with_dockers_message(parse, text, words):

@@ -98,13 +98,21 @@ SIZES: Final = (500, 5_000)
 Parser = Callable[[str], object]
 
 _NAMES_OF_TEXTS = frozenset({"text", "texts", "template", "content"})
+_PARSER_DIRECTORIES: Final = (
+    "proto/",
+    "common/",
+    "cli/flags/",
+    "cli/compose/",
+    "cli/kubernetes/",
+    "engine/docker_json/",
+)
 _PARSING = ("parse_", "validate_")
 
 
 def parsers_of_the_source() -> Iterator[str]:
     """Yield `file:function` for each public function that takes a text from outside, or what is made of some."""
     for file in product_files():
-        if str(file).startswith(("proto/", "common/", "cli/flags/")):
+        if str(file).startswith(_PARSER_DIRECTORIES):
             for node in tree_of(file).body:
                 if isinstance(node, ast.FunctionDef) and not node.name.startswith("_"):
                     taken = {argument.arg for argument in (*node.args.args, *node.args.kwonlyargs)}
@@ -275,7 +283,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/rules/windows.py:parse_isolation": windows.parse_isolation,
     "common/rules/windows.py:split_short_mount": windows.split_short_mount,
     "common/specs/mount_text.py:parse_volume": mount_text.parse_volume,
-    "common/specs/mount_text.py:parse_tmpfs": lambda text: mount_text.parse_tmpfs(f"/t:{text}"),
+    "common/specs/mount_text.py:tmpfs_mount": lambda text: mount_text.tmpfs_mount("/t", text.split(",")),
     "common/specs/security_options.py:parse_security_options": lambda text: security_options.parse_security_options(
         text.split("\n")
     ),
