@@ -8,11 +8,13 @@ from pyswarm.cli.progress.waiting import RemainingWork, WorkInProgress, wait_unt
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.tasks import task_name
 from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import reported_wait, wait_reason, waits_for_volume_operation
 from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
@@ -160,7 +162,10 @@ async def _not_placed(client: ControlClient, node_id: str, report: Report) -> Re
 
     def was_on_node(task: Task) -> bool:
         previous = latest.get((task.service_id, task.slot))
-        return previous.node_id == node_id if previous else task.status.err.startswith(f"waits for node {name},")
+        if previous:
+            return previous.node_id == node_id
+        reason = task_reason(task.status)
+        return reason.code == ReasonCode.DATA_NODE and reason.args["node"] == name
 
     waiting = [t for t in listed.tasks if t.is_live and not t.node_id and was_on_node(t)]
     if not waiting:
@@ -228,7 +233,7 @@ async def _wait_reasons(client: ControlClient, left: Sequence[Task]) -> list[str
 def _reason_lines(listed: TaskList, tasks: Sequence[Task]) -> list[str]:
     """Return the errors of tasks that have not ended, and the waits that their nodes have reported as lasting."""
     return [
-        f"{task_name(task, listed)}{' waits' if task.status.err else ''}: {reason}"
+        f"{task_name(task, listed)}: {reason}"
         for task in tasks
         if not task.state.is_terminal and (reason := task.status.err or reported_wait(task))
     ]

@@ -18,8 +18,10 @@ from msgspec.structs import replace
 from pyswarm.cli.view.table import natural
 from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.served_ports import PortProblem, lost_port_problem, port_problem
+from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.rules.task_waits import current_update_config, waits_for_volume_operation
 from pyswarm.proto.model.objects import Hold, Service, Task, UpdateStatus
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import FailureAction, JobState, RestartCondition, StableSlots, TaskState, UpdateState
 
 FAILURES_MAX = 3
@@ -145,8 +147,9 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     period = 0.0 if monitored else service.spec.update_config.monitor_seconds
     if now - since >= period:
         # If no task had to be replaced, running tasks may violate the new spec.
-        _, also, broken = message.partition("no task had to be replaced; ") if is_updated else ("", "", "")
-        note = f"Service {goal.name} converged{'; ' if also else ''}{broken}"
+        note, reason = f"Service {goal.name} converged", update_reason(service.update_status)
+        if is_updated and reason.code == ReasonCode.TASKS_VIOLATE_SPEC:
+            note += f"; {reason.args['violations']}"
         if problem := port_problem(service, observation.tasks):
             progress = replace(progress, warning=f"service {goal.name}: {problem.text}")
         return Verdict(_with(progress, note, Convergence.CONVERGED), Timers(since))

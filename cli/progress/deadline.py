@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Convergence, Observation, ServiceProgress, Verdict, is_stopping, slot_name
 from pyswarm.common.rules.served_ports import is_awaiting_ports
+from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import (
     PORT_STALL_SECONDS_MIN,
     current_update_config,
@@ -146,7 +147,8 @@ def _after_task(clock: SlotClock, task: Task, now: float) -> SlotClock:
     if clock.task_state != (task.id, task.state):
         clock = replace(clock, task_state=(task.id, task.state), task_state_since=now)
     state = 0 if task.state.is_terminal else int(task.state)
-    position = (state, pulled_bytes(task.status.message), unpacking_layer(task.status.message))
+    reason = task_reason(task.status)
+    position = (state, pulled_bytes(reason), unpacking_layer(reason))
     furthest = (
         max(position[0], clock.furthest[0]),
         max(position[1], clock.furthest[1]),

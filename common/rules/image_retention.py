@@ -13,9 +13,6 @@ FOR_A_ROLLBACK: Final = "rollback"
 FOR_THE_CLUSTER: Final = "cluster"
 """The node is one of the image's holders: there may be no registry to pull it from again."""
 
-IMAGE_REMARK: Final = "; on its image's way here: "
-"""In a task's message, the text after this describes a peer transfer that failed, although the image arrived."""
-
 
 def retention_key(reference: str) -> str:
     """Return an image's digest, or its whole reference where that has none. Raises InvalidReference."""

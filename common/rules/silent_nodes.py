@@ -6,11 +6,10 @@ The policy is in manager/dispatcher/eviction.py. Such a node is stored as UNKNOW
 from collections.abc import Iterable
 from typing import Final
 
+from pyswarm.common.rules.state_reasons import node_reason
 from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import NodeState
-
-SILENT_MESSAGE: Final = "no heartbeat; not marked down yet, because the cause may be overload or the network"
-"""Stored in `NodeStatus.message`, where it identifies silent nodes: do not reword it."""
 
 SILENT_REMEDY: Final = (
     "Check the managers' load and the network. If a node is gone for good, `pyswarm node rm --force NODE` replaces its "
@@ -19,7 +18,7 @@ SILENT_REMEDY: Final = (
 
 
 def is_silent(node: Node) -> bool:
-    return node.status.state is NodeState.UNKNOWN and node.status.message == SILENT_MESSAGE
+    return node.status.state is NodeState.UNKNOWN and node_reason(node.status).code == ReasonCode.SILENT
 
 
 def describe_silent_nodes(nodes: Iterable[Node]) -> str:

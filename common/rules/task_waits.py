@@ -1,38 +1,25 @@
-"""What a task is waiting for, as text (pure). Shared by agents, `service ps`, `why` and the progress output.
+"""What a task or an update is waiting for (pure). Shared by agents, `service ps`, `why` and the progress output.
 
-An agent puts the reason into the task's status message, after the phase: `preparing: pulling web:1: 120 of 260 MB`. It
-is not an error and needs no stored field, so managers of every version pass it on. What a task waits for on the
-managers' side is derived from the stored task and service.
+An agent reports a wait as the reason of the task's status, not as an error. What a task waits for on the managers' side
+is derived from the stored task and service.
 """
 
-import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final
 
 from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, is_awaiting_ports, lost_port_problem
+from pyswarm.common.rules.state_reasons import task_reason, update_reason
 from pyswarm.proto.model.objects import Service, Task, TaskStatus
+from pyswarm.proto.model.reasons import WAIT_CODES, ReasonCode, StateReason
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import TaskState, UpdateState
 
 PHASES: Final = {TaskState.PREPARING: "preparing", TaskState.STARTING: "starting", TaskState.RUNNING: "stopping"}
 """The word before the reason, by the state in which an agent reports a wait."""
 
-DETAIL: Final = "; last output: "
-"""What follows this in a reason is for diagnosis only: it would look like an alarm in a table or a progress bar."""
-
-NOT_READY: Final = "not ready"
-CHECK_FAILS: Final = "check fails"
-UNHEALTHY: Final = "task: unhealthy container"
-"""In an agent's message or error, each of these three may be followed by ": " and the output of the failed check."""
-
-RETRY_WAIT: Final = "waiting for a new task to run"
-"""How an update's status message starts while failed tasks are retried (the failure action `retry`)."""
-
-VOLUME_WAIT: Final = "waits for the operation on volume "
-"""How the scheduler's message starts while a move or a restore keeps a task from starting."""
-
-_LOST_VOLUME_WAIT: Final = "waits for lost volume "
+DETAIL: Final = str(ReasonCode.WAITING_FOR_CHECK.of(what="", output=""))
+"""What separates a wait from the output of its check, which would look like an alarm in a table or a progress bar."""
 
 UNPACK_SECONDS_MAX: Final = 300.0
 """Unpacking reports no bytes, so it counts as progress for this long whatever the progress deadline is."""
@@ -42,8 +29,7 @@ PORT_STALL_SECONDS_MIN: Final = 2 * PORT_WAIT_SECONDS
 
 _MISSED_REPORTS_MAX: Final = 3
 _UNITS: Final = {"MB": 1_000_000, "kB": 1000}
-_PULLING: Final = re.compile(r"preparing: pulling \S+: (\d+) of \d+ (MB|kB)")
-_UNPACKING: Final = re.compile(r"preparing: unpacking \S+: layer (\d+)")
+_CHECK_CODES: Final = (ReasonCode.WAITING_FOR_CHECK, ReasonCode.CHECK_FAILS, ReasonCode.NOT_READY, ReasonCode.UNHEALTHY)
 
 
 def wait_reason(task: Task, *, with_detail: bool = False) -> str:
@@ -56,7 +42,7 @@ def wait_reason(task: Task, *, with_detail: bool = False) -> str:
     if not task.is_wanted:
         return "waiting for its node to stop it" if task.state >= TaskState.ASSIGNED else ""
     if task.state is TaskState.RUNNING:
-        return status.message if status.is_shut and status.message.startswith(NOT_READY) else ""
+        return status.message if status.is_shut and task_reason(status).code == ReasonCode.NOT_READY else ""
     if task.state is TaskState.ASSIGNED:
         return "waiting for its node to accept it"
     if task.state is TaskState.READY and task.desired_state is TaskState.READY:
@@ -68,49 +54,40 @@ def wait_reason(task: Task, *, with_detail: bool = False) -> str:
 
 def reported_wait(task: Task, *, with_detail: bool = False) -> str:
     """Return the wait that the task's agent has reported; "" if there is none."""
-    phase, _, reason = task.status.message.partition(": ")
-    if phase != PHASES.get(task.state):
+    if task.state not in PHASES or (reason := task_reason(task.status)).code not in WAIT_CODES:
         return ""
-    return reason if with_detail else reason.partition(DETAIL)[0]
+    return reason.args["what"] if reason.code == ReasonCode.WAITING_FOR_CHECK and not with_detail else str(reason)
 
 
 def waits_for_volume_operation(task: Task) -> bool:
-    return task.state is TaskState.PENDING and task.status.err.startswith(VOLUME_WAIT)
-
-
-def lost_volume_reason(names: Sequence[str], *, node: str, service: str) -> str:
-    """Return the wait of a task whose node no longer has volumes that its service has written."""
-    return (
-        f"{_LOST_VOLUME_WAIT}{','.join(names)}: node {node} no longer has the data; "
-        f"`pyswarm why {service}` lists the ways to continue, safest first"
-    )
+    codes = (ReasonCode.VOLUME_OPERATION, ReasonCode.VOLUME_REPORTS)
+    return task.state is TaskState.PENDING and task_reason(task.status).code in codes
 
 
 def lost_volumes(task: Task) -> list[str]:
     """Return the names of the lost volumes that a task waits for."""
-    reason = reported_wait(task) if task.state is TaskState.PREPARING and task.is_live else ""
-    if not reason.startswith(_LOST_VOLUME_WAIT):
+    if task.state is not TaskState.PREPARING or not task.is_live:
         return []
-    return reason.removeprefix(_LOST_VOLUME_WAIT).partition(":")[0].split(",")
+    reason = task_reason(task.status)
+    return reason.args["volumes"].split(",") if reason.code == ReasonCode.LOST_VOLUMES else []
 
 
 def check_output(task: Task) -> str:
     """Return the output of the health or readiness check that the task fails; "" if its agent has reported none."""
-    text = task.status.err or task.status.message
-    for failure in (NOT_READY, UNHEALTHY):
-        if text.startswith(f"{failure}: "):
-            return text.removeprefix(f"{failure}: ")
-    failure, _, output = text.partition(": ")
-    if failure.startswith("its ") and failure.endswith(CHECK_FAILS):
-        return output
-    return reported_wait(task, with_detail=True).partition(DETAIL)[2]
+    reason = task_reason(task.status)
+    return reason.args["output"] if reason.code in _CHECK_CODES else ""
+
+
+def is_retrying(service: Service) -> bool:
+    """Whether the service's update retries failed tasks (the failure action `retry`)."""
+    return update_reason(service.update_status).code == ReasonCode.UPDATE_RETRYING
 
 
 def update_wait_reason(service: Service, tasks: Sequence[Task]) -> str:
     """Return what a rolling update is waiting for other than its new tasks; "" if for nothing else."""
     if service.update_status.state not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
         return ""
-    if service.update_status.message.startswith("waiting "):
+    if update_reason(service.update_status).code in (ReasonCode.UPDATE_BLOCKED, ReasonCode.UPDATE_RETRYING):
         return service.update_status.message
     config = current_update_config(service)
     live = [task for task in tasks if task.is_live]
@@ -133,22 +110,21 @@ def current_update_config(service: Service) -> UpdateConfig:
     return service.spec.rollback_config if rolls_back else service.spec.update_config
 
 
-def pulling_reason(image: str, current_bytes: int, total_bytes: int) -> str:
+def pulling_reason(image: str, current_bytes: int, total_bytes: int, *, peer: str) -> StateReason:
     """Return `pulling IMAGE: 120 of 260 MB`. The coarse unit means that a trickle of bytes is not progress."""
     unit = "MB" if total_bytes >= 10 * _UNITS["MB"] else "kB"
-    return f"pulling {image}: {current_bytes // _UNITS[unit]} of {max(1, total_bytes // _UNITS[unit])} {unit}"
+    current, total = current_bytes // _UNITS[unit], max(1, total_bytes // _UNITS[unit])
+    return ReasonCode.PULLING.of(image=image, current=current, total=total, unit=unit, source=peer and f" from {peer}")
 
 
-def pulled_bytes(message: str) -> int:
-    """Return how many bytes of its image a task has pulled, from its status message; 0 if the message has no count."""
-    match = _PULLING.match(message)
-    return int(match[1]) * _UNITS[match[2]] if match else 0
+def pulled_bytes(reason: StateReason) -> int:
+    """Return how many bytes of its image a task has pulled; 0 if its reason has no count."""
+    return int(reason.args["current"]) * _UNITS.get(reason.args["unit"], 0) if reason.code == ReasonCode.PULLING else 0
 
 
-def unpacking_layer(message: str) -> int:
-    """Return which layer of its image a task is unpacking according to its status message; 0 if none."""
-    match = _UNPACKING.match(message)
-    return int(match[1]) if match else 0
+def unpacking_layer(reason: StateReason) -> int:
+    """Return which layer of its image a task is unpacking; 0 if none."""
+    return int(reason.args["layer"]) if reason.code == ReasonCode.UNPACKING else 0
 
 
 def report_interval_seconds(waited_seconds: float) -> float:
@@ -172,9 +148,10 @@ def stall_limit_seconds(status: TaskStatus, deadline_seconds: float, *, waited_s
     """Return how long a status may stay the same: the progress deadline, unless a pull's reports are rarer."""
     if _is_held_for_ports(status):
         return max(deadline_seconds, PORT_STALL_SECONDS_MIN)
-    if status.err or not (pulled_bytes(status.message) or unpacking_layer(status.message)):
+    reason = task_reason(status)
+    if not (pulled_bytes(reason) or unpacking_layer(reason)):
         return deadline_seconds
-    if unpacking_layer(status.message):
+    if unpacking_layer(reason):
         return max(deadline_seconds, UNPACK_SECONDS_MAX)
     return max(deadline_seconds, _MISSED_REPORTS_MAX * report_interval_seconds(waited_seconds))
 

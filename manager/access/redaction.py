@@ -1,8 +1,8 @@
 """Remove from visible objects and messages what a user may not read (pure). view.py decides which objects are visible.
 
-Messages are composed without regard to their reader, and some are stored, such as a task's error. `mask` knows the
-phrases in which they name another object. It keeps only names that belong to the scope, so its result does not depend
-on whether the other object exists.
+Messages are composed without regard to their reader. A state's reason has the name of another object as an argument,
+and its sentence is made anew without it. In text without arguments, `mask` finds names by the phrases before them. Both
+keep only names that belong to the scope, so the result does not depend on whether the other object exists.
 """
 
 import re
@@ -11,6 +11,7 @@ from typing import Final, TypeVar, cast
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.state_reasons import NAMING_PHRASES
 from pyswarm.common.specs.differences import hide_values
 from pyswarm.common.specs.log_settings import SECRET_OPTIONS
 from pyswarm.common.specs.volume_options import LOCAL, is_cluster_mount
@@ -30,6 +31,7 @@ from pyswarm.proto.model.objects import (
     Service,
     Task,
 )
+from pyswarm.proto.model.reasons import OWNER_ARGUMENT, StateReason
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec, map_containers
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import BackupTarget, ClusterVolume, JobRetry, ManagedVolume, VolumeOperation
@@ -38,11 +40,7 @@ Stored = TypeVar("Stored", bound=Object)
 
 HIDDEN: Final = "(hidden)"
 
-_NAMING_PHRASES: Final = re.compile(
-    r"\b(?:(?:by|of) (?:the following )?services?:?|in use by (?:networks?|tasks?|containers?)|belongs to stack"
-    r"|subnet of network|overlaps that of|service(?= [\w-]++ may still write))"
-    r" (?P<names>[\w-]++(?:(?:\.|, (?!which\b|and\b))[\w-]++)*)"
-)
+_NAMING_PHRASES: Final = re.compile(NAMING_PHRASES)
 VOLUME_ERROR: Final = "an admin can see the cause with `pyswarm volume history`"
 """Replaces the errors of volume jobs for scoped users: they may name any volume, container or file of a set."""
 _PUBLIC_VOLUME_OPTIONS: Final = ("type", "device")
@@ -139,16 +137,23 @@ def _mount_without_values(mount: Mount) -> Mount:
 def _without_other_stacks(subject: Object, scope: Scope) -> Object:
     match subject:
         case Task(status=status):
-            masked = replace(status, message=mask(status.message, scope), err=mask(status.err, scope))
-            return replace(subject, status=masked, why=mask(subject.why, scope), stop_why=mask(subject.stop_why, scope))
+            reason, text = _masked_state(status.reason, status.err or status.message, scope)
+            message, err = (mask(status.message, scope), text) if status.err else (text, "")
+            stop_reason, stop_why = _masked_state(subject.stop_reason, subject.stop_why, scope)
+            status = replace(status, message=message, err=err, reason=reason)
+            why = mask(subject.why, scope)
+            return replace(subject, status=status, why=why, stop_why=stop_why, stop_reason=stop_reason)
         case Service(update_status=update):
-            return replace(subject, update_status=replace(update, message=mask(update.message, scope)))
+            reason, message = _masked_state(update.reason, update.message, scope)
+            return replace(subject, update_status=replace(update, message=message, reason=reason))
         case Network() if not scope.owns(subject):  # shared, and perhaps created by another stack
             labels = {key: text for key, text in subject.spec.labels.items() if key != STACK_LABEL}
             return replace(subject, spec=replace(subject.spec, labels=labels))
-        case Node() if subject.status.network_troubles:
-            problems = tuple(replace(each, what=mask(each.what, scope)) for each in subject.status.network_troubles)
-            return replace(subject, status=replace(subject.status, network_troubles=problems))
+        case Node(status=node_status) if node_status.message or node_status.network_troubles:
+            reason, message = _masked_state(node_status.reason, node_status.message, scope)
+            problems = tuple(replace(each, what=mask(each.what, scope)) for each in node_status.network_troubles)
+            node_status = replace(node_status, message=message, reason=reason, network_troubles=problems)
+            return replace(subject, status=node_status)
         case ManagedVolume(status=backup_status):
             return replace(
                 subject,
@@ -163,6 +168,17 @@ def _without_other_stacks(subject: Object, scope: Scope) -> Object:
             error = subject.error and VOLUME_ERROR
             return replace(subject, volumes=own, error=error, remedy="", retry=_without_cause(subject.retry))
     return subject
+
+
+def _masked_state(reason: StateReason | None, text: str, scope: Scope) -> tuple[StateReason | None, str]:
+    """Return a state's reason and its text without the names that are outside the scope."""
+    if reason is None or not reason.is_known:
+        return None, mask(text, scope)
+    args = {name: mask(value, scope) for name, value in reason.args.items()}  # some quote other messages
+    if OWNER_ARGUMENT in args and not _is_shown(args[OWNER_ARGUMENT], scope):
+        hidden = replace(reason, args={**args, OWNER_ARGUMENT: HIDDEN})
+        return hidden, str(hidden)
+    return replace(reason, args=args), mask(text, scope)
 
 
 def _cluster_without_causes(cluster: ClusterVolume) -> ClusterVolume:

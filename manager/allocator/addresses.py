@@ -11,22 +11,27 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import Final
 
-from pyswarm.manager.allocator.hosts import NO_ADDRESS, address_to_int, hosts_of, int_to_address, no_address_message
+from pyswarm.common.rules.state_reasons import task_reason
+from pyswarm.manager.allocator.hosts import address_to_int, hosts_of, int_to_address, no_address_reason
 from pyswarm.manager.allocator.network_usage import tasks_on
 from pyswarm.manager.store.kinds import KIND_NAMED, addresses_held
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
 from pyswarm.proto.model.objects import Network, Task
+from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.states import TaskState
 
 QUARANTINED_MAX: Final = 16_384
 """An address leaves quarantine once this many were freed after it, so that a /8 need not be remembered in full."""
 
 
-def lacks_address(task: Task) -> bool:
-    """Whether a task waits because one of its networks is full."""
-    return task.state is TaskState.PENDING and task.status.err.startswith(NO_ADDRESS)
+def full_network(task: Task) -> str:
+    """Return the name of the full network that a task waits for; "" if there is none."""
+    if task.state is not TaskState.PENDING:
+        return ""
+    reason = task_reason(task.status)
+    return reason.args["network"] if reason.code == ReasonCode.NO_ADDRESS else ""
 
 
 class _AddressPool:
@@ -37,7 +42,7 @@ class _AddressPool:
     def __init__(self, snapshot: Snapshot, network: Network) -> None:
         self.network = network
         self.hosts = hosts_of(network)
-        self.full_message = no_address_message(network)
+        self.full_reason = no_address_reason(network)
         self.ready: OrderedDict[str, None] = OrderedDict()
         """Free and not yet allocated."""
         self.unwritten: dict[str, str] = {}
@@ -123,8 +128,8 @@ class AddressTable:
         """Allocate the addresses of one task. `available` must have counted it."""
         return tuple([self._pools[id].allocate(task.id) for id in network_ids])
 
-    def enqueue(self, snapshot: Snapshot, reference: NetworkReference, tasks: Sequence[Task]) -> str:
-        """Queue tasks for a network that is full; return the message that explains why they wait."""
+    def enqueue(self, snapshot: Snapshot, reference: NetworkReference, tasks: Sequence[Task]) -> Why:
+        """Queue tasks for a network that is full; return why they wait."""
         pool = self._pool(snapshot, reference.network_id)
         if pool is None:
             return f"network {reference.network_name} was removed"
@@ -132,7 +137,7 @@ class AddressTable:
             self._dequeue(task.id)
             pool.waiting[task.id] = None
             self._waiting_on[task.id] = pool
-        return pool.full_message
+        return pool.full_reason
 
     def release_unwritten(self, task: Task) -> None:
         """Free the addresses that were allocated for a task but not written."""

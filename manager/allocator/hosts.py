@@ -10,13 +10,13 @@ from zlib import crc32
 
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Network
+from pyswarm.proto.model.reasons import ReasonCode, StateReason
 
 NETWORK_CACHE_SIZE: Final = 8_192
 
 UPPER_TRIES: Final = 8
 """How many addresses of the upper half are tried before all others. Tasks are allocated from the lower end."""
 
-NO_ADDRESS: Final = "no address is left on network"
 NETWORK_FULL_REMEDY: Final = (
     "Scale down a service on this network, or move services to a larger network: `pyswarm network create --subnet …`."
 )
@@ -77,5 +77,6 @@ def _scattered(span: range, seed: int) -> Iterator[int]:
         yield from (span[-1 - (seed + step * stride) % size] for step in range(size))
 
 
-def no_address_message(network: Network) -> str:
-    return f"{NO_ADDRESS} {network.spec.name} ({hosts_of(network).capacity:,} in {network.subnets[0].subnet})"
+def no_address_reason(network: Network) -> StateReason:
+    capacity = f"{hosts_of(network).capacity:,} in {network.subnets[0].subnet}"
+    return ReasonCode.NO_ADDRESS.of(network=network.spec.name, capacity=capacity)

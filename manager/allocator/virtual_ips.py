@@ -1,6 +1,6 @@
 """Allocate a service's virtual IP on each of its networks (pure)."""
 
-from pyswarm.manager.allocator.hosts import NETWORK_FULL_REMEDY, address_for, no_address_message
+from pyswarm.manager.allocator.hosts import NETWORK_FULL_REMEDY, address_for, no_address_reason
 from pyswarm.manager.allocator.network_usage import networks_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import ResourceExhausted
@@ -21,6 +21,6 @@ def allocate_virtual_ips(snapshot: Snapshot, spec: ServiceSpec, service: Service
     for network in networks_of(snapshot, spec.task_template):
         address = previous.get(network.id) or address_for(snapshot, network, spec.name)
         if not address:
-            raise ResourceExhausted(f"service {spec.name}: {no_address_message(network)}", remedy=NETWORK_FULL_REMEDY)
+            raise ResourceExhausted(f"service {spec.name}: {no_address_reason(network)}", remedy=NETWORK_FULL_REMEDY)
         addresses.append(VirtualAddress(network.id, address))
     return tuple(addresses)

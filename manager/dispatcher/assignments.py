@@ -204,7 +204,8 @@ def _placeholder_values(service: Service, slot: str, node: Node) -> dict[str, st
 def _as_if_wanted(task: Task) -> Task:
     if task.state is not TaskState.RUNNING:
         return task
-    return replace(task, desired_state=TaskState.COMPLETE if task.job_iteration else TaskState.RUNNING, stop_why="")
+    desired_state = TaskState.COMPLETE if task.job_iteration else TaskState.RUNNING
+    return replace(task, desired_state=desired_state, stop_why="", stop_reason=None)
 
 
 def _has_files(assigned: AssignedTask) -> bool:

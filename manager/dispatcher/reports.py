@@ -17,13 +17,15 @@ from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.manager.dispatcher.networks.data_paths import knows_networks
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import can_store
+from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.transitions import Actor, may_change
 from pyswarm.proto.model.objects import Listeners, Task, TaskStatus
+from pyswarm.proto.model.reasons import AGENT_CODES, ReasonCode, StateReason
 from pyswarm.proto.model.states import TaskState
 
 TEXT_MAX: Final = 2_000
-"""The maximum stored length of a message or an error."""
+"""The maximum stored length of a message, of an error, and of all arguments of a reason together."""
 
 ID_MAX: Final = 64
 """The maximum stored length of a container id, and of a node condition's type."""
@@ -64,6 +66,8 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
             status = replace(status, host_ports=_valid_host_ports(snapshot, task, status.host_ports))
         if status.listeners is not None and not _can_store_listeners(snapshot, status.listeners):
             status = replace(status, listeners=None)
+        if status.reason is not None:
+            status = replace(status, reason=storable(snapshot, _bounded(status.reason)))
         if not may_change(task.state, status.state, Actor.AGENT):
             continue
         if status.state == task.state and _same(status, task.status):
@@ -101,6 +105,18 @@ def _truncated(status: TaskStatus) -> TaskStatus:
     if max(len(status.message), len(status.err)) > TEXT_MAX:
         status = replace(status, message=status.message[:TEXT_MAX], err=status.err[:TEXT_MAX])
     return status
+
+
+def _bounded(reason: StateReason) -> StateReason | None:
+    """Return a reported reason with only its own arguments, truncated; None unless it is one that agents report."""
+    if reason.code not in AGENT_CODES:
+        return None
+    args, room = {}, TEXT_MAX
+    for name in filter(reason.args.__contains__, ReasonCode(reason.code).parameters):
+        args[name] = reason.args[name][:room]
+        room -= len(args[name])
+    bounded = StateReason(reason.code, args)
+    return bounded if bounded.is_known else None
 
 
 def _same(one: TaskStatus, other: TaskStatus) -> bool:

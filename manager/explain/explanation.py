@@ -9,16 +9,16 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
-from pyswarm.common.rules.image_retention import IMAGE_REMARK
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.served_ports import port_problem
-from pyswarm.common.rules.task_waits import RETRY_WAIT, update_wait_reason, wait_reason
+from pyswarm.common.rules.state_reasons import task_reason
+from pyswarm.common.rules.task_waits import is_retrying, update_wait_reason, wait_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.cron import next_run_time
-from pyswarm.manager.allocator.addresses import lacks_address
+from pyswarm.manager.allocator.addresses import full_network
 from pyswarm.manager.explain.autoscaling import autoscaling_of_service
 from pyswarm.manager.explain.conditions import conditions_of_node, conditions_of_tasks
-from pyswarm.manager.explain.history import Commits, HistoryStep, histories_of, history_of
+from pyswarm.manager.explain.history import Commits, HistoryStep, histories_of, history_of, update_step_text
 from pyswarm.manager.explain.host_data import host_path_facts
 from pyswarm.manager.explain.networks import networks_of_node, networks_of_service, networks_of_task
 from pyswarm.manager.explain.restarts import EmptySlot, empty_slots, restart_limit_fact, utc_time
@@ -46,6 +46,7 @@ from pyswarm.manager.tasks.conditions import is_node_fault
 from pyswarm.manager.tasks.node_support import NodeSupport
 from pyswarm.manager.tasks.placement import is_drained
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, revision_id
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import TaskState, UpdateState
 
 STEPS_MAX = 30
@@ -73,7 +74,7 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
     revision = _desired_revision(snapshot, task) if waits else snapshot.revision_of(task)
     facts = [f"created because: {task.why}"] if task.why else []
     if task.stop_why:
-        facts.append(f"to be {_word(task.desired_state)} because: {task.stop_why}")
+        facts.append(f"its desired state is {_word(task.desired_state)} because: {task.stop_why}")
     if task.is_live and task.move is not None:
         facts.append(f"to be moved elsewhere because: {task.move.why}")
     if task.start_after and task.desired_state is TaskState.READY:
@@ -131,7 +132,7 @@ def explain_service(
     facts: list[str] = []
     status = service.update_status
     if status.state is not UpdateState.UNSET:
-        facts.append(f"update {_word(status.state)}{': ' + status.message if status.message else ''}")
+        facts.append(": ".join(filter(None, update_step_text(status))))
     if service.spec.mode.is_job:
         run = service.job_status
         summary = f"run {run.iteration} {_word(run.state)}{': ' + run.message if run.message else ''}"
@@ -140,17 +141,15 @@ def explain_service(
     facts += [*autoscaling.facts, *_schedule_facts(service), *_move_facts(snapshot, service, tasks)]
     waiting = [t for t in tasks if _waits(t)]
     facts += [
-        f"{count} waiting: {reason}"
+        f"{count} pending: {reason}"
         for reason, count in _most_common_reasons(t.status.err or t.status.message for t in waiting)
     ]
     failed = [t for t in tasks if t.state.is_failure]
     facts += [f"{count} failed: {reason}" for reason, count in _most_common_reasons(t.status.err for t in failed)]
     facts += _wait_facts(service, tasks)
-    remarks = (t.status.message.partition(IMAGE_REMARK)[2] for t in tasks if t.is_live)
-    facts += [
-        f"{count} got their image by a fallback: {remark}"
-        for remark, count in _most_common_reasons(filter(None, remarks))
-    ]
+    reasons = (task_reason(t.status) for t in tasks if t.is_live)
+    remarks = (each.args["remark"] for each in reasons if each.code == ReasonCode.IMAGE_FALLBACK)
+    facts += [f"{count} got their image by a fallback: {remark}" for remark, count in _most_common_reasons(remarks)]
     groups: tuple[NodeGroup, ...] = ()
     facts += host_path_facts(snapshot, service)
     advice = list(lost_volume_remedies(snapshot, tasks))
@@ -189,10 +188,9 @@ def explain_service(
                 if volume_nodes
                 else remedies(snapshot, revision, groups)
             )
-    is_retrying = status.message.startswith(RETRY_WAIT)
-    if is_retrying or status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
+    if is_retrying(service) or status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
         advice.append(f"Fix it and update again, or go back: `pyswarm service rollback {service.spec.name}`.")
-    if is_retrying or (failed and counts.running < counts.desired):
+    if is_retrying(service) or (failed and counts.running < counts.desired):
         advice.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
     conditions = conditions_of_tasks(snapshot, tasks)
     facts += conditions.facts
@@ -343,7 +341,7 @@ def _task_state(snapshot: Snapshot, task: Task) -> str:
     node = snapshot.node(task.node_id)
     where = f" on {node_name(node)}" if node is not None else ""
     reason = task.status.err or wait_reason(task, with_detail=True)
-    return f"{_word(task.state)}{where}, to be {_word(task.desired_state)}{f': {reason}' if reason else ''}"
+    return f"{_word(task.state)}{where} (desired state: {_word(task.desired_state)}){f': {reason}' if reason else ''}"
 
 
 def _refuses(snapshot: Snapshot, node: Node, task: Task, table: NodeTable) -> str:
@@ -352,7 +350,7 @@ def _refuses(snapshot: Snapshot, node: Node, task: Task, table: NodeTable) -> st
         return ""
     verdicts = verdicts_on(table.infos[node.id], revision, affinity_filter_for(snapshot, revision, table))
     refusals = ", ".join(f"{v.filter} ({v.refusal})" for v in verdicts if v.refusal)
-    if not refusals and lacks_address(task):
+    if not refusals and full_network(task):
         return f"{task_name(snapshot, task)} may come here, but {task.status.err}"
     return f"{task_name(snapshot, task)} waits for a node; " + (
         f"refused here by {refusals}" if refusals else "may come here"

@@ -8,10 +8,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from msgspec import Struct
 
+from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.manager.explain.conditions import condition_changes
 from pyswarm.manager.orchestrator.replica_count import change_text
 from pyswarm.manager.store.transition import Event
-from pyswarm.proto.model.objects import Node, Object, Scale, Service, Task
+from pyswarm.proto.model.objects import Node, Object, Scale, Service, Task, UpdateStatus
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import TaskState
 
 Commits = Sequence[tuple[int, tuple[Event, ...]]]
@@ -68,12 +70,12 @@ def _steps(version: int, event: Event, node_names: Mapping[str, str]) -> Iterato
 def _task_steps(version: int, new: Task, old: Task | None, node_names: Mapping[str, str]) -> Iterator[HistoryStep]:
     at = new.updated_at or new.created_at
     if old is None:
-        yield HistoryStep(version, new.created_at, f"created, to be {_word(new.desired_state)}", new.why)
+        yield HistoryStep(version, new.created_at, f"created (desired state: {_word(new.desired_state)})", new.why)
         return
     if old.desired_state != new.desired_state:
         # A replacement that was only prepared so far may start: that is no end, so it has no reason to stop.
         cause = new.stop_why if new.desired_state > TaskState.COMPLETE else "its time has come"
-        yield HistoryStep(version, at, f"to be {_word(new.desired_state)}", cause)
+        yield HistoryStep(version, at, f"desired state set to {_word(new.desired_state)}", cause)
     if old.state != new.state:
         where = f" to node {node_names.get(new.node_id, new.node_id)}" if new.node_id and not old.node_id else ""
         yield HistoryStep(version, new.status.timestamp or at, f"{_word(new.state)}{where}", _cause(new))
@@ -117,7 +119,7 @@ def _service_steps(version: int, new: Service, old: Service | None) -> Iterator[
     elif old.spec != new.spec:
         yield HistoryStep(version, at, "changed, its tasks stay as they are")
     if old.update_status.state != new.update_status.state and new.update_status.state:
-        yield HistoryStep(version, at, f"update {_word(new.update_status.state)}", new.update_status.message)
+        yield HistoryStep(version, at, *update_step_text(new.update_status))
     if old.job_status.iteration != new.job_status.iteration:
         yield HistoryStep(version, at, f"run {new.job_status.iteration} begins")
     elif old.job_status.state != new.job_status.state:
@@ -126,13 +128,20 @@ def _service_steps(version: int, new: Service, old: Service | None) -> Iterator[
         )
 
 
+def update_step_text(status: UpdateStatus) -> tuple[str, str]:
+    """Return an update's state in words, and its message unless that only repeats the state."""
+    if update_reason(status).code == ReasonCode.UPDATE_PHASE:
+        return status.message, ""
+    return f"update {_word(status.state)}", status.message
+
+
 def _steps_from_object(subject: Object, steps: list[HistoryStep]) -> Iterator[HistoryStep]:
     """Yield what the object's own fields show of the time before the first step in `steps`."""
     yield HistoryStep(0, subject.created_at, "created", subject.why if isinstance(subject, Task) else "")
     if steps or not isinstance(subject, Task):
         return
     if subject.stop_why:
-        yield HistoryStep(0, 0.0, f"to be {_word(subject.desired_state)}", subject.stop_why)
+        yield HistoryStep(0, 0.0, f"desired state set to {_word(subject.desired_state)}", subject.stop_why)
     yield HistoryStep(subject.version, subject.status.timestamp, _word(subject.state), _cause(subject))
 
 

@@ -12,7 +12,8 @@ from msgspec import Struct
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.served_ports import lost_port_problem, port_problem
 from pyswarm.common.values.network_address import derive_ipv6
-from pyswarm.manager.allocator.hosts import NETWORK_FULL_REMEDY, no_address_message
+from pyswarm.manager.allocator.addresses import full_network
+from pyswarm.manager.allocator.hosts import NETWORK_FULL_REMEDY
 from pyswarm.manager.allocator.network_usage import networks_of, tasks_on
 from pyswarm.manager.store.kinds import addresses_held
 from pyswarm.manager.store.snapshot import Snapshot
@@ -20,7 +21,7 @@ from pyswarm.manager.tasks.network_support import NetworkRequirement, stored_ids
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.objects import Attachment, Network, Node, Service, Task
 from pyswarm.proto.model.spec import TaskSpec
-from pyswarm.proto.model.states import PublishMode, TaskState, UpdateState
+from pyswarm.proto.model.states import PublishMode, UpdateState
 
 PROBLEMS_MAX: Final = 10
 """How many problems are shown: a port that a firewall blocks is a problem on every node."""
@@ -118,10 +119,10 @@ def _at(snapshot: Snapshot, network_id: str, address: str, word: str) -> str:
 
 def _full(snapshot: Snapshot, template: TaskSpec, tasks: Sequence[Task]) -> Findings:
     """Return who holds the addresses of the networks that these tasks wait for."""
-    reasons = {task.status.err for task in tasks if task.is_live and task.state is TaskState.PENDING}
+    names = {full_network(task) for task in tasks if task.is_live}
     findings = Findings()
     for network in networks_of(snapshot, template):
-        if no_address_message(network) in reasons:
+        if network.spec.name in names:
             findings += _holders(snapshot, network)
     return findings
 

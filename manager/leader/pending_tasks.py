@@ -20,7 +20,7 @@ from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
 from pyswarm.manager.tasks.conditions import blocking_types
-from pyswarm.proto.model.objects import Network, Node, Service, Task
+from pyswarm.proto.model.objects import Network, Node, Service, Task, TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, VolumeOperation
 
@@ -43,7 +43,7 @@ class PendingTasks:
         """Rejected tasks, by their placement requirements."""
         self._bound: defaultdict[str, TaskQueue] = defaultdict(dict)
         """Those that were refused by the only node that they may run on."""
-        self._reasons: dict[object, str] = {}
+        self._reasons: dict[object, TaskStatus] = {}
         """Why the tasks of each queue wait."""
         self._affinity_queues: set[object] = set()
         """The queues whose tasks have affinities."""
@@ -85,7 +85,7 @@ class PendingTasks:
         if self._has_anti_affinity is not bool(self.table.anti_affinities):
             self._has_anti_affinity = bool(self.table.anti_affinities)
             self._try_all()
-        errors = {task.id: task.status.err for task in made}
+        statuses = {task.id: task.status for task in made}
         refused: list[tuple[object, str]] = []
         for task in tasks:
             # A task that waits for an address has not used the node capacity that it was retried for.
@@ -99,11 +99,11 @@ class PendingTasks:
                 self._release(key, 2)
                 continue
             refused.append((key, task.id))
-            why_not = errors.get(task.id, task.status.err)
-            if not has_same_reasons(self._reasons.get(key, why_not), why_not):
+            status = statuses.get(task.id, task.status)
+            if not has_same_reasons(self._reasons.get(key, status), status):
                 # The others have waited for another reason so far.
                 self._release(key, len(self._queues[key]))
-            self._reasons[key] = why_not
+            self._reasons[key] = status
         for key, id in refused:
             self._queues[key][id] = None
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from pyswarm.common.values.subnets import parse_address, parse_subnet
-from pyswarm.manager.allocator.hosts import NETWORK_FULL_REMEDY, address_for, hosts_of, no_address_message
+from pyswarm.manager.allocator.hosts import NETWORK_FULL_REMEDY, address_for, hosts_of, no_address_reason
 from pyswarm.manager.operations.network_removal import container_name
 from pyswarm.manager.store.changes import Create, Delete, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -87,7 +87,7 @@ def _attached(snapshot: Snapshot, network: Network, request: Attachment) -> Plan
         else address_for(snapshot, network, request.name)
     )
     if not address:
-        raise ResourceExhausted(no_address_message(network), remedy=NETWORK_FULL_REMEDY)
+        raise ResourceExhausted(str(no_address_reason(network)), remedy=NETWORK_FULL_REMEDY)
     id, aliases = attachment_id(request.container_id, network.id), tuple(dict.fromkeys(request.aliases))
     attachment = replace(request, id=id, network_id=network.id, address=address, aliases=aliases)
     changes = (Expect("network", network.id, network.version), Create(attachment))

@@ -123,7 +123,12 @@ def _orphaned_tasks(snapshot: Snapshot, node_id: str, now: float) -> list[Change
     for task in snapshot.tasks_of_node(node_id):
         if not task.state.is_terminal:
             status = replace(
-                task.status, state=TaskState.ORPHANED, timestamp=now, message="its node was removed", err=""
+                task.status,
+                state=TaskState.ORPHANED,
+                timestamp=now,
+                message="its node was removed",
+                err="",
+                reason=None,
             )
             # Its desired state stays: that is how the reconciler recognizes a slot that has lost its task.
             changes.append(Update(replace(task, status=status)))

@@ -20,6 +20,7 @@ from pyswarm.manager.orchestrator.slots import NewId, Slot, SlotKey, next_attemp
 from pyswarm.manager.orchestrator.updates.pending_revision import with_current_version
 from pyswarm.manager.scheduler.volume_holds import has_operations, stopping_hold
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
+from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import was_stopped_for_volume, was_withdrawn
 from pyswarm.manager.tasks.node_support import NodeSupport
@@ -96,7 +97,7 @@ def _reconciled_task(snapshot: Snapshot, service: Service, task: Task, condition
         return task
     may_be_held = has_operations(snapshot) or has_cluster_mount(service.spec.task_template)
     if may_be_held and (hold := stopping_hold(snapshot, task)):
-        return desire(task, TaskState.SHUTDOWN, hold.stop_reason)
+        return desire(task, TaskState.SHUTDOWN, str(hold.stop_reason), storable(snapshot, hold.stop_reason))
     task = with_current_version(snapshot, service, task)
     revision = snapshot.revision_of(task)
     template = revision.task_template if revision is not None else service.spec.task_template

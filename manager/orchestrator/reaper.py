@@ -90,6 +90,7 @@ def _orphaned(snapshot: Snapshot, service: Service | None, tasks: list[Task], no
             continue
         if _is_gone(snapshot.node(task.node_id), now):
             status = replace(task.status, state=TaskState.ORPHANED, timestamp=now, message="its node is gone")
+            status = replace(status, reason=status.reason if status.err else None)
             changes.append(
                 Update(replace(task, status=status, desired_state=max(task.desired_state, TaskState.SHUTDOWN)))
             )

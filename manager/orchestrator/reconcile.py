@@ -16,6 +16,7 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import has_writable_mount
+from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.orchestrator.cron import reconcile_scheduled
 from pyswarm.manager.orchestrator.jobs import reconcile_job
@@ -49,27 +50,29 @@ from pyswarm.manager.orchestrator.updates.retry import (
 from pyswarm.manager.orchestrator.updates.rolling_update import (
     UpdateStep,
     decide_update,
+    in_progress,
     superseded,
     updates_start_first,
+    with_reason,
 )
 from pyswarm.manager.orchestrator.updates.start_first_capacity import StartFirstCapacity
 from pyswarm.manager.orchestrator.volume_records import record_volume_locations
 from pyswarm.manager.scheduler.volume_holds import has_operations, stopping_hold
 from pyswarm.manager.scheduler.volume_placement import is_pinned_to_data
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
+from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import is_node_fault, was_stopped_for_volume
 from pyswarm.manager.tasks.node_support import NodeSupport
 from pyswarm.manager.tasks.placement import blocks_replacement, is_drained, is_eligible, is_lost, reason_to_leave
 from pyswarm.manager.tasks.transitions import desire
 from pyswarm.proto.model.objects import Node, Scale, Service, Task, TaskStatus
+from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS
 from pyswarm.proto.model.states import Availability, NodeState, TaskState, UpdateState
 
 STOP_WAIT_SECONDS = 60.0
 """How long a replacement waits for its predecessor on a live node to stop (SwarmKit restart.go)."""
-
-_UPDATE_WAITS = "waiting to replace a running task: "
 
 
 def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
@@ -175,7 +178,7 @@ class _Pass:
             # The task did not end by itself, so the restart policy does not apply; a delay that has begun continues.
             if holds and len(holds) == len(slot.live) and self._may_hold(slot):
                 task, hold = holds[-1]
-                self._replace(slot, RestartDecision(max(self.now, task.start_after), hold.stop_reason))
+                self._replace(slot, RestartDecision(max(self.now, task.start_after), str(hold.stop_reason)))
 
     def _evict_from_ineligible_nodes(self) -> None:
         for slot in self._slots().values():
@@ -300,17 +303,17 @@ class _Pass:
                     self._desire(task, TaskState.REMOVE, why)
             self.reasons.append(why)
         elif step.add:
-            replicas = "1 replica is" if wanted == 1 else f"{wanted} replicas are"
+            replicas = "1 replica" if wanted == 1 else f"{wanted} replicas"
             origin = self._origin_of_count()
             for number in step.add:
-                self._create(number, "", self.now, f"{replicas} wanted ({origin})")
+                self._create(number, "", self.now, f"the service needs {replicas} ({origin})")
             self.reasons.append(f"{len(slots)} of {wanted} slots filled")
 
     def _origin_of_count(self) -> str:
         scale = self.snapshot.find(Scale, self.service.id)
         if scale is None or not scale.reason:
-            return f"index {self.service.version}"
-        return f"autoscaled {change_text(scale)}; index {scale.version}"
+            return f"Raft index {self.service.version}"
+        return f"autoscaled {change_text(scale)}; Raft index {scale.version}"
 
     def _one_slot_per_node(self) -> None:
         slots = self._slots()
@@ -435,10 +438,11 @@ class _Pass:
         status = step.service.update_status
         if status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
             if reasons:
-                status = replace(status, message=_UPDATE_WAITS + reasons[0])
-            elif status.message.startswith(_UPDATE_WAITS):
-                kind = "update" if status.state is UpdateState.UPDATING else "rollback"
-                status = replace(status, message=f"{kind} in progress")
+                status = with_reason(status, ReasonCode.UPDATE_BLOCKED.of(cause=reasons[0]))
+            elif update_reason(status).code == ReasonCode.UPDATE_BLOCKED:
+                status = with_reason(status, in_progress(status.state))
+        if status.reason is not None:
+            status = replace(status, reason=storable(self.snapshot, status.reason))
         ready = tuple(slot for slot in step.replace if slot.key not in waiting)
         return replace(step, service=replace(step.service, update_status=status), replace=ready)
 
@@ -506,10 +510,10 @@ class _Pass:
 
     # -- the changes
 
-    def _desire(self, task: Task, state: TaskState, why: str = "") -> None:
+    def _desire(self, task: Task, state: TaskState, why: Why = "") -> None:
         current = self.tasks.get(task.id)
         if current is not None:
-            self._put(desire(current, state, why))
+            self._put(desire(current, state, str(why), storable(self.snapshot, why)))
 
     def _stop_replaced(self, slot: Slot, task: Task, why: str) -> None:
         """Stop a task; if another one of its slot runs, possibly only after its connections have closed."""

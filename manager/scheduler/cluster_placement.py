@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from pyswarm.common.rules.mount_claims import cluster_claim
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.task_waits import VOLUME_WAIT
 from pyswarm.common.specs.cluster_volumes import cluster_mounts, cluster_options
 from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
@@ -33,13 +32,14 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.cluster.state import cluster_of, find_cluster_volume, is_healthy
 from pyswarm.proto.model.objects import Revision, Task
+from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
 
 class VolumeWait(NamedTuple):
     """`reason` becomes the task's status, and `why` adds `remedy`, or else the ways to recover `unusable`."""
 
-    reason: str
+    reason: Why
     remedy: str = ""
     unusable: ManagedVolume | None = None
     apart: tuple[str, str] | None = None
@@ -114,11 +114,15 @@ class ClusterPlacement:
         writers = self._table.writers
         for volume in volumes:
             for holder in writers.rivals(cluster_claim(volume.name), volume.node_id):
-                begin = f"waits for cluster volume {volume.name}: a task of service {holder.service}"
                 other = self._snapshot.task(holder.id)
-                if other is not None and not other.is_live:
-                    return VolumeWait(f"{begin} is still stopping")
-                return VolumeWait(f"{begin} uses it", "One task at a time uses a cluster volume. Stop the other one.")
+                is_stopping = other is not None and not other.is_live
+                activity = "is still stopping" if is_stopping else "uses it"
+                return VolumeWait(
+                    ReasonCode.WRITER.of(
+                        storage=f"cluster volume {volume.name}", owner=holder.service, activity=activity
+                    ),
+                    "" if is_stopping else "One task at a time uses a cluster volume. Stop the other one.",
+                )
         blocker = writers.blocker(self._snapshot, task, self._revision, ())
         return (
             None if blocker is None else VolumeWait(waits_for_writer(self._snapshot.node(blocker[0].node_id), *blocker))
@@ -127,14 +131,14 @@ class ClusterPlacement:
     def _node_wait(self, volume: ManagedVolume) -> VolumeWait | None:
         info = self._table.infos.get(volume.node_id)
         if info is None:
-            return VolumeWait(f"waits for node {volume.node_name}, which has cluster volume {volume.name}")
+            return VolumeWait(ReasonCode.DATA_NODE.of(node=volume.node_name, data=f"cluster volume {volume.name}"))
         why_not = refusal(info, self._revision, self._affinity_filter, is_tied=True)
         if not why_not:
             return None
         state = unready_state(info.node) if why_not == READY[0] else f"does not take it ({why_not})"
         remedy = f"Move the volume, or see why a node cannot take it: `pyswarm volume move {volume.name} --to NODE`."
         return VolumeWait(
-            f"waits for node {node_name(info.node)}, which has cluster volume {volume.name} and {state}",
+            ReasonCode.DATA_NODE.of(node=node_name(info.node), data=f"cluster volume {volume.name} and {state}"),
             remedy if is_created(volume) else "The volume can move only after it has been converted on that node.",
         )
 
@@ -166,7 +170,7 @@ class ClusterPlacement:
             )
         if cluster.awaits_reports:
             return VolumeWait(
-                f"{VOLUME_WAIT}{volume.name}: the cluster was restored, and nodes have yet to report their volumes",
+                ReasonCode.VOLUME_REPORTS.of(volume=volume.name),
                 "It is created when every node has reported, has been connected for 15 s, or is down.",
             )
         if failures:
@@ -177,14 +181,14 @@ class ClusterPlacement:
         remedy = "If this lasts, no node has room for it and can run all services that mount it."
         if required_bytes := cluster_options(cluster_of(volume).options).required_bytes:
             return VolumeWait(f"{begin}, which needs a node with {format_bytes(required_bytes)} free", remedy)
-        return VolumeWait(f"{VOLUME_WAIT}{volume.name}, which has yet to be created", remedy)
+        return VolumeWait(ReasonCode.VOLUME_OPERATION.of(volume=volume.name, activity="has yet to be created"), remedy)
 
     @cached_property
     def _failed_creations(self) -> Mapping[str, Sequence[VolumeOperation]]:
         return failed_operations(self._snapshot, OperationKind.CREATE)
 
     @cached_property
-    def _why_no_node(self) -> str:
+    def _why_no_node(self) -> Why:
         reasons: Counter[str] = Counter()
         for info in self._table.infos.values():
             if not (why_not := refusal(info, self._revision, self._affinity_filter, is_tied=True)):
@@ -214,7 +218,7 @@ def _state_wait(snapshot: Snapshot, volume: ManagedVolume) -> VolumeWait | None:
         )
     if volume.node_id and is_lost(node):
         state = "was removed from the cluster" if node is None else "is down"
-        reason = f"waits for node {volume.node_name}, which has cluster volume {name} and {state}"
+        reason = ReasonCode.DATA_NODE.of(node=volume.node_name, data=f"cluster volume {name} and {state}")
         return VolumeWait(reason, unusable=volume)
     if cluster.is_missing or cluster.pool_error:
         fault = "data is missing" if cluster.is_missing else "pool has failed"

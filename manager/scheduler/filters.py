@@ -12,6 +12,7 @@ from typing import Protocol
 
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.platforms import admits_platform
+from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.specs.privileges import denial_reason, denied_privileges, task_privileges
 from pyswarm.manager.scheduler.node_info import NodeInfo, host_ports
 from pyswarm.manager.tasks.conditions import severity_of, worst_condition
@@ -20,7 +21,8 @@ from pyswarm.manager.tasks.node_support import is_fixed_by_upgrade, missing_feat
 from pyswarm.manager.tasks.placement import is_lost, satisfies
 from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
-from pyswarm.proto.model.objects import Revision
+from pyswarm.proto.model.objects import Revision, TaskStatus
+from pyswarm.proto.model.reasons import ReasonCode, StateReason
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
 from pyswarm.proto.model.spec import reservations_of
 from pyswarm.proto.model.states import Availability, NodeState
@@ -162,8 +164,7 @@ CONDITIONS = ("node condition", _conditions)
 HOST_PORT = ("host-mode port already in use", _host_port)
 MAX_REPLICAS = ("max replicas per node limit exceed", _max_replicas)
 
-_NOWHERE = "no suitable node ("
-_NODE_COUNT = re.compile(r" on \d+ nodes?\)?$")
+_NODE_COUNT = re.compile(r" on \d+ nodes?$")
 
 NO_POOL = "cluster volumes need btrfs-progs and a current agent"
 
@@ -228,26 +229,21 @@ def has_capacity(info: NodeInfo, revision: Revision, affinity_filter: AffinityFi
     )
 
 
-def explain(refusals: Counter[str]) -> str:
-    """Return the sentence for a task that fits nowhere, most frequent reason first."""
-    if not refusals:
-        return f"{_NOWHERE}the cluster has no nodes)"
+def explain(refusals: Counter[str]) -> StateReason:
+    """Return the reason of a task that fits nowhere, most frequent refusal first."""
     ordered = sorted(refusals.items(), key=lambda item: (-item[1], item[0]))
     parts = [f"{reason} on {count} node{'s' if count != 1 else ''}" for reason, count in ordered]
-    return f"{_NOWHERE}{'; '.join(parts)})"
+    return ReasonCode.NO_SUITABLE_NODE.of(refusals="; ".join(parts) or "the cluster has no nodes")
 
 
-def fits_nowhere(message: str) -> bool:
-    """Whether a pending task's message is one of `explain`."""
-    return message.startswith(_NOWHERE)
+def has_same_reasons(one: TaskStatus, other: TaskStatus) -> bool:
+    """Whether two pending tasks wait for the same reasons. Node counts are ignored: they change all the time."""
+    if one.err == other.err:
+        return True
+    return bool(refusals := _refusals_in(one)) and refusals == _refusals_in(other)
 
 
-def has_same_reasons(one: str, other: str) -> bool:
-    """Whether two such messages name the same reasons. The node counts are ignored, because they change all
-    the time.
-    """
-    return one == other or (bool(one) and bool(other) and _reasons_in(one) == _reasons_in(other))
-
-
-def _reasons_in(sentence: str) -> frozenset[str]:
-    return frozenset([_NODE_COUNT.sub("", part) for part in sentence.removeprefix(_NOWHERE).split("; ")])
+def _refusals_in(status: TaskStatus) -> frozenset[str]:
+    reason = task_reason(status)
+    parts = reason.args["refusals"].split("; ") if reason.code == ReasonCode.NO_SUITABLE_NODE else ()
+    return frozenset([_NODE_COUNT.sub("", part) for part in parts])

@@ -21,9 +21,10 @@ from pyswarm.manager.scheduler.pool import Pool
 from pyswarm.manager.scheduler.refusals import Refusals
 from pyswarm.manager.tasks.placement import satisfies
 from pyswarm.proto.model.objects import Revision, Task
+from pyswarm.proto.model.reasons import Why
 from pyswarm.proto.model.spec import Placement
 
-Placed = tuple[Task, str, str]
+Placed = tuple[Task, str, Why]
 """A task, the id of its node or "", and the reason if it has none."""
 
 WIDE_NODES: Final = 500

@@ -11,6 +11,7 @@ from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.scheduler.filters import CONSTRAINTS, READY, RESOURCES, explain, is_ready, lacking, refusal
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.proto.model.objects import Revision
+from pyswarm.proto.model.reasons import StateReason, Why
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
 from pyswarm.proto.model.spec import reservations_of
 
@@ -44,13 +45,13 @@ class Refusals:
     def __init__(self, table: NodeTable) -> None:
         self._table = table
         table.filled.clear()
-        self._messages: dict[object, str] = {}
-        self._nowhere: list[tuple[Resources, str]] = []
+        self._messages: dict[object, StateReason] = {}
+        self._nowhere: list[tuple[Resources, StateReason]] = []
         """Reservations that no node has left, regardless of other requirements, each with its message."""
         self._short: dict[Resources, _NodesLackingResources] = {}
         self._unready: frozenset[str] | None = None
 
-    def known(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> str:
+    def known(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> Why:
         """Return why no node can take a task of the revision, "" when that is still to be found out."""
         if not self._messages:
             return ""
@@ -60,7 +61,7 @@ class Refusals:
                 return why_not
         return "" if affinity_filter is not None else self._messages.get(requirements_key(revision, self._table), "")
 
-    def note(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> str:
+    def note(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> Why:
         """Record that no node could take a task of the revision; return why."""
         reasons = self._reasons(revision, affinity_filter)
         why_not = explain(reasons)

@@ -23,10 +23,12 @@ from pyswarm.manager.scheduler.refusals import Refusals
 from pyswarm.manager.scheduler.spread import place_spread
 from pyswarm.manager.scheduler.volume_placement import place_by_mounts, scheduling_order
 from pyswarm.manager.store.changes import Change, Plan, Update
+from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.network_support import stored_ids
 from pyswarm.manager.tasks.transitions import Actor, may_change, observe
 from pyswarm.proto.model.objects import Revision, Task, TaskStatus, revision_id
+from pyswarm.proto.model.reasons import Why
 from pyswarm.proto.model.spec import mounts_of, reservations_of
 from pyswarm.proto.model.states import PlacementStrategy, TaskState
 
@@ -51,6 +53,7 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
     assigned = TaskStatus(state=TaskState.ASSIGNED, timestamp=now, message="assigned to a node")
     assert may_change(TaskState.PENDING, TaskState.ASSIGNED, Actor.SCHEDULER), "asked once: all of them make this move"
     changes: list[Change] = []
+    last_why_not: Why | None = None
     for revision, tasks in _in_scheduling_order(snapshot, groups):
         if len(tasks) > 1:
             tasks.sort(key=lambda t: (t.slot, t.node_id, t.id))
@@ -74,8 +77,15 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
                 if networks:
                     placed = replace(placed, addresses=table.addresses.allocate(task, networks))
                 changes.append(Update(placed))
-            elif not has_same_reasons(task.status.err, why_not):
-                changes.append(Update(_refused(task, why_not, now, _awaited_condition(task, revision, table))))
+                continue
+            if why_not is not last_why_not:  # thousands of tasks may share one
+                last_why_not = why_not
+                refused = TaskStatus(
+                    pending, now, "waiting for a node", str(why_not), reason=storable(snapshot, why_not)
+                )
+            if not has_same_reasons(task.status, refused):
+                status = replace(refused, node_condition=_awaited_condition(task, revision, table))
+                changes.append(Update(replace(observe(task, status, by=Actor.SCHEDULER), updated_at=now)))
     return Plan(tuple(changes), why=f"placing {sum(map(len, groups.values()))} tasks")
 
 
@@ -187,8 +197,3 @@ def _awaited_condition(task: Task, revision: Revision, table: NodeTable) -> str:
     info = table.infos.get(task.node_id) if task.node_id in table.impaired else None
     is_blocked = info is not None and refusal(info, revision, is_tied=True).startswith(CONDITIONS[0])
     return condition_type(info, revision) if info is not None and is_blocked else ""
-
-
-def _refused(task: Task, why_not: str, now: float, node_condition: str) -> Task:
-    status = TaskStatus(TaskState.PENDING, now, "waiting for a node", why_not, node_condition=node_condition)
-    return replace(observe(task, status, by=Actor.SCHEDULER), updated_at=now)

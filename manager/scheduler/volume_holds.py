@@ -7,17 +7,16 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.task_waits import VOLUME_WAIT
 from pyswarm.common.specs.cluster_volumes import cluster_mounts
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.scheduler.cluster_users import is_created
 from pyswarm.manager.scheduler.volume_locations import local_volumes
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.conditions import STOPPED_FOR_VOLUME
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.volumes.cluster.state import find_cluster_volume
 from pyswarm.proto.model.objects import Node, Revision, Task
+from pyswarm.proto.model.reasons import ReasonCode, StateReason
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, VolumeOperation
 
@@ -32,12 +31,12 @@ class VolumeHold(NamedTuple):
     activity: str
 
     @property
-    def stop_reason(self) -> str:
-        return f"{STOPPED_FOR_VOLUME}volume {self.volume} {self.activity}"
+    def stop_reason(self) -> StateReason:
+        return ReasonCode.STOPPED_FOR_VOLUME.of(volume=self.volume, activity=self.activity)
 
     @property
-    def wait_reason(self) -> str:
-        return f"{VOLUME_WAIT}{self.volume}, which {self.activity}"
+    def wait_reason(self) -> StateReason:
+        return ReasonCode.VOLUME_OPERATION.of(volume=self.volume, activity=self.activity)
 
 
 def has_operations(snapshot: Snapshot) -> bool:

@@ -46,10 +46,9 @@ from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost, satisfies
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
+from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.states import Availability, NodeState, TaskState, VolumePolicy
-
-EMPTY_POLICY_HINT = "with --volume-policy empty it starts without them"
 
 _STILL_STOPPING = "is still stopping the previous task"
 
@@ -156,7 +155,7 @@ def place_by_mounts(
     table: NodeTable,
     affinity_filter: RevisionAffinityFilter | None,
     now: float,
-) -> Iterator[tuple[Task, str, str]]:
+) -> Iterator[tuple[Task, str, Why]]:
     """Yield each task that goes to its data with that node, and each that must wait with "" and the reason.
 
     All others may go to any node. The decisions are booked.
@@ -172,7 +171,7 @@ def place_by_mounts(
     open_slots: set[int | str] = set()
     host_data = None if service is None or tasks[0].node_id else HostDataLocations(snapshot, service.id, service.spec)
     for task in tasks:
-        placed: tuple[Task, str, str] | None = None
+        placed: tuple[Task, str, Why] | None = None
         slot = task.slot or task.node_id
         holds = start_holds(snapshot, revision, task.slot)
         destination = (
@@ -323,7 +322,7 @@ def _ways_out(snapshot: Snapshot, volume_node: VolumeNode, service_name: str) ->
     """A task's message is not rewritten when a backup or a copy changes, so it leaves their order to `why`."""
     if is_lost(snapshot.node(volume_node.node_id)):
         return f"`pyswarm why {service_name}` lists the ways to continue, safest first"
-    return f"to keep them, run `{move_command(volume_node)}`; {EMPTY_POLICY_HINT}"
+    return f"to keep them, run `{move_command(volume_node)}`"
 
 
 def follows_other_services(spec: ServiceSpec) -> bool:
@@ -348,7 +347,7 @@ def _place_with_data(
     table: NodeTable,
     affinity_filter: RevisionAffinityFilter | None,
     now: float,
-) -> tuple[Task, str, str] | None:
+) -> tuple[Task, str, Why] | None:
     """Book the task on a node with its data, or return why it waits. Return None if it may go to any node."""
     waits = destination.is_required and _waits(snapshot, snapshot.service(revision.service_id))
     volume_nodes = destination.volume_nodes
@@ -384,11 +383,11 @@ def _place_with_data(
         and affinity_filter is not None
         and (refused := affinity_filter.mount_refusal(first))
     ):
-        return task, "", f"waits for node {name}, which has its volumes: {refused}"
-    message = f"waits for node {name}, which has its volumes and {reasons[0]}"
+        return task, "", ReasonCode.DATA_NODE.of(node=name, data=f"its volumes: {refused}")
+    data = f"its volumes and {reasons[0]}"
     if reasons[0] != _STILL_STOPPING:
-        message += f"; {_ways_out(snapshot, volume_nodes[0], revision.service_name)}"
-    return task, "", message
+        data += f"; {_ways_out(snapshot, volume_nodes[0], revision.service_name)}"
+    return task, "", ReasonCode.DATA_NODE.of(node=name, data=data)
 
 
 def _place_with_host_data(
@@ -399,7 +398,7 @@ def _place_with_host_data(
     table: NodeTable,
     affinity_filter: RevisionAffinityFilter | None,
     now: float,
-) -> tuple[Task, str, str] | None:
+) -> tuple[Task, str, Why] | None:
     """Book the task on the node that has its host paths. Return None if that node does not take it."""
     volume_node = _volume_node(snapshot, "", data.node_id, "", data.last)
     info = table.infos.get(volume_node.node_id)
@@ -407,21 +406,18 @@ def _place_with_host_data(
     if info is None or (info.has_failed_start(revision.id, now) and info.is_failing(revision.id, now)):
         return None
     if info.node.status.state is NodeState.UNKNOWN and info.node.spec.availability is Availability.ACTIVE:
-        return task, "", f"waits for node {volume_node.name}, which has its host paths and has yet to reconnect"
+        return task, "", ReasonCode.DATA_NODE.of(node=volume_node.name, data="its host paths and has yet to reconnect")
     destination = Destination((volume_node,), is_required=False)
     return _place_with_data(snapshot, task, revision, destination, table, affinity_filter, now)
 
 
-def waits_for_writer(node: Node | None, holder: Writer, claim: Claim) -> str:
+def waits_for_writer(node: Node | None, holder: Writer, claim: Claim) -> StateReason:
     name = holder.node_id if node is None else node_name(node)
     storage = f"exclusive {claim.label}" if claim.is_exclusive else claim.label
     if is_lost(node):
-        return (
-            f"waits for {storage}: service {holder.service} may still write it on node {name}, which is down; "
-            f"once that machine is off for good, run `pyswarm node rm --force {name}`"
-        )
+        return ReasonCode.WRITER_DOWN.of(storage=storage, owner=holder.service, node=name)
     doing = "is still stopping" if holder.is_stopping else "has it mounted for writing"
-    return f"waits for {storage}: a task of service {holder.service} on node {name} {doing}"
+    return ReasonCode.WRITER.of(storage=storage, owner=holder.service, activity=f"on node {name} {doing}")
 
 
 def _volume_node(snapshot: Snapshot, volume: str, node_id: str, name: str, last: Task | None = None) -> VolumeNode:

@@ -71,6 +71,8 @@ def intern_strings(task: Task, version: int, *, old: Task | None, node_id: str, 
     status = like.status if like is not None and like.status == task.status else task.status
     if status.listeners is not None:
         status = replace(status, listeners=_intern(status.listeners))
+    if status.reason is not None and status is task.status:
+        status = replace(status, reason=_intern(status.reason))
     if task.port_wait is not None:
         task = replace(task, port_wait=_intern(task.port_wait))
     if old is None or old.service_id != task.service_id:

@@ -5,14 +5,13 @@ The scheduler and the orchestrators both ask here, so that they never disagree.
 
 from collections.abc import Sequence
 
+from pyswarm.common.rules.state_reasons import stop_reason
 from pyswarm.manager.tasks.network_support import NetworkRequirement, need_of
 from pyswarm.proto.model.conditions import DNS_UNAVAILABLE, NETWORK_UNAVAILABLE, NodeCondition, Severity
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import Node, Task
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import TaskState
-
-STOPPED_FOR_VOLUME = "held by a volume operation: "
-"""How the `stop_why` of a task begins that was stopped for a move or a restore of its volumes."""
 
 
 def blocking_types(node: Node) -> tuple[str, ...]:
@@ -51,7 +50,7 @@ def was_withdrawn(task: Task) -> bool:
 
 
 def was_stopped_for_volume(task: Task) -> bool:
-    return task.stop_why.startswith(STOPPED_FOR_VOLUME)
+    return stop_reason(task).code == ReasonCode.STOPPED_FOR_VOLUME
 
 
 def counts_as_attempt(task: Task) -> bool:

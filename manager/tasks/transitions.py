@@ -9,6 +9,7 @@ from enum import StrEnum
 from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import Task, TaskStatus
+from pyswarm.proto.model.reasons import StateReason
 from pyswarm.proto.model.states import TaskState
 
 
@@ -78,11 +79,13 @@ def observe(task: Task, status: TaskStatus, *, by: Actor, node_id: str | None = 
     return replace(task, status=status) if node_id is None else replace(task, status=status, node_id=node_id)
 
 
-def desire(task: Task, state: TaskState, why: str = "") -> Task:
+def desire(task: Task, state: TaskState, why: str = "", reason: StateReason | None = None) -> Task:
     """Return the task with a desired state at least as high as `state`: the desired state never decreases.
 
-    `why` is recorded as the reason to stop; the first reason stays.
+    `why`, the sentence of `reason` if there is one, is recorded as the reason to stop; the first reason stays.
     """
     if task.desired_state >= state:
         return task
-    return replace(task, desired_state=state, stop_why=task.stop_why or why)
+    if task.stop_why:
+        return replace(task, desired_state=state)
+    return replace(task, desired_state=state, stop_why=why, stop_reason=reason)

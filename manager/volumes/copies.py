@@ -5,34 +5,36 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.state_reasons import copy_origin
 from pyswarm.manager.store.changes import Change, Delete, Update
+from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, VolumeCopy, VolumeOperation
 
 _REPLACED_BY: Final = {
-    OperationKind.MOVE: "moved to node ",
-    OperationKind.RESTORE: "restored on node ",
-    OperationKind.FAILOVER: "failed over to node ",
+    OperationKind.MOVE: ReasonCode.MOVED,
+    OperationKind.RESTORE: ReasonCode.RESTORED,
+    OperationKind.FAILOVER: ReasonCode.FAILED_OVER,
 }
-"""How the `reason` of a copy begins that was the volume until such an operation. Stored records depend on these."""
 
 
-def new_copy(snapshot: Snapshot, id: str, node_id: str, state: CopyState, reason: str, *, now: float) -> VolumeCopy:
+def new_copy(snapshot: Snapshot, id: str, node_id: str, state: CopyState, why: Why, *, now: float) -> VolumeCopy:
     name = name_of_node(snapshot, node_id)
-    return VolumeCopy(id=id, node_id=node_id, node_name=name, state=state, created_at=now, reason=reason)
+    return VolumeCopy(id, node_id, name, state, created_at=now, reason=str(why), origin=storable(snapshot, why))
 
 
-def replacement_reason(kind: OperationKind, destination_name: str) -> str:
-    return _REPLACED_BY[kind] + destination_name
+def replacement_reason(kind: OperationKind, destination_name: str) -> StateReason:
+    return _REPLACED_BY[kind].of(node=destination_name)
 
 
 def is_former_data(copy: VolumeCopy) -> bool:
     """Whether the copy was the volume until its `created_at`. The data of other copies has an unknown age."""
-    return copy.reason.startswith(tuple(_REPLACED_BY.values()))
+    return copy_origin(copy).code in _REPLACED_BY.values()
 
 
 def is_of_move(copy: VolumeCopy) -> bool:
-    return copy.reason.startswith(_REPLACED_BY[OperationKind.MOVE])
+    return copy_origin(copy).code == ReasonCode.MOVED
 
 
 def with_copies(volume: ManagedVolume, *copies: VolumeCopy) -> ManagedVolume:

@@ -9,10 +9,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.operations.cluster_volumes import named_mounts, withdraw_conversion
 from pyswarm.manager.scheduler.cluster_users import ClusterUsers, VolumeUser, failed_operations, is_created
-from pyswarm.manager.scheduler.filters import fits_nowhere
 from pyswarm.manager.scheduler.volume_locations import has_run, local_volumes
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -22,6 +22,7 @@ from pyswarm.manager.volumes.cluster.pools import PoolReports
 from pyswarm.manager.volumes.cluster.state import is_new
 from pyswarm.manager.volumes.cluster_nodes import NO_FIGURES, ClusterNodes, retry_at
 from pyswarm.proto.model.objects import Node, VolumeHome
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
@@ -80,7 +81,8 @@ def plan_provisioning(
 def _is_waiting(user: VolumeUser) -> bool:
     """A task that fits on no node is left to the scheduler, which notices new room without reading all tasks."""
     current = (task for task in user.tasks if task.spec_version == user.service.spec_version)
-    return any(task.state is TaskState.PENDING and not fits_nowhere(task.status.err) for task in current)
+    pending = (task for task in current if task.state is TaskState.PENDING)
+    return any(task_reason(task.status).code != ReasonCode.NO_SUITABLE_NODE for task in pending)
 
 
 def _node_for(

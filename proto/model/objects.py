@@ -10,6 +10,7 @@ from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.logins import StoredLogin
 from pyswarm.proto.model.networks import DataPath, NetworkSpec, NetworkTrouble, Subnet, VirtualAddress
+from pyswarm.proto.model.reasons import StateReason
 from pyswarm.proto.model.resources import GenericResource, Platform, Resources
 from pyswarm.proto.model.routes import HostCertificate, Proxy
 from pyswarm.proto.model.spec import (
@@ -42,6 +43,7 @@ class UpdateStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     started_at: float = 0.0
     completed_at: float = 0.0
     message: str = ""
+    reason: StateReason | None = None
 
 
 class JobStatus(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -210,7 +212,8 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
 
     `is_shut`: it runs, and gets no connections. `node_condition` is the type of the node condition that made the task
     fail, or "" if the node was not at fault. `host_ports` are the numbers that its node chose for the host-mode ports
-    without a published number, in their order. `listeners` is None if its node does not report them.
+    without a published number, in their order. `listeners` is None if its node does not report them. `reason` is that
+    of `err`, or without an error that of `message`.
     """
 
     state: TaskState = TaskState.NEW
@@ -223,6 +226,7 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     node_condition: str = ""
     host_ports: tuple[int, ...] = ()
     listeners: Listeners | None = None
+    reason: StateReason | None = None
 
 
 class Move(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -273,6 +277,7 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     addresses: tuple[str, ...] = ()
     drain_connections_until: int = 0
     port_wait: PortWait | None = None
+    stop_reason: StateReason | None = None
 
     @property
     def state(self) -> TaskState:
@@ -341,6 +346,7 @@ class NodeStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     network_troubles: tuple[NetworkTrouble, ...] = ()
     conditions: tuple[NodeCondition, ...] = ()
     is_restarting: bool = False
+    reason: StateReason | None = None
 
 
 class ManagerStatus(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -6,6 +6,7 @@ Times are seconds since the epoch. docs/reference/volumes.md describes the phase
 from collections.abc import Mapping
 from enum import IntEnum
 
+from pyswarm.proto.model.reasons import StateReason
 from pyswarm.proto.model.strict import Struct
 
 
@@ -97,6 +98,7 @@ class VolumeCopy(Struct, frozen=True, omit_defaults=True, gc=False):
     retry: JobRetry = JobRetry()
     expires_at: float = 0.0
     is_diverged: bool = False
+    origin: StateReason | None = None
 
 
 class PoolAction(IntEnum):

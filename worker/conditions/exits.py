@@ -73,7 +73,7 @@ def ended_tasks(tasks: Iterable[Accepted], containers: Path, proc: Path = Path("
 
 def final_status(accepted: Accepted, exit_code: int | None) -> TaskStatus | None:
     """Return the status of a task whose process is gone; None if that depends on an exit code that is unknown."""
-    status = replace(accepted.status, is_shut=False)
+    status = replace(accepted.status, is_shut=False, reason=None)
     if exit_code is not None and status.container_status is not None:
         status = replace(status, container_status=replace(status.container_status, exit_code=exit_code))
     if not accepted.task.is_wanted:

@@ -2,6 +2,7 @@
 
 from pyswarm.common.rules.task_waits import pulling_reason
 from pyswarm.common.values.image_reference import without_digest
+from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
@@ -42,12 +43,12 @@ class PullStatus:
         statuses = {progress.status for progress in self._layers.values()}
         return "Extracting" in statuses and "Downloading" not in statuses
 
-    def reason(self) -> str:
+    def reason(self) -> Why:
         """Return what a task that needs the image is waiting for."""
         if self.is_unpacking:
             done = sum(progress.status != "Extracting" for progress in self._layers.values())
-            return f"unpacking {self._image}: layer {done + 1}"
+            return ReasonCode.UNPACKING.of(image=self._image, layer=done + 1)
         if not self._layers:
             return f"pulling {self._image}: {self._waiting_for}"
-        text = pulling_reason(self._image, self.current_bytes, max(self._total_bytes, self.current_bytes))
-        return f"{text} from {self._peer}" if self._peer else text
+        total_bytes = max(self._total_bytes, self.current_bytes)
+        return pulling_reason(self._image, self.current_bytes, total_bytes, peer=self._peer)

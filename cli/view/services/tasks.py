@@ -4,7 +4,7 @@ from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.ports import ports_text
 from pyswarm.cli.view.table import SHORT_ID, Row, column, natural
 from pyswarm.common.docker_api.cluster.task_json import task_error
-from pyswarm.common.rules.task_waits import RETRY_WAIT, update_wait_reason, wait_reason
+from pyswarm.common.rules.task_waits import is_retrying, update_wait_reason, wait_reason
 from pyswarm.common.values.human import ago
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.common.values.ports import with_host_ports
@@ -35,7 +35,7 @@ def task_rows(listed: TaskList, *, now: float, no_trunc: bool = False, no_resolv
         name = task_name(task, listed, no_resolve=no_resolve)
         row = _row(task, _HISTORY + name if name == previous else name, listed, now, no_trunc, no_resolve)
         reason, update_wait = wait_reason(task, with_detail=no_trunc), update_waits.get(task.id, "")
-        if reason and update_wait.startswith(RETRY_WAIT):
+        if reason and update_wait and is_retrying(listed.services[task.service_id]):
             reason = f"{reason}; the update is {update_wait}"
         if reason := reason or update_wait:
             row = {**row, "CurrentState": f"{row['CurrentState']} ({reason if no_trunc else _shortened(reason)})"}

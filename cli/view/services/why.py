@@ -26,15 +26,15 @@ def explanation_text(explanation: pb.Explanation, *, now: float) -> str:
 
 
 def _groups(groups: Sequence[pb.NodeGroup]) -> str:
-    """Render one line per group of nodes. Filters that reject no node are omitted, except the first."""
+    """Render one line per group of nodes. Filters that reject no node are omitted."""
     names = [v.filter for v in groups[0].verdicts]
-    shown = [n for i, n in enumerate(names) if i == 0 or any(group.verdicts[i].refusal for group in groups)]
+    shown = [n for i, n in enumerate(names) if any(group.verdicts[i].refusal for group in groups)]
     rows = []
     for group in groups:
         results = {v.filter: v.refusal or "ok" for v in group.verdicts}
         is_fit = all(not v.refusal for v in group.verdicts)
         rows.append([group_nodes_text(group.nodes), "yes" if is_fit else "no", *(results[name] for name in shown)])
-    return render_table(["NODES", "FITS", *(name.upper() for name in shown)], rows)
+    return render_table(["NODES", "TASK FITS", *(name.upper() for name in shown)], rows)
 
 
 def group_nodes_text(nodes: Sequence[str]) -> str:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import SHORT_ID, Row, column
 from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
+from pyswarm.common.rules.state_reasons import copy_origin
 from pyswarm.common.values.human import ago, length, size
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.volumes import (
@@ -43,7 +44,10 @@ _ACTIVITIES: Final = {
     OperationKind.SNAPSHOT: "taking a snapshot",
     OperationKind.FAILOVER: "failing over",
 }
-_COPY_STATES: Final = {CopyState.RETIRING: "waiting for its node", CopyState.DISCARDING: "being deleted"}
+_COPY_STATES: Final = {
+    CopyState.RETIRING: "its node has yet to take it out of use",
+    CopyState.DISCARDING: "being deleted",
+}
 
 
 class VolumeReport(Struct, frozen=True):
@@ -201,7 +205,7 @@ def backup_details(backup: Backup) -> str:
 
 def _copy_fields(copy: VolumeCopy, now: float) -> dict[str, str]:
     expiry = f"expires in {length(copy.expires_at - now).lower()}" if copy.expires_at else ""
-    details = ", ".join(
-        filter(None, (copy.reason, "diverged" * copy.is_diverged, _COPY_STATES.get(copy.state, expiry)))
-    )
+    origin = f"the data before the volume was {copy.reason}" if copy_origin(copy).code else copy.reason
+    diverged = "diverged (may have writes that the volume lacks)" * copy.is_diverged
+    details = ", ".join(filter(None, (origin, diverged, _COPY_STATES.get(copy.state, expiry))))
     return {"Type": "copy", "Location": copy.node_name or copy.node_id, "Details": details}

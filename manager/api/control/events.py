@@ -60,7 +60,8 @@ def _messages(commit: Commit, kinds: set[str], rights: Rights) -> list[pb.Cluste
     timestamps = [event.object.updated_at for event in commit.events if event.action != "delete"]
     at = max(timestamps, default=0.0) or commit.applied_at
     events = [
-        replace(each, object=rights.redact(each.object)) if each.kind == "volume" else each for each in commit.events
+        replace(each, object=rights.redact(each.object)) if each.kind in ("volume", "task", "node") else each
+        for each in commit.events
     ]
     return [
         pb.ClusterEvent(

@@ -10,13 +10,16 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
-from pyswarm.common.rules.silent_nodes import SILENT_MESSAGE, is_silent
+from pyswarm.common.rules.silent_nodes import is_silent
 from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.reasons import storable
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.errors import NotLeader, Unavailable
 from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import NodeState
 
 log = get_logger(__name__)
@@ -69,7 +72,7 @@ class StateWriter:
         changes: list[Change] = []
         for node_id, state in tuple(islice(self._wanted.items(), BATCH_SIZE)):
             node = self._store.view.node(node_id)
-            changed = None if node is None else _changed(node, state, now=self._clock.now())
+            changed = None if node is None else _changed(self._store.view, node, state, now=self._clock.now())
             if changed is None:
                 del self._wanted[node_id]
             else:
@@ -77,15 +80,17 @@ class StateWriter:
         return changes
 
 
-def _changed(node: Node, state: NodeState, *, now: float) -> Node | None:
+def _changed(snapshot: Snapshot, node: Node, state: NodeState, *, now: float) -> Node | None:
     """Return the node in `state`, or None if it needs no write."""
     if state is NodeState.DOWN:
         return None if node.status.state is state else in_state(node, state, "heartbeat failure", now=now)
     if is_lost(node) or is_silent(node) == (state is NodeState.UNKNOWN):
         return None
-    changed = in_state(node, state, SILENT_MESSAGE if state is NodeState.UNKNOWN else "", now=now)
+    why = ReasonCode.SILENT.of() if state is NodeState.UNKNOWN else ""
+    changed = in_state(node, state, str(why), now=now)
     # The session goes on, so the agent will not report its network problems again.
-    return replace(changed, status=replace(changed.status, network_troubles=node.status.network_troubles))
+    status = replace(changed.status, reason=storable(snapshot, why), network_troubles=node.status.network_troubles)
+    return replace(changed, status=status)
 
 
 def in_state(node: Node, state: NodeState, message: str, *, now: float) -> Node:
@@ -94,4 +99,4 @@ def in_state(node: Node, state: NodeState, message: str, *, now: float) -> Node:
     status = replace(
         node.status, state=state, message=message, changed_at=changed_at, network_troubles=(), is_restarting=False
     )
-    return replace(node, status=status)
+    return replace(node, status=replace(status, reason=None))

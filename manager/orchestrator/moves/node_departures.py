@@ -8,6 +8,7 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
+from pyswarm.common.rules.state_reasons import node_reason
 from pyswarm.manager.operations.nodes import remove_node, volume_operation_on
 from pyswarm.manager.orchestrator.moves.drain import drained_by
 from pyswarm.manager.scheduler.cluster_users import cluster_volumes_on
@@ -15,10 +16,12 @@ from pyswarm.manager.scheduler.volume_locations import local_volumes
 from pyswarm.manager.scheduler.volume_placement import is_pinned_to_data
 from pyswarm.manager.scheduler.volume_relocation import placed_at, relocation_of
 from pyswarm.manager.store.changes import Plan, Update
+from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.errors import NodeRemoved, NotFound
 from pyswarm.proto.model.objects import Node, Task, VolumeHome
+from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.states import Availability, Role, TaskState
 from pyswarm.proto.model.volumes import ManagedVolume
 
@@ -29,8 +32,6 @@ session.
 
 _DEADLINE_JITTER_SECONDS = 1.0
 """How much the same deadline may appear to differ from request to request."""
-
-_NOT_REMOVED = "; not removed: "
 
 
 def request_drain(snapshot: Snapshot, node_id: str, *, seconds: float | None, now: float) -> Plan:
@@ -73,25 +74,27 @@ def remove_if_dead(
     if _never_joined(node) and not is_voter and down_seconds >= NEVER_JOINED_SECONDS:
         return replace(remove_node(snapshot, node.id, force=False, now=now), why="it never finished joining")
     allowed = cluster.spec.remove_down_nodes_after_seconds
-    message = node.status.message.partition(_NOT_REMOVED)[0]
+    reason = node_reason(node.status)
+    is_kept = reason.code in (ReasonCode.NOT_REMOVED, ReasonCode.NOT_REMOVED_WITH_DATA)
+    status = reason.args["status"] if is_kept else node.status.message
+    why: Why = status
     if allowed and down_seconds >= allowed:
         if is_voter or Role.MANAGER in (node.role, node.spec.role):
-            message += f"{_NOT_REMOVED}it is a manager"
+            why = ReasonCode.NOT_REMOVED.of(status=status, cause="it is a manager")
         elif operation := volume_operation_on(snapshot, node.id):
-            message += f"{_NOT_REMOVED}{operation}"
+            why = ReasonCode.NOT_REMOVED.of(status=status, cause=operation)
         elif volumes := cluster_volumes_on(snapshot, node.id):
-            message += f"{_NOT_REMOVED}it has cluster volume {volumes[0]}"
+            why = ReasonCode.NOT_REMOVED_WITH_DATA.of(status=status, kind="cluster volume", owner=volumes[0])
         elif service := _service_with_data(snapshot, node):
-            message += f"{_NOT_REMOVED}it has data of service {service}"
+            why = ReasonCode.NOT_REMOVED_WITH_DATA.of(status=status, kind="data of service", owner=service)
         elif volume := _relocated_volume_on(snapshot, node):
-            message += f"{_NOT_REMOVED}it has volume {volume}"
+            why = ReasonCode.NOT_REMOVED_WITH_DATA.of(status=status, kind="volume", owner=volume)
         else:
             return replace(remove_node(snapshot, node.id, force=False, now=now), why=f"it was down for {allowed:g} s")
     elif allowed:
         return Plan()  # an earlier leader's message stays until this leader has waited the full time
-    if message == node.status.message:
-        return Plan()
-    return Plan((Update(replace(node, status=replace(node.status, message=message))),), why=message)
+    changed = replace(node.status, message=str(why), reason=storable(snapshot, why))
+    return Plan() if changed == node.status else Plan((Update(replace(node, status=changed)),), why=changed.message)
 
 
 def _never_joined(node: Node) -> bool:

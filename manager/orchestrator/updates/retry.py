@@ -8,12 +8,13 @@ a slot that the restart policy gives up counts as failed, and pauses the update.
 from collections.abc import Sequence
 from typing import Final
 
-from pyswarm.common.rules.task_waits import RETRY_WAIT, current_update_config
+from pyswarm.common.rules.task_waits import current_update_config
 from pyswarm.manager.orchestrator.restart import restart_after_exit
 from pyswarm.manager.orchestrator.slots import Slot
 from pyswarm.manager.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.tasks.conditions import is_node_fault
 from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.reasons import ReasonCode, StateReason
 from pyswarm.proto.model.states import FailureAction, TaskState, UpdateState
 
 _FINISHED: Final = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
@@ -69,12 +70,12 @@ def is_proven(slot: Slot, monitor_seconds: float, *, now: float) -> bool:
     return all(t.state is TaskState.RUNNING and t.status.timestamp + monitor_seconds <= now for t in slot.live)
 
 
-def retry_message(exited: Sequence[Task], monitor_seconds: float) -> str:
-    """Return the update's status message. It names no task, so that another crash does not rewrite the service."""
+def retry_reason(exited: Sequence[Task], monitor_seconds: float) -> StateReason:
+    """Return the update's reason. It names no task, so that another crash does not rewrite the service."""
     status = exited[0].status
     slots = "1 slot" if len(exited) == 1 else f"{len(exited)} slots"
     cause = status.err or status.message or status.state.name.lower()
-    return f"{RETRY_WAIT} for {monitor_seconds:g} s; retrying {slots} after: {cause}"
+    return ReasonCode.UPDATE_RETRYING.of(seconds=f"{monitor_seconds:g}", slots=slots, cause=cause)
 
 
 def _has_exited(service: Service, task: Task) -> bool:

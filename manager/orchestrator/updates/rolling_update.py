@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import has_exclusive_mount
 from pyswarm.common.rules.served_ports import lost_port_problem
-from pyswarm.common.rules.task_waits import RETRY_WAIT
+from pyswarm.common.rules.task_waits import is_retrying
 from pyswarm.manager.allocator.network_usage import networks_of
 from pyswarm.manager.allocator.ports import allocate_ports
 from pyswarm.manager.allocator.virtual_ips import allocate_virtual_ips
@@ -31,7 +31,7 @@ from pyswarm.manager.orchestrator.updates.retry import (
     given_up_task,
     is_proven,
     restarts_beside_old_task,
-    retry_message,
+    retry_reason,
 )
 from pyswarm.manager.routes.writes import as_requested, finish_routes, prepare_proxy_network
 from pyswarm.manager.store.changes import Change, Create, Expect, Update
@@ -39,6 +39,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import satisfies
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import Revision, Service, Task, UpdateStatus, revision_id
+from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import FailureAction, TaskState, UpdateOrder, UpdateState
 
@@ -68,8 +69,10 @@ def decide_update(
         dirty = [slot for slot in dirty if not _is_left_to_restart_policy(service, slot, now)]
     if not dirty and state is UpdateState.UNSET and (was_taken_up or _holds_older_tasks(service, slots)):
         broken = placement_violations(snapshot, service)
-        message = "; ".join(("no task had to be replaced", *broken, *([how_to_enforce(service)] if broken else ())))
-        done = _with_status(service, UpdateState.COMPLETED, now, message)
+        why: Why = "no task had to be replaced"
+        if broken:
+            why = ReasonCode.TASKS_VIOLATE_SPEC.of(violations="; ".join((*broken, how_to_enforce(service))))
+        done = _with_status(service, UpdateState.COMPLETED, now, why)
         return UpdateStep(done, why="every task fits the new spec")
     if not dirty and state not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
         return UpdateStep(service)
@@ -78,7 +81,7 @@ def decide_update(
     progress = progress_of(service, slots, dirty, config, now=now)
     if progress.broken and _exceeds_failure_ratio(progress, config):
         return _on_failure(snapshot, service, config, progress.broken, now)
-    service = _with_retry_message(service, progress, config)
+    service = _with_retry_reason(service, progress, config)
     if not dirty:
         return _finish(service, progress, now)
     return _advance(snapshot, service, slots, dirty, config, progress, now)
@@ -91,15 +94,25 @@ def _is_left_to_restart_policy(service: Service, slot: Slot, now: float) -> bool
     return awaits_restart(service, slot) or given_up_task(service, slot, now=now) is not None
 
 
-def _with_retry_message(service: Service, progress: UpdateProgress, config: UpdateConfig) -> Service:
+def _with_retry_reason(service: Service, progress: UpdateProgress, config: UpdateConfig) -> Service:
     status = service.update_status
     if progress.retried:
-        message = retry_message(progress.retried, config.monitor_seconds)
-    elif status.message.startswith(RETRY_WAIT):
-        message = "rollback in progress" if status.state is UpdateState.ROLLBACK_STARTED else "update in progress"
+        reason = retry_reason(progress.retried, config.monitor_seconds)
+    elif is_retrying(service):
+        reason = in_progress(status.state)
     else:
         return service
-    return replace(service, update_status=replace(status, message=message))
+    return replace(service, update_status=with_reason(status, reason))
+
+
+def in_progress(state: UpdateState) -> StateReason:
+    kind = "rollback" if state is UpdateState.ROLLBACK_STARTED else "update"
+    return ReasonCode.UPDATE_PHASE.of(kind=kind, phase="in progress")
+
+
+def with_reason(status: UpdateStatus, why: Why) -> UpdateStatus:
+    """The reconciler drops the reason again if it cannot be stored yet."""
+    return replace(status, message=str(why), reason=why if isinstance(why, StateReason) else None)
 
 
 def _exceeds_failure_ratio(progress: UpdateProgress, config: UpdateConfig) -> bool:
@@ -247,8 +260,8 @@ def _advance(
 def _begun(service: Service, now: float) -> Service:
     """Return the service with its update, or its requested rollback, marked as started now."""
     if service.update_status.state is UpdateState.ROLLBACK_STARTED:
-        return _with_status(service, UpdateState.ROLLBACK_STARTED, now, "rollback in progress")
-    return _with_status(service, UpdateState.UPDATING, now, "update in progress")
+        return _with_status(service, UpdateState.ROLLBACK_STARTED, now, in_progress(UpdateState.ROLLBACK_STARTED))
+    return _with_status(service, UpdateState.UPDATING, now, in_progress(UpdateState.UPDATING))
 
 
 def _finish(service: Service, progress: UpdateProgress, now: float) -> UpdateStep:
@@ -257,10 +270,10 @@ def _finish(service: Service, progress: UpdateProgress, now: float) -> UpdateSte
         return UpdateStep(service, recheck_times=progress.recheck_times)
     rolled_back = service.update_status.state is UpdateState.ROLLBACK_STARTED
     state = UpdateState.ROLLBACK_COMPLETED if rolled_back else UpdateState.COMPLETED
-    text = "rollback completed" if rolled_back else "update completed"
+    why: Why = ReasonCode.UPDATE_PHASE.of(kind="rollback" if rolled_back else "update", phase="completed")
     if progress.broken:
-        text = f"{text}; {len(progress.broken)} of {progress.touched} tasks failed, which is tolerated"
-    return UpdateStep(_with_status(service, state, now, text), why="every slot has the new spec")
+        why = f"{why}; {len(progress.broken)} of {progress.touched} tasks failed, which is tolerated"
+    return UpdateStep(_with_status(service, state, now, why), why="every slot has the new spec")
 
 
 def _on_failure(
@@ -326,13 +339,8 @@ def revision_for(service: Service) -> Revision:
     )
 
 
-def _with_status(service: Service, state: UpdateState, now: float, message: str) -> Service:
+def _with_status(service: Service, state: UpdateState, now: float, why: Why) -> Service:
     status = service.update_status
     is_end = state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
-    fresh = UpdateStatus(
-        state,
-        started_at=status.started_at or now,
-        completed_at=now if is_end else 0.0,
-        message=message,
-    )
-    return replace(service, update_status=fresh)
+    fresh = UpdateStatus(state, started_at=status.started_at or now, completed_at=now if is_end else 0.0)
+    return replace(service, update_status=with_reason(fresh, why))

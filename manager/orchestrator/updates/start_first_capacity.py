@@ -5,8 +5,7 @@ the old one runs, and the old one runs until there is a new one (swarm mistake 3
 task that would not fit either way is left waiting, since stopping the old one would not help.
 """
 
-from pyswarm.manager.allocator.addresses import lacks_address
-from pyswarm.manager.allocator.hosts import no_address_message
+from pyswarm.manager.allocator.addresses import full_network
 from pyswarm.manager.allocator.network_usage import networks_of
 from pyswarm.manager.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.orchestrator.slots import Slot
@@ -74,8 +73,8 @@ class StartFirstCapacity:
 
     def _frees_needed_address(self, waiting: Task, revision: Revision, before: Revision) -> bool:
         """Whether the old task is on the network that has no address for the new one, if there is such a network."""
-        if not lacks_address(waiting):
+        if not (name := full_network(waiting)):
             return True
         shared = {network.id for network in networks_of(self._snapshot, before.task_template)}
         networks = networks_of(self._snapshot, revision.task_template)
-        return any(network.id in shared and waiting.status.err == no_address_message(network) for network in networks)
+        return any(network.id in shared and network.spec.name == name for network in networks)

@@ -201,7 +201,8 @@ def _check_copies(
             continue
         copy = stored or new_copy(snapshot, id, node_id, CopyState.RETAINED, _UNKNOWN, now=now)
         if (former := of_removed_nodes.get(id)) is not None:
-            copy = replace(copy, created_at=former.created_at, reason=former.reason, is_diverged=former.is_diverged)
+            copy = replace(copy, created_at=former.created_at, is_diverged=former.is_diverged)
+            copy = replace(copy, reason=former.reason, origin=former.origin)
         if id == entry.active_copy_id and copy.state is not CopyState.RETIRING:
             copy = replace(copy, state=CopyState.RETIRING, is_diverged=True, expires_at=0.0)
             if entry.epoch >= cluster.epoch:

@@ -37,7 +37,7 @@ def test_why_explains_a_task_a_service_and_a_node(pyswarm: Any, manager: LiveMan
     manager.until(lambda: any(t.status.err for t in manager.snapshot.tasks()))
     task = pyswarm.ok("why", "web.1")
     assert "running on n" in task
-    assert "2 replicas are wanted (index " in task
+    assert "the service needs 2 replicas (Raft index " in task
     assert "assigned to node n" in task
     service = pyswarm.ok("why", "far")
     assert service.startswith("Service far (")

@@ -13,7 +13,6 @@ from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Ser
 from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.tasks import task_rows
-from pyswarm.common.rules.task_waits import VOLUME_WAIT
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.proto.model.objects import Hold, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ContainerSpec, Dependency, ReplicatedJob, RestartPolicy, UpdateConfig
@@ -74,10 +73,10 @@ def test_a_pull_that_advances_is_not_cut_off_and_one_that_stalls_is():
 
 
 def test_an_operation_on_a_volume_is_a_wait_and_counts_as_progress_for_an_hour():
-    follower, waiting = Follower(WEB), task(TaskState.PENDING, node="", err=f"{VOLUME_WAIT}data")
+    follower, waiting = Follower(WEB), task(TaskState.PENDING, node="", err="waits for the operation on volume data")
     assert {follower.at(now, waiting).outcome for now in range(0, 3600, 600)} == {WORKING}
     assert [(slot.error, slot.wait) for slot in follower.finding.progress.slots] == [("", waiting.status.err)]
-    assert follower.at(3600, waiting).note.endswith(f"(the progress deadline): {VOLUME_WAIT}data")
+    assert follower.at(3600, waiting).note.endswith("(the progress deadline): waits for the operation on volume data")
 
 
 def test_new_tasks_that_get_no_further_are_no_progress():

@@ -5,15 +5,16 @@ from lib.node_conditions import GrayWorld
 from msgspec.structs import replace
 
 from pyswarm.cli.view.cluster.nodes import node_warnings
-from pyswarm.common.rules.silent_nodes import SILENT_MESSAGE, SILENT_REMEDY
+from pyswarm.common.rules.silent_nodes import SILENT_REMEDY
 from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import NodeState
 
 
 def silent(node: Node) -> Node:
-    return replace(node, status=replace(node.status, state=NodeState.UNKNOWN, message=SILENT_MESSAGE))
+    return replace(node, status=replace(node.status, state=NodeState.UNKNOWN, message=str(ReasonCode.SILENT.of())))
 
 
 def test_node_ls_warns_once_of_all_silent_nodes_and_not_of_joining_ones() -> None:

@@ -4,12 +4,12 @@ from lib.builders import FakeClock, a_cluster, a_node
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.common.rules.silent_nodes import SILENT_MESSAGE
 from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import control_pb2 as pb
 
@@ -23,7 +23,7 @@ async def test_info_warns_of_silent_nodes_also_without_a_quorum() -> None:
     assert not (await control.GetInfo(pb.GetInfoRequest(), None)).warnings
 
     node = a_node("n2", state=NodeState.UNKNOWN, version=0)
-    await writer.write([Create(replace(node, status=replace(node.status, message=SILENT_MESSAGE)))])
+    await writer.write([Create(replace(node, status=replace(node.status, message=str(ReasonCode.SILENT.of()))))])
     consensus.lose_quorum()
     (warning,) = (await control.GetInfo(pb.GetInfoRequest(), None)).warnings
     assert warning.startswith("no heartbeat from 1 node; evictions are held")

@@ -155,7 +155,7 @@ def test_history_that_is_no_longer_in_memory_comes_from_the_task():
     world.commits.clear()
     explanation = world.why("web.1")
     assert [step.what for step in explanation.steps] == ["created", "running"]
-    assert "2 replicas are wanted" in explanation.steps[0].cause
+    assert "the service needs 2 replicas" in explanation.steps[0].cause
 
 
 def test_a_task_that_ended_shows_how_and_where_to_read_more():
@@ -176,7 +176,7 @@ def test_a_service_counts_what_waits_and_what_failed_by_reason():
     snapshot = cluster()
     explanation = explain(snapshot, "web", [])
     assert explanation.state == "0 of 1 tasks run"
-    assert explanation.facts == ("1 waiting: no reason yet",)
+    assert explanation.facts == ("1 pending: no reason yet",)
     assert explanation.remedies
     web = snapshot.service("web")
     assert web is not None
@@ -205,9 +205,9 @@ def test_unknown_or_ambiguous_names_are_rejected():
 
 def test_the_text_has_the_filters_that_refuse_and_what_would_help():
     text = explanation_text(explanation_message(explain(cluster(), "t1", []), 7), now=10.0)
-    assert text.startswith("Task web.1 (t1): pending, to be running")
+    assert text.startswith("Task web.1 (t1): pending (desired state: running)")
     head = next(line for line in text.splitlines() if line.startswith("NODES"))
-    assert head.split() == ["NODES", "FITS", "READY", "RESOURCES", "CONSTRAINTS"]
+    assert head.split() == ["NODES", "TASK", "FITS", "READY", "RESOURCES", "CONSTRAINTS"]
     assert "n1, n2" in text
     assert "What would help:" in text
 

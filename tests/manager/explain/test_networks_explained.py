@@ -33,7 +33,7 @@ def test_a_full_network_is_reported_with_its_address_holders_and_remedies():
     for _ in range(3):
         world.round(not_after=world.clock.now() + 1)
     explanation = why(world, "web")
-    assert "2 waiting: no address is left on network net (5 in 10.9.0.0/29)" in explanation.facts
+    assert "2 pending: no address is left on network net (5 in 10.9.0.0/29)" in explanation.facts
     assert explanation.facts[-2:] == (
         "network net is full: 4 tasks and 1 service are on it",
         "2 of those tasks are on nodes that are down, and keep their addresses: they may run",

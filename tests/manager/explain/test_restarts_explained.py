@@ -97,7 +97,9 @@ def test_a_pull_is_shown_for_the_task_its_service_and_its_node():
     task = a_task("t1", node="n1", state=TaskState.PREPARING)
     task = replace(task, status=replace(task.status, message="preparing: pulling web:1: 120 of 260 MB"))
     snapshot = snapshot_of(a_service("web"), a_node("n1"), task)
-    assert explain(snapshot, "web.1", []).state == "preparing on n1, to be running: pulling web:1: 120 of 260 MB"
+    assert (
+        explain(snapshot, "web.1", []).state == "preparing on n1 (desired state: running): pulling web:1: 120 of 260 MB"
+    )
     assert "1 preparing: pulling web:1: 120 of 260 MB" in facts(snapshot, "web")
     assert "web.1: pulling web:1: 120 of 260 MB" in facts(snapshot, "n1")
 

@@ -34,7 +34,7 @@ def test_the_node_is_named_with_remedies_with_and_without_the_data():
     world.kill(data_node)
     world.settle()
     explanation = why(world, "db")
-    assert explanation.facts[-1].startswith(f"1 waiting: waits for node {data_node}, which has its volumes and is down")
+    assert explanation.facts[-1].startswith(f"1 pending: waits for node {data_node}, which has its volumes and is down")
     assert [group.nodes for group in explanation.groups] == [(data_node,)]
     bring_back, restore, without = explanation.remedies
     assert (bring_back, without) == (f"Bring node {data_node} back: no write is lost then.", WITHOUT)

@@ -192,7 +192,7 @@ def test_tasks_follow_the_count_and_name_its_cause() -> None:
         world.apply([rescaled(world.snapshot, service, replicas)])
         world.settle()
         assert len(world.running("shop_web")) == replicas
-    assert "6 replicas are wanted (autoscaled 2 → 6: CPU was high; index" in world.running("shop_web")[-1].why
+    assert "needs 6 replicas (autoscaled 2 → 6: CPU was high; Raft index" in world.running("shop_web")[-1].why
 
 
 def test_a_service_that_may_have_several_replicas_is_moved_start_first() -> None:

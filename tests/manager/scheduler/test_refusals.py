@@ -71,7 +71,7 @@ def test_a_task_waits_only_if_every_node_refuses_it_and_gets_each_reason(
             counts = Counter({reason: int(words.split(" on ")[1].split()[0]) for reason, words in _parts(task)})
             assert counts.total() == len(NODES)
             if len(services) == 1:
-                assert task.status.err == explain(reasons)
+                assert task.status.err == str(explain(reasons))
 
 
 def _parts(task: Task) -> list[tuple[str, str]]:

@@ -84,8 +84,7 @@ def test_a_task_waits_for_the_node_that_has_its_data(
     world.settle()
     ways_out = {
         "is down": "`pyswarm why db` lists the ways to continue, safest first",
-        "is drained": "to keep them, run `pyswarm volume move db-data --to NODE`; "
-        "with --volume-policy empty it starts without them",
+        "is drained": "to keep them, run `pyswarm volume move db-data --to NODE`",
     }
     assert waits(world) == f"waits for node {first.node_id}, which has its volumes and {why}; {ways_out[why]}"
     come_back(world, first.node_id)

@@ -5,7 +5,6 @@ from lib.volume_world import LOCAL, NFS, VolumeWorld, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
-from pyswarm.common.rules.task_waits import lost_volume_reason
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.access.rights import UNRESTRICTED
 from pyswarm.manager.api.storage.node_storage import visible_volumes
@@ -21,6 +20,7 @@ from pyswarm.manager.volumes.records import record_for
 from pyswarm.manager.volumes.restore_request import restore
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import TaskStatus, VolumeHome
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState, VolumePolicy
 from pyswarm.proto.model.volumes import Backup, BackupTarget, CopyState, OperationKind, VolumeOperation
@@ -144,7 +144,7 @@ def test_a_volume_that_a_task_waits_for_is_lost_and_starting_empty_comes_last():
     world = written_on_n1()
     record_backup(world)
     (task,) = world.running("db")
-    message = f"preparing: {lost_volume_reason(['pg'], node='n1', service='db')}"
+    message = f"preparing: {ReasonCode.LOST_VOLUMES.of(volumes='pg', node='n1', service='db')}"
     world.apply([Update(replace(task, status=TaskStatus(TaskState.PREPARING, message=message)))])
     assert problems(world)["pg"].kind == "lost"
     for advice in (problems(world)["pg"].remedy, why(world)):

@@ -75,7 +75,7 @@ async def test_a_restarted_agent_waits_for_its_logins_instead_of_rejecting_the_t
     runtime = PrivateRegistry(GOOD)
     async with running_agent(tmp_path, runtime) as node:
         status = node.agent.images.status("web:1")
-        await eventually(lambda: "waiting for the managers" in status.reason())
+        await eventually(lambda: "waiting for the managers" in str(status.reason()))
         node.agent.take(with_logins(GOOD))
         await node.until("t1", TaskState.RUNNING)
         assert node.agent.statuses()["t1"].state is TaskState.RUNNING

@@ -324,4 +324,4 @@ async def test_a_transfer_from_a_node_reports_its_bytes_and_its_source(node: Nod
     reference = f"{registry.reference}@{IMAGE.digest}"
     status = PullStatus(reference)
     await reader.fetch(assigned(MAKER, reader.name, reference, [holder.as_source]), status)
-    assert re.fullmatch(rf"pulling {registry.reference}: (2\d\d) of \1 kB from holder", status.reason())
+    assert re.fullmatch(rf"pulling {registry.reference}: (2\d\d) of \1 kB from holder", str(status.reason()))

@@ -7,7 +7,7 @@ replaced, and the readiness check whether it gets new connections.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
-from pyswarm.common.rules.task_waits import CHECK_FAILS, DETAIL
+from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.healthcheck.probes import Prober, ProbeResult
@@ -98,7 +98,7 @@ class Checks:
             return True
         return self._readiness is not None and self._readiness.health.verdict is HealthState.PASSING
 
-    def start_status(self) -> tuple[str, str]:
+    def start_status(self) -> tuple[Why, Why]:
         """Return what a starting task waits for, and an error once a failed probe counts against its retries.
 
         Failures in the start period, and those before the first interval is over, are expected.
@@ -111,10 +111,10 @@ class Checks:
         reason = f"waiting for its {kind} check"
         output = prober.health.output if prober is not None else ""
         if prober is not None and prober.health.failures:
-            return reason, f"its {kind} {CHECK_FAILS}" + (f": {output}" if output else "")
+            return reason, ReasonCode.CHECK_FAILS.of(kind=kind, output=output) if output else f"its {kind} check fails"
         if config is not None and config.start_period_seconds:
             reason += f" (start period {config.start_period_seconds:g} s)"
-        return reason + (DETAIL + output if output else ""), ""
+        return ReasonCode.WAITING_FOR_CHECK.of(what=reason, output=output) if output else reason, ""
 
     @property
     def failure_output(self) -> str:

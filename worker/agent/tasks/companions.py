@@ -4,8 +4,11 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
+from pyswarm.proto.model.reasons import Why, as_wait
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.healthcheck.state import HealthState
@@ -91,7 +94,7 @@ class Companions:
         companion = self._all[index]
         return exit_description(companion.member.label, companion.container.latest), companion.container.latest
 
-    def start_status(self, index: int) -> tuple[str, str]:
+    def start_status(self, index: int) -> tuple[Why, Why]:
         """Return what a starting task waits for because of a companion, and an error if it is failing."""
         companion = self._all[index]
         if isinstance(companion, Sidecar):
@@ -234,10 +237,12 @@ class Sidecar(_Companion):
             if pending is not None:
                 pending.cancel()
 
-    def start_status(self) -> tuple[str, str]:
+    def start_status(self) -> tuple[Why, Why]:
         """Return what a starting task waits for, and an error if the sidecar is failing."""
         reason, error = self._checks.start_status() if self._checks.exist else ("waiting for it to stay up", "")
-        return f"{self.member.label}: {reason}", self._failure or (error and f"{self.member.label}: {error}")
+        wait = as_wait(reason)
+        wait = replace(wait, args={**wait.args, "what": f"{self.member.label}: {wait.args['what']}"})
+        return wait, self._failure or (error and f"{self.member.label}: {error}")
 
     def unready_reason(self) -> str:
         if self.container.is_alive and self._checks.health is HealthState.FAILING:

@@ -10,12 +10,11 @@ from collections.abc import Sequence
 from functools import partial
 
 from pyswarm.common.log import get_logger
-from pyswarm.common.rules.image_retention import IMAGE_REMARK
 from pyswarm.common.rules.node_faults import node_condition_of
-from pyswarm.common.rules.task_waits import NOT_READY, UNHEALTHY
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.objects import TaskStatus
+from pyswarm.proto.model.reasons import ReasonCode, Why, as_wait
 from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -250,7 +249,8 @@ class TaskController:
                     self._wait_to_start(reason, "")
                     return False
                 await self._publish_ports()
-                self._record_state(TaskState.RUNNING, "started" + self._remark)
+                message = ReasonCode.IMAGE_FALLBACK.of(remark=self._remark) if self._remark else "started"
+                self._record_state(TaskState.RUNNING, message)
             case Step.OPEN:
                 await self._publish_ports()
                 self._record.record_readiness("ready again", is_shut=False, container=self._container.latest)
@@ -286,7 +286,7 @@ class TaskController:
         if (pulled := prepared.images.get(self.task_id)) is not None:
             self._health.image = pulled.image
             remark = pulled.remark or next((each.remark for each in prepared.images.values() if each.remark), "")
-            self._remark = IMAGE_REMARK + remark if remark else ""
+            self._remark = remark
         self._container.observe_response(prepared.containers[self.task_id])
         if self._companions is not None:
             self._companions.take_prepared(prepared)
@@ -321,7 +321,7 @@ class TaskController:
     async def _start(self, checks: Checks) -> None:
         is_gated = checks.exist
         if self._record.state < TaskState.STARTING:
-            self._record_state(TaskState.STARTING, f"starting: {checks.start_status()[0]}" if is_gated else "starting")
+            self._record_state(TaskState.STARTING, as_wait(checks.start_status()[0]) if is_gated else "starting")
         exposed = self._health.image.exposed_tcp_ports if self._health.image is not None else ()
         routed = self._context.network.routed_ports(self._record.accepted.task.service_id)
         expected = frozenset() if is_gated else expected_ports(self._record.accepted, exposed, routed=routed)
@@ -344,11 +344,11 @@ class TaskController:
             )
             await until_listening(is_listening, should_wait=self._should_serve)
 
-    def _wait_to_start(self, reason: str, error: str) -> None:
+    def _wait_to_start(self, reason: Why, error: Why) -> None:
         if error:
             self._report_blocker(error)
         elif self.status.err:
-            self._record.report_wait_reason(f"starting: {reason}")
+            self._record.report_wait_reason(as_wait(reason))
         self._wait.begin(reason)
 
     def _should_serve(self) -> bool:
@@ -362,9 +362,11 @@ class TaskController:
         await self._context.network.unpublish(self.task_id)
         self._is_open = False
 
-    async def _shut(self, reason: str) -> None:
+    async def _shut(self, output: str) -> None:
         await self._unpublish_ports()
-        self._record.record_readiness(f"{NOT_READY}: {reason}", is_shut=True, container=self._container.latest)
+        self._record.record_readiness(
+            ReasonCode.NOT_READY.of(output=output), is_shut=True, container=self._container.latest
+        )
 
     async def _stop_pending_start(self) -> None:
         """Applying fs_group can outlast the start call and its agent, and the runtime then still starts the container.
@@ -405,7 +407,8 @@ class TaskController:
     async def _stop_unhealthy(self, output: str) -> None:
         await self._unpublish_ports()
         await self._end_containers()
-        self._record_state(TaskState.FAILED, "failed", f"{UNHEALTHY}: {output}" if output else UNHEALTHY)
+        error = ReasonCode.UNHEALTHY.of(output=output) if output else "task: unhealthy container"
+        self._record_state(TaskState.FAILED, "failed", error)
 
     @property
     def _is_anything_alive(self) -> bool:
@@ -474,16 +477,16 @@ class TaskController:
         self._record.forget()
         log.info("task removed", task=self.task_id)
 
-    def _report_blocker(self, reason: str) -> None:
+    def _report_blocker(self, reason: Why) -> None:
         """Report what blocks a task that is not running yet: its registry or its health check."""
-        if self._record.state in (TaskState.PREPARING, TaskState.STARTING) and self.status.err != reason:
+        if self._record.state in (TaskState.PREPARING, TaskState.STARTING) and self.status.err != str(reason):
             self._record_state(self._record.state, self.status.message, reason)
 
     def _record_state(
         self,
         state: TaskState,
-        message: str,
-        err: str = "",
+        message: Why,
+        err: Why = "",
         node_condition: str = "",
         *,
         container: pb.Container | None = None,

@@ -7,7 +7,9 @@ from msgspec.structs import replace
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.procfs import machine_identity, read_stat
+from pyswarm.common.rules.task_waits import PHASES
 from pyswarm.proto.model.objects import ContainerStatus, Listeners, TaskStatus
+from pyswarm.proto.model.reasons import WAIT_CODES, StateReason, Why
 from pyswarm.proto.model.spec import ContainerSpec, TaskSpec, configs_of, named_containers, secrets_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -72,7 +74,7 @@ class TaskRecord:
         self.accepted = replace(self.accepted, task=replace(self.accepted.task, drain_connections_until=0))
 
     def record_state(
-        self, state: TaskState, message: str, err: str = "", *, container: pb.Container | None, node_condition: str = ""
+        self, state: TaskState, message: Why, err: Why = "", *, container: pb.Container | None, node_condition: str = ""
     ) -> None:
         """Record a state, then report it.
 
@@ -80,11 +82,13 @@ class TaskRecord:
         started.
         """
         assert state >= self.state, f"task {self.task_id} cannot go from {self.state} back to {state}"
+        why = err or message
         status = TaskStatus(
             state=state,
             timestamp=self._clock.now(),
-            message=message,
-            err=err,
+            message=_message_text(state, message),
+            err=str(err),
+            reason=why if isinstance(why, StateReason) else None,
             container_status=_container_status(container),
             is_shut=self.accepted.is_shut and state is TaskState.RUNNING,
             node_condition=node_condition,
@@ -101,11 +105,12 @@ class TaskRecord:
         self._report(self.task_id, status)
         # The managers show intermediate states; logging each one took as long as journaling it.
         log_at_level = log.info if state >= TaskState.RUNNING else log.debug
-        log_at_level("task state changed", task=self.task_id, state=state.name.lower(), **({"err": err} if err else {}))
+        details = {"err": status.err} if err else {}
+        log_at_level("task state changed", task=self.task_id, state=state.name.lower(), **details)
 
-    def report_wait_reason(self, message: str) -> None:
+    def report_wait_reason(self, reason: StateReason) -> None:
         """Report what the task is waiting for in its current state. Not journaled: the next agent finds out itself."""
-        status = replace(self.status, message=message, err="")
+        status = replace(self.status, message=_message_text(self.state, reason), err="", reason=reason)
         self.accepted = replace(self.accepted, status=status)
         self._report(self.task_id, status)
 
@@ -128,7 +133,7 @@ class TaskRecord:
         self._journal.write(accepted)
         self.accepted = accepted
 
-    def record_readiness(self, message: str, *, is_shut: bool, container: pb.Container | None) -> None:
+    def record_readiness(self, message: Why, *, is_shut: bool, container: pb.Container | None) -> None:
         """Record whether a task that runs gets connections."""
         self.accepted = replace(self.accepted, is_shut=is_shut)
         self.record_state(TaskState.RUNNING, message, container=container)
@@ -142,6 +147,11 @@ class TaskRecord:
             self._journal.write(self.accepted)
         except OSError as error:
             log.warning("failed to write a task to the journal", task=self.task_id, reason=error)
+
+
+def _message_text(state: TaskState, message: Why) -> str:
+    is_wait = isinstance(message, StateReason) and message.code in WAIT_CODES
+    return f"{PHASES.get(state, 'starting')}: {message}" if is_wait else str(message)
 
 
 def accepts_connections(accepted: Accepted) -> bool:

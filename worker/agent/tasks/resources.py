@@ -16,12 +16,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.log import get_logger
-from pyswarm.common.rules.task_waits import lost_volume_reason
 from pyswarm.common.specs.privileges import denial_reason, privileges_of, remedy_for
 from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.common.template.placeholders import render_placeholders
 from pyswarm.common.values.volume_name import is_volume_name
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import Mount, map_containers, mounts_of
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -138,7 +138,8 @@ class LostVolumeCheck:
         values = template_values(task, context.node_id, context.node)
         names = sorted(filter(is_volume_name, {render_placeholders(mount.source, values) for mount in mounts}))
         while lost := list(filter(context.lost_to, names)):
-            prepared.report_wait(lost_volume_reason(lost, node=context.node.hostname, service=task.service_name))
+            node, service = context.node.hostname, task.service_name
+            prepared.report_wait(ReasonCode.LOST_VOLUMES.of(volumes=",".join(lost), node=node, service=service))
             await asyncio.sleep(LOST_VOLUME_POLL_SECONDS)
         return prepared
 

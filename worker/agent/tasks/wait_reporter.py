@@ -1,4 +1,4 @@
-"""Report what a task is waiting for, at a limited rate. The texts and their readers are in `rules/task_waits.py`.
+"""Report what a task is waiting for, at a limited rate. The readers are in `rules/task_waits.py`.
 
 Every report is a Raft write, and thousands of nodes may pull at once. So a short wait is never reported, a long one
 ever less often, and all reports of a node become rarer the more of its tasks are waiting.
@@ -8,22 +8,24 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import PHASES, pulled_bytes, report_interval_seconds
 from pyswarm.proto.model.objects import TaskStatus
+from pyswarm.proto.model.reasons import StateReason, Why, as_wait
 
 FIRST_REPORT_SECONDS: Final = 1.0
 TASKS_AT_FULL_RATE: Final = 8
 INTERVAL_SECONDS_MAX: Final = 60.0
 
-WaitReason = str | Callable[[], str]
+WaitReason = Why | Callable[[], Why]
 """A function is called for each report: for a reason that changes, such as the bytes of a pull."""
 
 
 class WaitReporter:
-    """One per task. `waiting` is shared by all tasks of the node; `report` replaces the task's status message."""
+    """One per task. `waiting` is shared by all tasks of the node; `report` replaces the reason of the task's status."""
 
     def __init__(
-        self, waiting: set["WaitReporter"], status: Callable[[], TaskStatus], report: Callable[[str], None]
+        self, waiting: set["WaitReporter"], status: Callable[[], TaskStatus], report: Callable[[StateReason], None]
     ) -> None:
         self._waiting = waiting
         self._status = status
@@ -63,16 +65,16 @@ class WaitReporter:
             return
         status = self._status()
         if status.state in PHASES:
-            message = f"{PHASES[status.state]}: {self._reason() if callable(self._reason) else self._reason}"
-            if _is_worth_reporting(message, status, self._most_bytes):
-                self._report(message)
-            self._most_bytes = max(self._most_bytes, pulled_bytes(message))
+            reason = as_wait(self._reason() if callable(self._reason) else self._reason)
+            if _is_worth_reporting(reason, status, self._most_bytes):
+                self._report(reason)
+            self._most_bytes = max(self._most_bytes, pulled_bytes(reason))
         now = asyncio.get_running_loop().time()
         self._schedule(now, report_interval_seconds(now - self._started_at))
 
 
-def _is_worth_reporting(message: str, status: TaskStatus, most_bytes: int) -> bool:
+def _is_worth_reporting(reason: StateReason, status: TaskStatus, most_bytes: int) -> bool:
     """An error stays until a retry gets further than any attempt before it: retrying alone is not progress."""
     if not status.err:
-        return message != status.message
-    return pulled_bytes(message) > most_bytes
+        return reason != task_reason(status)
+    return pulled_bytes(reason) > most_bytes

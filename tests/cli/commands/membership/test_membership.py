@@ -28,9 +28,9 @@ from pyswarm.common.node.addresses import (
     with_port,
 )
 from pyswarm.common.node.kept_volumes import write_kept_volumes
-from pyswarm.common.rules.silent_nodes import SILENT_MESSAGE
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NoLeader, PermissionDenied
 from pyswarm.proto.model.objects import ManagerStatus, Node, NodeStatus
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import NodeState, Role
 
 STATUS = {
@@ -228,7 +228,7 @@ def test_info_puts_the_warnings_of_the_cluster_before_those_of_the_node(
 ) -> None:
     pyswarm.paths.config_file.parent.mkdir(parents=True, exist_ok=True)
     pyswarm.paths.config_file.write_text("label = 1\n")
-    control.nodes["n2"] = Node(id="n2", status=NodeStatus(state=NodeState.UNKNOWN, message=SILENT_MESSAGE))
+    control.nodes["n2"] = Node(id="n2", status=NodeStatus(state=NodeState.UNKNOWN, message=str(ReasonCode.SILENT.of())))
     first, second, *_ = pyswarm.ok("info").partition("Warnings:\n")[2].splitlines()
     assert "no heartbeat from 1 node; evictions are held" in first
     assert "unknown setting label" in second

@@ -92,7 +92,7 @@ def test_a_drain_shows_wait_reasons_and_fails_after_its_timeout(pyswarm: Any, ma
     assert result.status != 0
     assert "has nowhere to run" in result.err
     assert "web." in result.err
-    assert "waits: no suitable node (" in result.err
+    assert ": no suitable node (" in result.err
     assert where(manager) == {"n2": 1}
 
 

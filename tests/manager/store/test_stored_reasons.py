@@ -1,0 +1,92 @@
+"""Reasons are stored only once all managers can read them, bounded if an agent sent them, and hidden by argument."""
+
+import pytest
+from lib.builders import a_cluster, a_node, a_revision, a_service, a_service_spec, a_task
+from msgspec.structs import replace
+
+from pyswarm.manager.access.redaction import redact
+from pyswarm.manager.access.scope import Scope
+from pyswarm.manager.dispatcher.reports import TEXT_MAX, Report, fold
+from pyswarm.manager.scheduler.schedule import schedule
+from pyswarm.manager.store.formats import FORMAT, check_writable
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import NodeStatus, TaskStatus
+from pyswarm.proto.model.reasons import ReasonCode, StateReason
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.users import UserRole
+
+UNPACKING = ReasonCode.UNPACKING.of(image="web:1", layer=2)
+SHOP = Scope(("shop",))
+
+
+def stored_report(reason: StateReason, format: int = FORMAT) -> TaskStatus:
+    snapshot = Snapshot.of(replace(a_cluster(), format=format), a_task("t1", node="n1", state=TaskState.ASSIGNED))
+    report = Report("n1", "t1", TaskStatus(TaskState.PREPARING, message="the text", reason=reason))
+    (change,) = fold(snapshot, [report], now=1.0).changes
+    check_writable([change], snapshot)
+    assert change.object.status.message == "the text"
+    return change.object.status
+
+
+def test_a_reported_reason_is_stored_once_all_managers_can_read_it() -> None:
+    assert stored_report(UNPACKING, format=3).reason is None
+    assert stored_report(UNPACKING).reason == UNPACKING
+
+
+@pytest.mark.parametrize(
+    "reason",
+    [
+        StateReason("x" * 100_000),
+        ReasonCode.NO_SUITABLE_NODE.of(refusals="only managers decide that"),
+        StateReason("unpacking", {"image": "web:1"}),
+        ReasonCode.UNPACKING.of(image="web:1", layer="9" * 1000),
+    ],
+    ids=["unknown", "not an agent's", "incomplete", "not a number"],
+)
+def test_an_invalid_reason_is_dropped_and_its_report_is_kept(reason: StateReason) -> None:
+    assert stored_report(reason).reason is None
+
+
+def test_reported_arguments_are_bounded() -> None:
+    huge = StateReason("waiting-for-check", {"what": "w" * 10, "output": "o" * 100_000, "extra": "e" * 100_000})
+    assert stored_report(huge).reason.args == {"what": "w" * 10, "output": "o" * (TEXT_MAX - 10)}
+
+
+@pytest.mark.parametrize(("format", "code"), [(3, None), (FORMAT, ReasonCode.NO_SUITABLE_NODE)])
+def test_the_scheduler_writes_a_refusal_once_in_every_format(format: int, code: str | None) -> None:
+    service = a_service(spec=a_service_spec(constraints=("node.labels.disk==ssd",)))
+    task = a_task("t1", service=service, state=TaskState.PENDING)
+    others = (replace(a_cluster(), format=format), a_node("n1"), service, a_revision(service))
+    (change,) = schedule(Snapshot.of(*others, task), [task], now=1.0).changes
+    refused = change.object
+    assert (refused.status.reason and refused.status.reason.code) == code
+    assert not schedule(Snapshot.of(*others, a_node("n2"), refused), [refused], now=2.0).changes
+
+
+@pytest.mark.parametrize(("owner", "shown"), [("blog_db", "(hidden)"), ("shop_db", "shop_db")])
+def test_another_stacks_name_is_hidden_in_any_wording(owner: str, shown: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ReasonCode.WRITER, "sentence", "{storage} is taken: {owner} {activity}")
+    reason = ReasonCode.WRITER.of(storage="volume data", owner=owner, activity="writes it")
+    task = replace(a_task(), status=TaskStatus(TaskState.PENDING, err=str(reason), reason=reason))
+    status = redact(task, UserRole.OPERATOR, SHOP).status
+    assert (status.err, status.reason.args["owner"]) == (f"volume data is taken: {shown} writes it", shown)
+
+
+@pytest.mark.parametrize("has_code", [True, False])
+@pytest.mark.parametrize(
+    "reason",
+    [
+        ReasonCode.WRITER.of(storage="volume data", owner="blog_db", activity="uses it"),
+        ReasonCode.WRITER_DOWN.of(storage="volume data", owner="blog_db", node="n1"),
+        ReasonCode.NO_SUITABLE_NODE.of(refusals="exclusive volume data in use by service blog_db on 1 node"),
+        ReasonCode.NOT_REMOVED_WITH_DATA.of(status="heartbeat failure", kind="data of service", owner="blog_db"),
+        ReasonCode.NOT_REMOVED_WITH_DATA.of(status="heartbeat failure", kind="cluster volume", owner="blog_db"),
+    ],
+    ids=lambda reason: reason.code,
+)
+def test_no_state_names_another_stack(reason: StateReason, has_code: bool) -> None:
+    stored = reason if has_code else None
+    task = replace(a_task(), status=TaskStatus(err=str(reason), reason=stored))
+    node = replace(a_node(), status=NodeStatus(message=str(reason), reason=stored))
+    for subject in (task, node):
+        assert "blog_db" not in repr(redact(subject, UserRole.OPERATOR, SHOP))
