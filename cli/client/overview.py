@@ -1,4 +1,4 @@
-"""Client for the Overview service. `channel` is a `ControlClient`'s."""
+"""The reads of the dashboard, most of them from the Overview service. `channel` is a `ControlClient`'s."""
 
 from typing import Any
 
@@ -8,6 +8,7 @@ from pyswarm.cli.records import TaskList
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.objects import Node, Revision, Service, Task
+from pyswarm.proto.v1 import layers_pb2
 from pyswarm.proto.v1 import overview_pb2 as pb
 
 
@@ -18,8 +19,8 @@ async def get_overview(channel: Any, *, after_version: int = 0, all_counts: bool
     return response
 
 
-async def list_task_page(channel: Any, request: pb.ListTaskPageRequest) -> tuple[TaskList, int]:
-    """Return the page's tasks, and the length of the whole list."""
+async def list_task_page(channel: Any, request: pb.ListTaskPageRequest) -> tuple[TaskList, pb.ListTaskPageResponse]:
+    """Return the page's decoded tasks, and the response for its other fields."""
     response: pb.ListTaskPageResponse = await _call(channel, "ListTaskPage", request)
     listed = TaskList(
         tuple(from_message(message, Task) for message in response.tasks),
@@ -27,12 +28,18 @@ async def list_task_page(channel: Any, request: pb.ListTaskPageRequest) -> tuple
         {message.id: from_message(message, Node) for message in response.nodes},
         {message.id: from_message(message, Service) for message in response.services},
     )
-    return listed, response.total
+    return listed, response
 
 
 async def get_restriction(channel: Any, service_id: str) -> str:
     """Return why the calling operator may only scale and restart the service, or ""."""
     return str((await _call(channel, "GetRestriction", pb.GetRestrictionRequest(service_id=service_id))).reason)
+
+
+async def list_cluster_images(channel: Any) -> tuple[layers_pb2.ClusterImageStatus, ...]:
+    stub, request = service_stub(channel, layers_pb2, "ClusterImages"), layers_pb2.ListClusterImagesRequest()
+    with requiring_upgraded_managers("a manager runs an older version, which cannot list the cluster's images"):
+        return tuple((await stub.ListClusterImages(request, timeout=CALL_TIMEOUT_SECONDS)).images)
 
 
 async def _call(channel: Any, method: str, request: Any) -> Any:

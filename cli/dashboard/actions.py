@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from pyswarm.cli.dashboard.records import ClusterView, RestrictionQuery, Viewer
 from pyswarm.common.specs.autoscale import manual_scaling_error
+from pyswarm.common.specs.differences import differences
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.states import Availability, UpdateState
 from pyswarm.proto.model.users import UserRole
@@ -18,9 +19,10 @@ from pyswarm.proto.model.users import UserRole
 ActionName = Literal["scale", "restart", "rollback", "pause", "resume", "drain", "activate"]
 
 REPLICAS: Final = "{replicas}"
-"""Stands for the number that the user types, in the command of `scale`."""
+"""The placeholder in the command of `scale` for the number that the user types."""
 
-_UNDER_WAY: Final = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+_CHANGES_MAX: Final = 100
+_IN_PROGRESS: Final = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
 _PAUSED: Final = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 
 
@@ -47,7 +49,7 @@ _SERVICE_TEXTS: Final[Mapping[ActionName, _Text]] = {
 
 
 class Action(Struct, frozen=True, kw_only=True):
-    """A button and its confirmation dialog. `refusal` is why the button is disabled, or ""."""
+    """A button and its confirmation dialog. `refusal` is why the button is disabled, or "". `changes` is a diff."""
 
     name: ActionName
     label: str
@@ -58,6 +60,7 @@ class Action(Struct, frozen=True, kw_only=True):
     version: int
     refusal: str = ""
     replicas: int | None = None
+    changes: str = ""
 
     def attributes(self) -> dict[str, str]:
         """Return the attributes of the action's `<button>`. A disabled one stays focusable, and shows its reason."""
@@ -70,12 +73,13 @@ class Action(Struct, frozen=True, kw_only=True):
             "data-question": self.question,
             "data-effect": self.effect,
             "data-command": self.command,
+            **({"data-changes": self.changes} if self.changes else {}),
             **({} if self.replicas is None else {"data-replicas": str(self.replicas)}),
         }
 
 
 def service_actions(view: ClusterView, service: Service) -> list[Action]:
-    """Return the actions that apply to the service in its present state. The page needs a `RestrictionQuery`."""
+    """Return the actions that apply to the service in its current state. The page needs a `RestrictionQuery`."""
     spec, state = service.spec, service.update_status.state
     denied = write_refusal(view.viewer) or view.outage
     restricted = denied or view.result(RestrictionQuery(service.id)).value or ""
@@ -93,6 +97,7 @@ def service_actions(view: ClusterView, service: Service) -> list[Action]:
             version=service.version,
             refusal=refusal,
             replicas=replicas,
+            changes=_rollback_changes(service) if name == "rollback" else "",
         )
 
     actions = []
@@ -101,9 +106,19 @@ def service_actions(view: ClusterView, service: Service) -> list[Action]:
         actions.append(action("scale", denied or autoscaled, spec.mode.replicated.replicas))
     actions.append(action("restart", denied))
     actions.append(action("rollback", restricted or ("" if service.previous_spec else "There is no previous spec.")))
-    if state in _UNDER_WAY or state in _PAUSED:
+    if state in _IN_PROGRESS or state in _PAUSED:
         actions.append(action("resume" if state in _PAUSED else "pause", restricted))
     return actions
+
+
+def _rollback_changes(service: Service) -> str:
+    """Return the lines that `stack plan` would print for the rollback. They omit secret values."""
+    if service.previous_spec is None:
+        return ""
+    lines = differences(service.spec, service.previous_spec)
+    shown = [line.removeprefix("task_template.").removeprefix("container_spec.") for line in lines[:_CHANGES_MAX]]
+    more = [f"and {len(lines) - len(shown):,} more"] if len(lines) > len(shown) else []
+    return "\n".join([*shown, *more]) or "The previous spec is the same as the current one."
 
 
 def node_actions(view: ClusterView, node: Node) -> list[Action]:

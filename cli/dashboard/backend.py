@@ -55,7 +55,7 @@ class Backend:
         return self.mirror.viewer
 
     def view(self) -> ClusterView:
-        """Return the present view. Its results are valid until the next `await`."""
+        """Return the current view. Its results are valid until the next `await`."""
         mirror, state = self.mirror, self.mirror.state
         return ClusterView(
             name=self.name,

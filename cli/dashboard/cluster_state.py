@@ -5,7 +5,7 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from pyswarm.cli.dashboard.records import TaskCounts
+from pyswarm.cli.dashboard.records import Restarts, TaskCounts
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.table import natural
 from pyswarm.proto.codec.messages import from_message
@@ -26,7 +26,7 @@ class ClusterState(Struct, frozen=True):
 
     @property
     def has_failures(self) -> bool:
-        return any(counts.failed for counts in self.service_tasks.values())
+        return any(counts.failed or counts.restarts for counts in self.service_tasks.values())
 
 
 def updated(state: ClusterState, response: pb.GetOverviewResponse) -> ClusterState:
@@ -65,5 +65,11 @@ def _hostname(node: Node | None) -> str | None:
 
 
 def _counts(messages: Iterable[pb.TaskCounts]) -> dict[str, TaskCounts]:
-    fields = TaskCounts.__struct_fields__
-    return {message.id: TaskCounts(*[getattr(message, field) for field in fields]) for message in messages}
+    fields = [field for field in TaskCounts.__struct_fields__ if field != "restarts"]
+    return {
+        message.id: TaskCounts(
+            **{field: getattr(message, field) for field in fields},
+            restarts=from_message(message.restarts, Restarts) if message.HasField("restarts") else None,
+        )
+        for message in messages
+    }

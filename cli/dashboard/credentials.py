@@ -12,7 +12,7 @@ _SECRET_BYTES: Final = 32
 
 
 class Credentials:
-    """Nothing is stored, so all of them end with the process."""
+    """Keys and the token are kept only in memory, so they expire when the process exits."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -1,4 +1,4 @@
-"""Fetch the result of each kind of `Query`, again and again. subscriptions.py decides for how long."""
+"""Poll or stream the result of each kind of `Query`. subscriptions.py starts and stops these fetchers."""
 
 import asyncio
 from collections import deque
@@ -10,26 +10,37 @@ from msgspec.structs import asdict
 
 from pyswarm.cli.client.audit import list_audit_records
 from pyswarm.cli.client.backup_overview import read_backup_overview
-from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
 from pyswarm.cli.client.event_following import follow_events
-from pyswarm.cli.client.overview import get_restriction, list_task_page
+from pyswarm.cli.client.networks import NetworksClient
+from pyswarm.cli.client.node_storage import query_nodes
+from pyswarm.cli.client.overview import get_restriction, list_cluster_images, list_task_page
 from pyswarm.cli.client.routes import RoutesClient
 from pyswarm.cli.client.usage import get_usage_history, watch_usage
 from pyswarm.cli.dashboard import records
-from pyswarm.cli.dashboard.mirror import Mirror, pause_after
+from pyswarm.cli.dashboard.log_lines import segments_of
+from pyswarm.cli.dashboard.mirror import Mirror, error_text, pause_after
 from pyswarm.cli.view.cluster.raft import raft_json
+from pyswarm.cli.view.volumes.node_storage import node_volume_rows
 from pyswarm.common.audit_record import Record, parse_line
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.v1 import audit_pb2, control_pb2, overview_pb2, usage_pb2
+from pyswarm.proto.v1 import audit_pb2, control_pb2, logs_pb2, overview_pb2, usage_pb2
 
 AUDIT_SECONDS: Final = 7 * 86400.0
 _UNCHANGED_SECONDS: Final = 30.0
-"""How soon a result that follows the cluster's changes is fetched again without one."""
+"""A result that is fetched after each change of the cluster is also fetched this often without a change."""
 _WHY_SECONDS: Final = 1.0
 _RAFT_SECONDS: Final = 2.0
-_BACKUPS_SECONDS: Final = 5.0
-_ROUTES_SECONDS: Final = 5.0
+_LIST_SECONDS: Final = 5.0
+_NODES_SECONDS: Final = 30.0
+"""The interval of queries that the managers relay to nodes."""
+_SIZES_SECONDS: Final = 600.0
+_OUTPUT_LINES: Final = 15
 _HISTORY_SECONDS: Final = 10.0
 _AUDIT_WARNINGS_MAX: Final = 20
 _UINT32_MAX: Final = 2**32 - 1
@@ -49,10 +60,23 @@ def follow(query: records.Query[Any], client: ControlClient, mirror: Mirror) -> 
             return _periodically(_RAFT_SECONDS, partial(_raft, client))
         case records.BackupsQuery():
             return _periodically(
-                _BACKUPS_SECONDS, lambda: read_backup_overview(client, with_targets=not mirror.viewer.stacks)
+                _LIST_SECONDS, lambda: read_backup_overview(client, with_targets=not mirror.viewer.stacks)
             )
         case records.RoutesQuery():
-            return _periodically(_ROUTES_SECONDS, RoutesClient(client.channel).routes_if_supported)
+            return _periodically(_LIST_SECONDS, RoutesClient(client.channel).routes_if_supported)
+        case records.SecretsQuery():
+            return _periodically(_LIST_SECONDS, client.secrets)
+        case records.ConfigsQuery():
+            return _periodically(_LIST_SECONDS, partial(client.configs, [query.name] if query.name else []))
+        case records.NetworksQuery():
+            return _periodically(_LIST_SECONDS, NetworksClient.beside(client).networks)
+        case records.ImagesQuery():
+            return _periodically(_LIST_SECONDS, partial(list_cluster_images, client.channel))
+        case records.NodeVolumesQuery():
+            seconds = _SIZES_SECONDS if query.with_sizes else _NODES_SECONDS
+            return _periodically(seconds, partial(_node_volumes, client, mirror, query))
+        case records.LastOutputQuery():
+            return _periodically(_NODES_SECONDS, partial(_last_output, client, query.task_id))
         case records.HistoryQuery():
             return _periodically(_HISTORY_SECONDS, partial(get_usage_history, client.channel, **asdict(query)))
         case records.UsageQuery():
@@ -76,14 +100,42 @@ async def _after_each_change(
 
 async def _periodically(seconds: float, fetch: Callable[[], Awaitable[Any]]) -> AsyncIterator[Any]:
     while True:
+        started = SYSTEM_CLOCK.monotonic()
         yield await fetch()
-        await asyncio.sleep(seconds)
+        await asyncio.sleep(max(seconds, pause_after(SYSTEM_CLOCK.monotonic() - started)))
 
 
 async def _tasks(client: ControlClient, query: records.TasksQuery) -> records.TaskPage:
     # The offset comes from a page number in the URL.
     request = overview_pb2.ListTaskPageRequest(**asdict(query) | {"offset": min(query.offset, _UINT32_MAX)})
-    return records.TaskPage(*await list_task_page(client.channel, request))
+    listed, response = await list_task_page(client.channel, request)
+    restarts = {id: from_message(message, records.Restarts) for id, message in response.restarts.items()}
+    return records.TaskPage(listed, response.total, restarts)
+
+
+async def _last_output(client: ControlClient, task_id: str) -> str:
+    lines: deque[str] = deque(maxlen=_OUTPUT_LINES)
+    options = logs_pb2.LogOptions(tail=_OUTPUT_LINES)
+    try:
+        async with asyncio.timeout(CALL_TIMEOUT_SECONDS):
+            async for message in client.logs(service_ids=[], task_ids=[task_id], options=options):
+                lines.append(message.note or "".join(text for text, _ in segments_of(message.data)))
+    except TimeoutError as error:
+        raise Unavailable("the task's node has not sent its logs", remedy="Check the node's status.") from error
+    return "\n".join(lines)
+
+
+async def _node_volumes(client: ControlClient, mirror: Mirror, query: records.NodeVolumesQuery) -> records.NodeVolumes:
+    nodes = mirror.state.nodes
+    native_ids = [id for id, node in nodes.items() if not node.description.runtime]
+    reports, errors = await query_nodes(client.channel, native_ids, volume_sizes=query.with_sizes)
+    failures = [
+        (node_name(node), error_text(errors[id]) if id in errors else "it uses Docker Engine. Use `docker` on it.")
+        for id, node in nodes.items()
+        if id not in reports
+    ]
+    rows = node_volume_rows(((nodes[id], report) for id, report in reports.items()), Filters())
+    return records.NodeVolumes(tuple(rows), tuple(failures))
 
 
 async def _restriction(client: ControlClient, mirror: Mirror, service_id: str) -> str:

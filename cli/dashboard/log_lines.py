@@ -36,7 +36,7 @@ Segment = tuple[str, str]
 
 
 class LogLine(Struct, frozen=True, array_like=True):
-    """`stream` is "stdout", "stderr", or "note" for a remark of the managers."""
+    """`stream` is "stdout", "stderr", or "note" for a message from the managers."""
 
     timestamp: float
     origin: str

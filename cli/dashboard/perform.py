@@ -23,7 +23,7 @@ async def perform(client: ControlClient, viewer: Viewer, action: Act) -> str:
         return await _change_service(client, action)
     except OutOfSequence as error:
         raise OutOfSequence(
-            "Nothing was done, because it has changed since this dialog was opened",
+            "Nothing was done, because the service or node has changed since this dialog was opened",
             remedy="Close the dialog, check the page, and try again.",
         ) from error
 

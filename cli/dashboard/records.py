@@ -4,18 +4,19 @@ A `ClusterView` always has all nodes and services, with task counts. There may b
 else are fetched only while an open page lists a `Query` for them.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 from msgspec import Struct
 
-from pyswarm.cli.records import ServiceRow, TaskList
+from pyswarm.cli.records import NetworkList, ServiceRow, TaskList
 from pyswarm.cli.view.services.routes import RouteOverview
+from pyswarm.cli.view.table import Row
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.audit_record import Record
-from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.objects import Config, Node, Secret
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.v1 import control_pb2, usage_pb2
+from pyswarm.proto.v1 import control_pb2, layers_pb2, usage_pb2
 
 T = TypeVar("T")
 
@@ -31,6 +32,17 @@ class Viewer(Struct, frozen=True):
     role: UserRole = UserRole.ADMIN
     stacks: tuple[str, ...] = ()
     is_read_only: bool = False
+
+
+class Restarts(Struct, frozen=True):
+    """How often in a row a live task's slot was restarted, and why. The fields are described in overview.proto."""
+
+    count: int = 0
+    is_minimum: bool = False
+    attempt: int = 0
+    cause: str = ""
+    ended_task_id: str = ""
+    is_running: bool = False
 
 
 class TaskCounts(Struct, frozen=True):
@@ -55,6 +67,7 @@ class TaskCounts(Struct, frozen=True):
     not_serving: int = 0
     port_problem: str = ""
     """How many running tasks of a service do not serve a port, and why."""
+    restarts: Restarts | None = None
 
 
 class Result(Struct, Generic[T], frozen=True):
@@ -69,10 +82,11 @@ class Query(Struct, Generic[T], frozen=True):
 
 
 class TaskPage(Struct, frozen=True):
-    """Part of a list of `total` tasks."""
+    """Part of a list of `total` tasks. `restarts` are by task id."""
 
     listed: TaskList
     total: int
+    restarts: Mapping[str, Restarts] = {}
 
 
 class TasksQuery(Query[TaskPage], frozen=True):
@@ -89,6 +103,12 @@ class TasksQuery(Query[TaskPage], frozen=True):
     with_history: bool = False
     offset: int = 0
     limit: int = PAGE_ROWS
+
+
+class LastOutputQuery(Query[str], frozen=True):
+    """The last lines that an ended task wrote, without escape sequences."""
+
+    task_id: str
 
 
 class WhyQuery(Query[control_pb2.Explanation], frozen=True):
@@ -126,6 +146,37 @@ class AuditQuery(Query[AuditLog], frozen=True):
 
 class BackupsQuery(Query[BackupOverview], frozen=True):
     """The managed volumes and, unless the viewer is limited to stacks, the backup targets."""
+
+
+class NodeVolumes(Struct, frozen=True):
+    """The rows of `volume ls --nodes`. `failures` has the reason for each node that is missing, by its name."""
+
+    rows: tuple[Row, ...] = ()
+    failures: tuple[tuple[str, str], ...] = ()
+
+
+class NodeVolumesQuery(Query[NodeVolumes], frozen=True):
+    """The volumes that the nodes report. For their sizes, each node walks all their files."""
+
+    with_sizes: bool = False
+
+
+class SecretsQuery(Query[Sequence[Secret]], frozen=True):
+    """The secrets. The managers never send their content."""
+
+
+class ConfigsQuery(Query[Sequence[Config]], frozen=True):
+    """All configs, or the one with this id or name. The managers send a viewer no content."""
+
+    name: str = ""
+
+
+class NetworksQuery(Query[NetworkList], frozen=True):
+    """The cluster's networks."""
+
+
+class ImagesQuery(Query[tuple[layers_pb2.ClusterImageStatus, ...]], frozen=True):
+    """The images that are stored in the cluster."""
 
 
 class RoutesQuery(Query[RouteOverview], frozen=True):

@@ -62,15 +62,17 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
         )
 
     async def ListTaskPage(self, request: pb.ListTaskPageRequest, context: Any) -> Any:
+        from pyswarm.manager.overview.restarts import restarts_among
         from pyswarm.manager.overview.task_pages import task_page
 
         snapshot, rights = await self._read(), caller_rights()
         tasks, total = await asyncio.to_thread(task_page, snapshot, rights, request)
+        restarts = await asyncio.to_thread(restarts_among, snapshot, tasks, rights, now=self._clock.now())
         revisions = filter(None, map(snapshot.revision, sorted({task.revision_id for task in tasks})))
         nodes = filter(None, map(snapshot.node, sorted({task.node_id for task in tasks})))
         services = filter(None, map(snapshot.service, sorted({task.service_id for task in tasks})))
         return await encode_in_batches(
-            pb.ListTaskPageResponse(total=total),
+            pb.ListTaskPageResponse(total=total, restarts=restarts),
             tasks=(to_message(rights.redact(task), types_pb2.Task) for task in tasks),
             revisions=(to_message(rights.redact(revision), types_pb2.Revision) for revision in revisions),
             nodes=(to_message(rights.redact(node), types_pb2.Node) for node in nodes),

@@ -1,11 +1,11 @@
 """Count the tasks of a node or a service by what they are doing (pure)."""
 
 from collections.abc import Iterable
-from typing import Final
 
 from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.common.rules.served_ports import port_problem
 from pyswarm.manager.access.rights import Rights
+from pyswarm.manager.overview.restarts import FAILURE_WINDOW_SECONDS, restarts_of
 from pyswarm.manager.scheduler.node_info import holds_resources
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_stopping
@@ -14,8 +14,6 @@ from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.spec import reservations_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import overview_pb2 as pb
-
-FAILURE_WINDOW_SECONDS: Final = 300.0
 
 _ASSIGNED, _RUNNING, _COMPLETE = TaskState.ASSIGNED, TaskState.RUNNING, TaskState.COMPLETE
 """Looking up an enum member costs as much as the rest of a task's turn in the loop."""
@@ -27,6 +25,7 @@ class TaskCounter:
     def __init__(self, snapshot: Snapshot, rights: Rights, *, now: float) -> None:
         self._snapshot = snapshot
         self._rights = rights
+        self._now = now
         self._failed_since = now - FAILURE_WINDOW_SECONDS
         self._reservations: dict[tuple[str, int], Resources] = {}
 
@@ -37,6 +36,8 @@ class TaskCounter:
         counts.up_to_date = counts.running - self._count(service.id, outdated).running
         if problem := port_problem(service, tasks):
             counts.not_serving, counts.port_problem = problem.unserving, problem.message
+        if restarts := restarts_of(service, tasks, self._rights, now=self._now):
+            counts.restarts.CopyFrom(max(restarts.values(), key=lambda each: (not each.is_running, each.count)))
         return counts
 
     def of_node(self, node_id: str) -> pb.TaskCounts:

@@ -13,21 +13,24 @@ from msgspec.structs import replace
 from pyswarm.cli.dashboard import records
 from pyswarm.cli.dashboard.pages import Request, needs
 from pyswarm.cli.dashboard.records import ClusterView, Result, TaskCounts, Usage
-from pyswarm.cli.records import ServiceRow, TaskList
+from pyswarm.cli.records import NetworkList, ServiceRow, TaskList
 from pyswarm.cli.view.cluster.raft import raft_json
 from pyswarm.cli.view.services.routes import RouteOverview
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.audit_record import Operation, Record
 from pyswarm.proto.model import objects, spec
 from pyswarm.proto.model.conditions import NodeCondition
+from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, TaskStatus
 from pyswarm.proto.model.resources import Platform, ResourceRequirements, Resources
 from pyswarm.proto.model.states import Availability, JobState, NodeState, Reachability, Role, TaskState, UpdateState
-from pyswarm.proto.v1 import control_pb2, raft_pb2, usage_pb2
+from pyswarm.proto.v1 import control_pb2, layers_pb2, raft_pb2, usage_pb2
 
 NOW = 1_800_000_000.0
 MIB, GIB = 2**20, 2**30
 NO_ROOM = "no suitable node (insufficient resources on 4 nodes; 1 node is down; 1 node is draining)"
+DIGEST = f"sha256:{'5e' * 32}"
+_VOLUME = {"Name": "shop_data", "NodeID": "n", "Node": "w1", "Status": "in use", "Driver": "local", "Size": "2GB"}
 
 
 class SampleCluster(Struct, frozen=True):
@@ -40,6 +43,26 @@ class SampleCluster(Struct, frozen=True):
     raft: raft_pb2.RaftStatusResponse
     backups: BackupOverview = BackupOverview()
     routes: RouteOverview = RouteOverview()
+    restarts: Mapping[str, records.Restarts] = {}
+    output: str = "starting\nfatal: no database"
+    secrets: tuple[objects.Secret, ...] = tuple(
+        objects.Secret(name, created_at=NOW - 7200, spec=spec.SecretSpec(name)) for name in ("shop_password", "spare")
+    )
+    configs: tuple[objects.Config, ...] = (objects.Config("c1", spec=spec.ConfigSpec("shop_conf", data=b"port 80")),)
+    networks: NetworkList = NetworkList(
+        (objects.Network("n1", spec=NetworkSpec("shop_net", internal=True), subnets=(Subnet("10.1.0.0/24"),)),)
+    )
+    images: tuple[layers_pb2.ClusterImageStatus, ...] = (
+        layers_pb2.ClusterImageStatus(
+            reference=f"postgres:16@{DIGEST}",
+            size_bytes=10**8,
+            pushed_at=NOW - 7200,
+            keepers=[layers_pb2.ImageHolder(name="w3", is_down=True)],
+        ),
+    )
+    node_volumes: records.NodeVolumes = records.NodeVolumes(
+        ({**_VOLUME, "SizeBytes": 2 * 10**9, "Services": "shop_db"},), (("w3", "node w3 is down."),)
+    )
 
     def view_for(self, request: Request) -> ClusterView:
         """Return the view once all that the page needs has loaded."""
@@ -53,6 +76,8 @@ class SampleCluster(Struct, frozen=True):
         """Return every page and tab, for the first and last service, task and node."""
         lists = ("overview", "services", "nodes", "routes", "volumes", "events", "audit", "unknown")
         requests = [*map(Request, lists), Request("search", query="w"), Request("search")]
+        requests += [Request("resources", tab=tab) for tab in ("", "configs", "networks", "images")]
+        requests += [Request("volumes", tab="local"), Request("config", "c1")]
         for page, names, tabs in (
             ("service", [row.service.spec.name for row in self.view.services.values()], "logs events spec why"),
             ("task", [task.id for task in self.tasks], "history why"),
@@ -78,6 +103,12 @@ class SampleCluster(Struct, frozen=True):
             records.WhyQuery: self.explanation,
             records.RaftQuery: raft_json(self.raft),
             records.RestrictionQuery: "",
+            records.LastOutputQuery: self.output,
+            records.SecretsQuery: self.secrets,
+            records.ConfigsQuery: self.configs,
+            records.NetworksQuery: self.networks,
+            records.ImagesQuery: self.images,
+            records.NodeVolumesQuery: self.node_volumes,
         }[type(query)]
 
     def _task_page(self, query: records.TasksQuery) -> records.TaskPage:
@@ -93,7 +124,8 @@ class SampleCluster(Struct, frozen=True):
             and (query.with_history or task.is_wanted or not task.state.is_terminal)
         ]
         shown = tuple(tasks[query.offset : query.offset + query.limit])
-        return records.TaskPage(TaskList(shown, self.revisions, dict(self.view.nodes), services), len(tasks))
+        listed = TaskList(shown, self.revisions, dict(self.view.nodes), services)
+        return records.TaskPage(listed, len(tasks), self.restarts)
 
     def _usage(self, query: records.UsageQuery) -> Usage:
         rng = random.Random(1)
@@ -163,12 +195,13 @@ def broken_cluster() -> SampleCluster:
     services[services.index(by_name["shop_api"])] = api
     crash = objects.ContainerStatus("c0ffee", exit_code=137, oom_killed=True)
     pulling = TaskStatus(TaskState.PREPARING, NOW - 9, "preparing: pulling shop/api:2.4.1: 120 of 260 MB")
-    tasks = []
+    tasks, restarts = [], {}
     for task in _running_tasks(services, nodes):
         replacement = replace(task, id=_id(f"new {task.id}"), attempt=1, why="its node went down")
         if task.service_id == by_name["shop_worker"].id:
             failed = TaskStatus(TaskState.FAILED, NOW - 20, container_status=crash, running_at=NOW - 80)
             waiting = replace(replacement, status=TaskStatus(TaskState.READY, NOW - 19), node_id=nodes[0].id)
+            restarts[waiting.id] = records.Restarts(3, False, 3, "task: non-zero exit (137): out of memory", task.id)
             tasks += [waiting, replace(task, status=failed, desired_state=TaskState.SHUTDOWN)]
         elif task.node_id == nodes[5].id:
             if task.service_id == by_name["shop_web"].id:
@@ -180,7 +213,10 @@ def broken_cluster() -> SampleCluster:
             tasks.append(replace(task, desired_state=TaskState.SHUTDOWN))
         else:
             tasks.append(replace(task, status=pulling) if (task.service_id, task.slot) == (api.id, 2) else task)
-    return _cluster(nodes, services, tasks)
+    cluster, worker_id = _cluster(nodes, services, tasks), by_name["shop_worker"].id
+    counts = replace(cluster.view.service_tasks[worker_id], restarts=next(iter(restarts.values())))
+    view = replace(cluster.view, service_tasks={**cluster.view.service_tasks, worker_id: counts})
+    return replace(cluster, view=view, restarts=restarts)
 
 
 def large_cluster(node_count: int, *, service_count: int, replicas: int) -> SampleCluster:
@@ -224,13 +260,18 @@ def _node(number: int) -> Node:
 
 
 def _service(name: str, image: str, replicas: int = 1, *, port: int = 0, **fields: Any) -> Service:
-    container = spec.ContainerSpec(image=f"{image}@sha256:{'5e' * 32}", env=("MODE=production", "PASSWORD=hunter2"))
+    container = spec.ContainerSpec(image=f"{image}@{DIGEST}", env=("MODE=production", "PASSWORD=hunter2"))
+    networks = (NetworkReference("n1", "shop_net"),) if name.startswith("shop_") else ()
+    if name == "shop_db":
+        container = replace(
+            container, secrets=(spec.SecretReference("shop_password"),), configs=(spec.ConfigReference("c1"),)
+        )
     resources = ResourceRequirements(Resources(10**9, GIB), Resources(5 * 10**8, GIB // 2))
     stack, separator, _ = name.partition("_")
     current = spec.ServiceSpec(
         name=name,
         labels={objects.STACK_LABEL: stack} if separator else {},
-        task_template=spec.TaskSpec(container, resources),
+        task_template=spec.TaskSpec(container, resources, networks=networks),
         **{"mode": spec.ServiceMode(spec.ReplicatedMode(replicas)), **fields},
     )
     before = replace(container, image=f"{image}-rc1", env=("MODE=production", "PASSWORD=swordfish"))

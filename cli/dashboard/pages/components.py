@@ -1,7 +1,7 @@
 """The building blocks that pages share: headings, cards, tables, tabs, filters, and empty, loading and error states."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import htpy as h
 from msgspec import Struct
@@ -9,10 +9,13 @@ from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.actions import Action
 from pyswarm.cli.dashboard.pages.status import Status
-from pyswarm.cli.dashboard.pages.urls import Request
+from pyswarm.cli.dashboard.pages.urls import Request, service_url
 from pyswarm.cli.dashboard.records import PAGE_ROWS, ClusterView, Result
+from pyswarm.cli.view.table import natural
 
 T = TypeVar("T")
+
+_SERVICES_SHOWN: Final = 5
 
 
 class Content(Struct, frozen=True):
@@ -28,6 +31,16 @@ class Column(Struct, frozen=True):
 
     heading: str
     kind: str = ""
+
+
+class Entry(Struct, frozen=True):
+    """A row of a `listing`: an object's name, the texts of its other cells, and the services that use it."""
+
+    key: str
+    name: str
+    cells: Sequence[str]
+    services: Sequence[str]
+    url: str = ""
 
 
 def placeholder(fragment_id: str) -> h.Element:
@@ -152,6 +165,25 @@ def table_row(columns: Sequence[Column], key: str, cells: Sequence[h.Node], kind
             for column, cell in zip(columns, cells, strict=True)
         ]
     ]
+
+
+def listing(request: Request, noun: str, columns: Sequence[Column], entries: Iterable[Entry]) -> h.Node:
+    """Return the requested page of the entries that match the text filter, sorted by name."""
+    matching = [each for each in entries if matches(request.query, each.name, *each.cells, *each.services)]
+    if not matching:
+        return no_matches(request, noun) if request.query else empty(f"No {noun}")
+    matching.sort(key=lambda each: natural(each.name))
+    rows = []
+    for entry in page_of(matching, request):
+        name = h.a(href=entry.url)[entry.name] if entry.url else entry.name
+        rows.append(table_row(columns, entry.key, [name, *entry.cells, service_links(entry.services)]))
+    return [table(columns, rows), pager(request, len(matching))]
+
+
+def service_links(names: Sequence[str]) -> h.Node:
+    links = [h.a(href=service_url(name))[name] for name in names[:_SERVICES_SHOWN]]
+    note = f"+{len(names) - len(links):,}" if len(names) > len(links) else "" if names else "none"
+    return h.span(".ports")[links, h.span(".muted")[note] if note else None]
 
 
 def page_of(items: Sequence[T], request: Request, size: int = PAGE_ROWS) -> Sequence[T]:

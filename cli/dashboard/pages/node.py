@@ -33,7 +33,7 @@ def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
     if tab == "why" or node_status(node, view.tasks_of_node(node.id)).is_problem:
         queries.append(WhyQuery(node.id))
     if tab == "tasks":
-        queries += [HistoryQuery(nodes=(node.id,)), *tasks.needs(tasks.tasks_query(request, node_id=node.id))]
+        queries += [HistoryQuery(nodes=(node.id,)), *tasks.needs(view, tasks.tasks_query(request, node_id=node.id))]
     if tab == "events":
         queries.append(_events_query(node))
     if tab == "details" and node.manager_status is not None:

@@ -10,11 +10,11 @@ from markupsafe import Markup, escape
 from pyswarm.cli.dashboard.pages.charts import Series, sparkline
 from pyswarm.cli.dashboard.pages.components import badge, card, failure, page_of, pager, placeholder, shortcut
 from pyswarm.cli.dashboard.pages.figures import age, count, percent
-from pyswarm.cli.dashboard.pages.status import Status, node_role, node_status, task_status
-from pyswarm.cli.dashboard.pages.tasks import display_name
+from pyswarm.cli.dashboard.pages.status import Status, node_role, node_status
+from pyswarm.cli.dashboard.pages.tasks import display_name, status_in
 from pyswarm.cli.dashboard.pages.urls import Request, node_url, task_url
 from pyswarm.cli.dashboard.pages.usage import gauge_bar, gauge_legend, node_gauges
-from pyswarm.cli.dashboard.records import ClusterView, HistoryQuery, Query, TasksQuery, Usage
+from pyswarm.cli.dashboard.records import ClusterView, HistoryQuery, Query, TaskPage, TasksQuery, Usage
 from pyswarm.cli.records import TaskList
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.objects import Node, Task
@@ -59,7 +59,7 @@ def _cards(view: ClusterView, request: Request, usage: Usage) -> tuple[h.Node, d
     query = _tasks_query(view, request)
     result = view.result(query) if query else None
     page = result.value if result else None
-    chips = _chips_by_node(view, page.listed) if page and page.total <= len(page.listed.tasks) else None
+    chips = _chips_by_node(view, page) if page and page.total <= len(page.listed.tasks) else None
     history = view.result(_history_query(view)).value
     cpu_series = (
         {each.id: Series(history.times, each.cpu_cores, history.step_seconds) for each in history.nodes}
@@ -88,11 +88,12 @@ def _cards(view: ClusterView, request: Request, usage: Usage) -> tuple[h.Node, d
     return section, parts
 
 
-def _chips_by_node(view: ClusterView, listed: TaskList) -> Mapping[str, list[h.Node]]:
+def _chips_by_node(view: ClusterView, page: TaskPage) -> Mapping[str, list[h.Node]]:
     # By age, so that a service keeps its colour when others are added.
     by_age = sorted(view.services.values(), key=lambda row: row.service.created_at)
     colours = {row.service.id: index % _SERVICE_COLOURS for index, row in enumerate(by_age)}
-    tasks = [(task, task_status(task, view.nodes.get(task.node_id))) for task in listed.tasks]
+    listed = page.listed
+    tasks = [(task, status_in(view, page, task)) for task in listed.tasks]
     chips: dict[str, list[h.Node]] = {}
     for task, status in sorted(tasks, key=lambda each: not each[1].is_problem):
         if status.is_problem or not task.state.is_terminal:

@@ -6,11 +6,11 @@ import htpy as h
 
 from pyswarm.cli.dashboard.actions import service_actions
 from pyswarm.cli.dashboard.pages import components as ui
-from pyswarm.cli.dashboard.pages import figures, services, tasks
+from pyswarm.cli.dashboard.pages import crashes, figures, services, tasks
 from pyswarm.cli.dashboard.pages.components import Content
 from pyswarm.cli.dashboard.pages.events import event_list
 from pyswarm.cli.dashboard.pages.spec import spec_panel
-from pyswarm.cli.dashboard.pages.status import service_status
+from pyswarm.cli.dashboard.pages.status import Status, service_status
 from pyswarm.cli.dashboard.pages.urls import Request, service_url
 from pyswarm.cli.dashboard.pages.usage import history_plot, latest, measured, sampled_share, tile, usage_failure
 from pyswarm.cli.dashboard.pages.why import why_panel, why_summary
@@ -40,7 +40,8 @@ def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
         queries.append(WhyQuery(service.id))
     if tab == "tasks":
         queries += [_usage_query(service), _history_query(service), _deploys_query(service)]
-        queries += tasks.needs(tasks.tasks_query(request, service_id=service.id))
+        queries += tasks.needs(view, tasks.tasks_query(request, service_id=service.id))
+        queries += crashes.needs(_crash(view, request, row))
     if tab == "events":
         queries.append(EventsQuery(service=service.spec.name))
     return queries
@@ -62,6 +63,7 @@ def content(view: ClusterView, request: Request) -> Content:
     sections = {
         "heading": [ui.heading(name, ui.badge(status), trail=trail, tools=buttons), _facts(view, row)],
         "problem": why_summary(view, service.id, status, service_url(name, "why")),
+        "crash": [crashes.output_card(view, each) for each in _crash(view, request, row)] if tab == "tasks" else None,
         "tabs": ui.tabs(request, tab, _TABS),
         "charts": _charts(view, row) if tab == "tasks" else None,
         f"tab-{tab}": _panel(view, request, row, tab),
@@ -71,6 +73,13 @@ def content(view: ClusterView, request: Request) -> Content:
 
 def _find(view: ClusterView, name: str) -> ServiceRow | None:
     return next((row for row in view.services.values() if row.service.spec.name == name), view.services.get(name))
+
+
+def _crash(view: ClusterView, request: Request, row: ServiceRow) -> list[Status]:
+    """Return the status whose ended task explains the service's problem, if any. Counts forget old failures."""
+    status = service_status(row, view.tasks_of_service(row.service.id))
+    candidates = [status, *tasks.statuses(view, tasks.tasks_query(request, service_id=row.service.id))]
+    return [each for each in candidates if each.ended_task_id][:1] if status.is_problem else []
 
 
 def _usage_query(service: Service) -> UsageQuery:

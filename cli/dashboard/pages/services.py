@@ -8,6 +8,7 @@ from typing import Any, Final
 import htpy as h
 
 from pyswarm.cli.dashboard.pages import components as ui
+from pyswarm.cli.dashboard.pages import crashes
 from pyswarm.cli.dashboard.pages.charts import meter
 from pyswarm.cli.dashboard.pages.components import Column, Content
 from pyswarm.cli.dashboard.pages.figures import count
@@ -37,13 +38,13 @@ _WEB_SCHEMES: Final = {80: "http", 3000: "http", 8000: "http", 8080: "http", 443
 """A spec does not name the protocol above TCP, so only these container ports are shown as links."""
 
 
-def needs(_view: ClusterView, _request: Request) -> list[Query[Any]]:
-    return [_USAGE]
+def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
+    rows = ui.page_of(_selected_rows(view, request), request)
+    return [_USAGE, *crashes.needs(service_status(row, view.tasks_of_service(row.service.id)) for row in rows)]
 
 
 def content(view: ClusterView, request: Request) -> Content:
-    rows = [row for row in view.services.values() if _is_selected(view, row, request)]
-    rows.sort(key=lambda row: (not row.service.stack, row.service.stack))
+    rows = _selected_rows(view, request)
     if rows:
         grouped = _grouped_rows(view, ui.page_of(rows, request), latest(view.result(_USAGE)))
         body: h.Node = [ui.table(_COLUMNS, grouped), ui.pager(request, len(rows))]
@@ -123,6 +124,11 @@ def _port_link(port: PortConfig, host: str) -> h.Node:
     return h.a(".external", href=url, title=url, target="_blank", rel="noopener noreferrer")[text]
 
 
+def _selected_rows(view: ClusterView, request: Request) -> list[ServiceRow]:
+    rows = [row for row in view.services.values() if _is_selected(view, row, request)]
+    return sorted(rows, key=lambda row: (not row.service.stack, row.service.stack))
+
+
 def _is_selected(view: ClusterView, row: ServiceRow, request: Request) -> bool:
     if request.show == "problems" and not service_status(row, view.tasks_of_service(row.service.id)).is_problem:
         return False
@@ -149,7 +155,7 @@ def _row(view: ClusterView, row: ServiceRow, usage: Usage, host: str) -> h.Node:
     keys = [ui.shortcut("l", service_url(name, "logs")), ui.shortcut("w", service_url(name, "why"))]
     cells: list[h.Node] = [
         [h.a(href=service_url(name))[name], keys],
-        [ui.badge(status), update_progress(view, row), h.p(".detail")[status.detail] if status.detail else None],
+        [ui.badge(status), update_progress(view, row), crashes.details(view, status)],
         replicas(row),
         image_name(service),
         port_links(service, host, limit=2),

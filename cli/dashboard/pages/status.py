@@ -3,9 +3,10 @@
 from typing import Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.pages.figures import count
-from pyswarm.cli.dashboard.records import TaskCounts
+from pyswarm.cli.dashboard.records import Restarts, TaskCounts
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.cluster.nodes import network_problems
 from pyswarm.cli.view.services.tasks import state_name
@@ -17,15 +18,19 @@ from pyswarm.proto.model.states import Availability, JobState, NodeState, Reacha
 Tone = Literal["ok", "done", "busy", "idle", "warn", "bad"]
 
 _UNSTABLE_FAILURES: Final = 3
-"""A service in a crash loop has all its replicas now and then. With so many recent failures it stays a problem."""
+"""A service in a crash loop has all its replicas now and then. With this many recent failures it stays a problem."""
+_UNSTABLE_RESTARTS: Final = 2
 _UPDATES: Final = {UpdateState.UPDATING: "Updating", UpdateState.ROLLBACK_STARTED: "Rolling back"}
 _PAUSES: Final = {UpdateState.PAUSED: "Update paused", UpdateState.ROLLBACK_PAUSED: "Rollback paused"}
 
 
 class Status(Struct, frozen=True):
+    """`ended_task_id` is the task whose last output may explain the problem."""
+
     tone: Tone
     label: str
     detail: str = ""
+    ended_task_id: str = ""
 
     @property
     def is_problem(self) -> bool:
@@ -33,7 +38,14 @@ class Status(Struct, frozen=True):
 
 
 def service_status(row: ServiceRow, tasks: TaskCounts) -> Status:
-    service, update = row.service, row.service.update_status
+    status = _service_status(row, tasks)
+    if not status.is_problem or status.ended_task_id or not tasks.failed or tasks.pending:
+        return status
+    return replace(status, ended_task_id=tasks.problem_task_id)
+
+
+def _service_status(row: ServiceRow, tasks: TaskCounts) -> Status:
+    service, update, restarts = row.service, row.service.update_status, tasks.restarts
     if service.hold is not None:
         return Status("warn" if service.hold.remedy else "busy", "Waiting", service.hold.why)
     if service.spec.mode.is_job:
@@ -43,6 +55,8 @@ def service_status(row: ServiceRow, tasks: TaskCounts) -> Status:
         return Status(shortage, _PAUSES[update.state], update.message)
     if tasks.port_problem and update.state not in _UPDATES:
         return Status("bad" if tasks.not_serving >= row.running else "warn", "Not serving", tasks.port_problem)
+    if restarts and not restarts.is_running and not (tasks.pending and tasks.problem):
+        return _restart_status(shortage, _UPDATES.get(update.state, "Restarting"), restarts)
     if row.running < row.desired and tasks.problem:
         label = _UPDATES.get(update.state) or ("Degraded" if row.running else "Down")
         return Status(shortage, label, tasks.problem)
@@ -54,6 +68,8 @@ def service_status(row: ServiceRow, tasks: TaskCounts) -> Status:
         return Status(shortage, "Degraded" if row.running else "Down", f"{row.running} of {row.desired} tasks run")
     if row.desired == 0:
         return Status("idle", "No replicas")
+    if restarts and restarts.count >= _UNSTABLE_RESTARTS:
+        return _restart_status("warn", "Unstable", restarts)
     if tasks.failed >= _UNSTABLE_FAILURES:
         return Status("warn", "Unstable", f"{count(tasks.failed, 'failure')} in 5 minutes: {tasks.problem}")
     return Status("ok", "Running")
@@ -68,20 +84,20 @@ def _job_status(service: Service, tasks: TaskCounts) -> Status:
     job, schedule = service.job_status, service.spec.schedule
     if job.state is JobState.FAILED:
         return Status("bad", "Failed", job.message or tasks.problem)
+    if job.is_active and tasks.pending and tasks.problem:
+        return Status("warn", "Pending", tasks.problem)
     if job.is_active:
-        return (
-            Status("warn", "Pending", tasks.problem) if tasks.pending and tasks.problem else Status("busy", "Running")
-        )
+        return _restart_status("warn", "Retrying", tasks.restarts) if tasks.restarts else Status("busy", "Running")
     if schedule is not None:
         return Status("idle", "Suspended" if schedule.suspended else "Scheduled")
     return Status("done", "Complete") if job.state is JobState.COMPLETE else Status("busy", "Starting")
 
 
-def task_status(task: Task, node: Node | None) -> Status:
+def task_status(task: Task, node: Node | None, restarts: Restarts | None = None) -> Status:
     state = task.state
     label, detail = state_name(state), task_error(task) or wait_reason(task, with_detail=True)
     if state.is_failure:
-        return Status("bad", label, detail)
+        return Status("bad", label, detail, task.id if task.status.container_status else "")
     if state is TaskState.COMPLETE:
         return Status("done", label)
     if state.is_terminal:
@@ -91,8 +107,27 @@ def task_status(task: Task, node: Node | None) -> Status:
     if not task.is_wanted:
         return Status("idle", "Stopping", detail or task.stop_why)
     if state is TaskState.RUNNING:
-        return Status("busy", "Not ready", detail) if task.status.is_shut else Status("ok", label, detail)
-    return Status("warn" if task.status.err else "busy", label, detail)
+        if restarts and restarts.count >= _UNSTABLE_RESTARTS:
+            return _restart_status("warn", "Unstable", restarts, detail)
+        tone: Tone = "busy" if task.status.is_shut else "ok"
+        label = "Not ready" if task.status.is_shut else label
+        return _restart_status(tone, label, restarts, detail) if restarts else Status(tone, label, detail)
+    if restarts:
+        return _restart_status("bad", "Restarting", restarts, detail)
+    # Older managers report no restarts. The state READY only means that the task has been prepared.
+    if task.desired_state is TaskState.READY and task.start_after > task.status.timestamp:
+        return Status("warn", "Restarting", detail)
+    return Status("warn" if task.status.err else "busy", "Waiting" if state is TaskState.READY else label, detail)
+
+
+def _restart_status(tone: Tone, label: str, restarts: Restarts, wait: str = "") -> Status:
+    """The task history is short, so in a long crash loop only the attempt number still grows."""
+    times = count(restarts.count, "restart")
+    if restarts.is_minimum:
+        times = f"{restarts.count}+ restarts in a row, attempt {restarts.attempt + 1:,}"
+    elif restarts.count > 1:
+        times += " in a row"
+    return Status(tone, label, " · ".join(filter(None, (restarts.cause, times, wait))), restarts.ended_task_id)
 
 
 def node_status(node: Node, tasks: TaskCounts) -> Status:

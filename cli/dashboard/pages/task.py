@@ -6,15 +6,22 @@ import htpy as h
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.pages import components as ui
-from pyswarm.cli.dashboard.pages import figures
+from pyswarm.cli.dashboard.pages import crashes, figures
 from pyswarm.cli.dashboard.pages.charts import meter
 from pyswarm.cli.dashboard.pages.components import Content
-from pyswarm.cli.dashboard.pages.status import task_status
-from pyswarm.cli.dashboard.pages.tasks import display_name, shell_refusal, task_table
+from pyswarm.cli.dashboard.pages.tasks import display_name, shell_refusal, status_in, task_table
 from pyswarm.cli.dashboard.pages.urls import Request, node_url, service_url, task_url, terminal_url
 from pyswarm.cli.dashboard.pages.usage import latest, measured, missing_reason, tile, usage_failure
 from pyswarm.cli.dashboard.pages.why import why_panel, why_summary
-from pyswarm.cli.dashboard.records import ClusterView, Query, RestrictionQuery, TasksQuery, UsageQuery, WhyQuery
+from pyswarm.cli.dashboard.records import (
+    ClusterView,
+    Query,
+    RestrictionQuery,
+    TaskPage,
+    TasksQuery,
+    UsageQuery,
+    WhyQuery,
+)
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.table import SHORT_ID
 from pyswarm.common.rules.task_waits import DETAIL, check_output
@@ -29,9 +36,10 @@ _TABS: Final = ("logs", "history", "why")
 def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
     queries: list[Query[Any]] = [_slot_query(request), _usage_query(request.name)]
     if (found := _find(view, request)) is not None:
-        task, _ = found
-        queries.append(RestrictionQuery(task.service_id))
-        if request.tab == "why" or task_status(task, view.nodes.get(task.node_id)).is_problem:
+        task, page = found
+        status = status_in(view, page, task)
+        queries += [RestrictionQuery(task.service_id), *crashes.needs([status] if task.is_live else [])]
+        if request.tab == "why" or status.is_problem:
             queries.append(WhyQuery(task.id))
     return queries
 
@@ -43,9 +51,10 @@ def content(view: ClusterView, request: Request) -> Content:
     if found is None:
         explanation = f"There is no task {request.name}. Only the last few tasks of each replica are kept."
         return ui.not_found("Task not found", explanation)
-    task, listed = found
+    task, page = found
+    listed = page.listed
     name, tab = display_name(task, listed), ui.current_tab(request, _TABS)
-    status, output = task_status(task, view.nodes.get(task.node_id)), check_output(task)
+    status, output = status_in(view, page, task), check_output(task)
     if output:
         status = replace(status, detail=status.detail.removesuffix(DETAIL + output).removesuffix(f": {output}"))
     trail = [("Services", Request("services").url)]
@@ -53,12 +62,16 @@ def content(view: ClusterView, request: Request) -> Content:
         trail.append((service.spec.name, service_url(service.spec.name)))
     progress = h.p(".callout.busy")[status.detail] if status.detail and not status.is_problem else None
     sections = {
-        "heading": [ui.heading(name, ui.badge(status), trail=trail, tools=_shell(view, task)), _facts(view, *found)],
+        "heading": [
+            ui.heading(name, ui.badge(status), trail=trail, tools=_shell(view, task)),
+            _facts(view, task, listed),
+        ],
         "problem": why_summary(view, task.id, status, task_url(task.id, "why")) or progress,
+        "crash": crashes.output_card(view, status) if task.is_live else None,
         "check": ui.card("Output of the last failed check", h.pre(".output")[output]) if output else None,
         "usage": _usage(view, task) if task.state is TaskState.RUNNING else None,
         "tabs": ui.tabs(request, tab, _TABS),
-        f"tab-{tab}": _panel(view, task, listed, tab),
+        f"tab-{tab}": _panel(view, task, page, tab),
     }
     return Content(name, sections)
 
@@ -71,9 +84,9 @@ def _usage_query(task_id: str) -> UsageQuery:
     return UsageQuery(with_tasks=True, task_ids=(task_id,))
 
 
-def _find(view: ClusterView, request: Request) -> tuple[Task, TaskList] | None:
+def _find(view: ClusterView, request: Request) -> tuple[Task, TaskPage] | None:
     page = view.result(_slot_query(request)).value
-    return next(((task, page.listed) for task in page.listed.tasks if task.id == request.name), None) if page else None
+    return next(((task, page) for task in page.listed.tasks if task.id == request.name), None) if page else None
 
 
 def _shell(view: ClusterView, task: Task) -> h.Node:
@@ -137,11 +150,11 @@ def _rate(bytes_per_second: float) -> str:
     return f"{size(round(bytes_per_second))}/s"
 
 
-def _panel(view: ClusterView, task: Task, listed: TaskList, tab: str) -> h.Node:
+def _panel(view: ClusterView, task: Task, page: TaskPage, tab: str) -> h.Node:
     if tab == "why":
         return why_panel(view, task.id)
     if tab == "history":
-        return ui.card("Tasks of this replica", task_table(view, listed, latest(view.result(_usage_query(task.id)))))
+        return ui.card("Tasks of this replica", task_table(view, page, latest(view.result(_usage_query(task.id)))))
     if not task.node_id:
         return ui.card(None, ui.empty("No logs yet", "The task has not been assigned to a node."))
     return h.div(".card.logs", data_logs=f"task:{task.id}", data_key=task.id)

@@ -7,9 +7,10 @@ from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.actions import terminal_refusal, write_refusal
 from pyswarm.cli.dashboard.pages import components as ui
+from pyswarm.cli.dashboard.pages import crashes
 from pyswarm.cli.dashboard.pages.components import Column
 from pyswarm.cli.dashboard.pages.figures import age, count
-from pyswarm.cli.dashboard.pages.status import task_status
+from pyswarm.cli.dashboard.pages.status import Status, task_status
 from pyswarm.cli.dashboard.pages.urls import Request, node_url, task_url, terminal_url
 from pyswarm.cli.dashboard.pages.usage import latest, usage_cells
 from pyswarm.cli.dashboard.records import PAGE_ROWS, ClusterView, Query, TaskPage, TasksQuery, Usage, UsageQuery
@@ -35,8 +36,17 @@ def tasks_query(request: Request, *, service_id: str = "", node_id: str = "") ->
     return TasksQuery(service_id=service_id, node_id=node_id, with_history=request.show == "history", offset=offset)
 
 
-def needs(query: TasksQuery) -> list[Query[Any]]:
-    return [query, _usage_query(query)]
+def needs(view: ClusterView, query: TasksQuery) -> list[Query[Any]]:
+    return [query, _usage_query(query), *crashes.needs(statuses(view, query))]
+
+
+def statuses(view: ClusterView, query: TasksQuery) -> list[Status]:
+    page = view.result(query).value
+    return [status_in(view, page, task) for task in page.listed.tasks] if page else []
+
+
+def status_in(view: ClusterView, page: TaskPage, task: Task) -> Status:
+    return task_status(task, view.nodes.get(task.node_id), page.restarts.get(task.id))
 
 
 def task_list(view: ClusterView, request: Request, query: TasksQuery) -> h.Node:
@@ -45,7 +55,7 @@ def task_list(view: ClusterView, request: Request, query: TasksQuery) -> h.Node:
 
     def show(page: TaskPage) -> h.Node:
         if page.listed.tasks:
-            return [task_table(view, page.listed, usage), ui.pager(request, page.total)]
+            return [task_table(view, page, usage), ui.pager(request, page.total)]
         if page.total:
             first_page = h.a(href=replace(request, page_number=1).url)["Go to the first page"]
             return ui.empty("No tasks on this page", first_page)
@@ -56,8 +66,8 @@ def task_list(view: ClusterView, request: Request, query: TasksQuery) -> h.Node:
     return ui.card(title, ui.loaded(result, "the tasks", show), aside=options)
 
 
-def task_table(view: ClusterView, listed: TaskList, usage: Usage) -> h.Node:
-    return ui.table(_COLUMNS, [_row(view, task, listed, usage) for task in listed.tasks])
+def task_table(view: ClusterView, page: TaskPage, usage: Usage) -> h.Node:
+    return ui.table(_COLUMNS, [_row(view, task, page, usage) for task in page.listed.tasks])
 
 
 def display_name(task: Task, listed: TaskList) -> str:
@@ -80,15 +90,15 @@ def _usage_query(query: TasksQuery) -> UsageQuery:
     return UsageQuery(with_tasks=True, services=services, nodes=nodes)
 
 
-def _row(view: ClusterView, task: Task, listed: TaskList, usage: Usage) -> h.Node:
-    status = task_status(task, view.nodes.get(task.node_id))
+def _row(view: ClusterView, task: Task, page: TaskPage, usage: Usage) -> h.Node:
+    status, listed = status_in(view, page, task), page.listed
     keys = [ui.shortcut("l", task_url(task.id)), ui.shortcut("w", task_url(task.id, "why"))]
     # The terminal explains any other refusal: finding it here would take a query for each service.
     if task.state is TaskState.RUNNING and not write_refusal(view.viewer):
         keys.append(h.a(href=terminal_url(task.id), target="_blank", rel="noopener", data_shortcut="s", hidden=True))
     cells: list[h.Node] = [
         [h.a(href=task_url(task.id))[display_name(task, listed)], keys],
-        [ui.badge(status), h.p(".detail")[status.detail] if status.detail else None],
+        [ui.badge(status), crashes.details(view, status)],
         age(task.status.timestamp or task.created_at, view.now),
         h.a(href=node_url(task.node_id))[listed.hostname(task.node_id)] if task.node_id else None,
         without_digest(listed.image(task)),

@@ -14,6 +14,8 @@ PageName = Literal[
     "nodes",
     "node",
     "volumes",
+    "resources",
+    "config",
     "events",
     "audit",
     "search",
@@ -26,16 +28,17 @@ _LISTS: Final[dict[str, PageName]] = {
     "routes": "routes",
     "nodes": "nodes",
     "volumes": "volumes",
+    "resources": "resources",
     "events": "events",
     "audit": "audit",
     "search": "search",
 }
-_DETAILS: Final[dict[str, PageName]] = {"services": "service", "tasks": "task", "nodes": "node"}
+_DETAILS: Final[dict[str, PageName]] = {"services": "service", "tasks": "task", "nodes": "node", "configs": "config"}
 _PAGE_DIGITS_MAX: Final = 6
 
 
 class Request(Struct, frozen=True):
-    """`name` is a service's name, or a task's or node's id. `show` is a list's filter, such as a state or a type."""
+    """`name` is a service's name, or another object's id. `show` is a list's filter, such as a state or a type."""
 
     page: PageName = "overview"
     name: str = ""

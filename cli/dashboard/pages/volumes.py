@@ -1,15 +1,15 @@
-"""Cluster volumes, volumes with backups or retained copies, and the backup targets. Only nodes know other volumes."""
+"""Two tabs: the volumes that the managers have records of, with the backup targets, and the nodes' local volumes."""
 
 from typing import Any, Final
 
 import htpy as h
 
 from pyswarm.cli.dashboard.pages import components as ui
-from pyswarm.cli.dashboard.pages.components import Column, Content
-from pyswarm.cli.dashboard.pages.figures import age
+from pyswarm.cli.dashboard.pages.components import Column, Content, Entry
+from pyswarm.cli.dashboard.pages.figures import age, count
 from pyswarm.cli.dashboard.pages.status import Status, Tone
 from pyswarm.cli.dashboard.pages.urls import Request, node_url
-from pyswarm.cli.dashboard.records import PAGE_ROWS, BackupsQuery, ClusterView, Query
+from pyswarm.cli.dashboard.records import PAGE_ROWS, BackupsQuery, ClusterView, NodeVolumes, NodeVolumesQuery, Query
 from pyswarm.cli.view.table import natural
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview, cluster_volume_problems
 from pyswarm.cli.view.volumes.cluster_volumes import standby_summary, state_summary, usage_summary
@@ -17,6 +17,12 @@ from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, activity, las
 from pyswarm.common.values.human import size
 from pyswarm.proto.model.volumes import BackupTarget
 
+_TABS: Final = ("managed", "local")
+_FAILURES_SHOWN: Final = 5
+_LOCAL_COLUMNS: Final = (
+    Column("Volume", "name"),
+    *(Column(heading, "labeled") for heading in ("Node", "Status", "Driver", "Size", "Services")),
+)
 _VOLUME_COLUMNS: Final = (
     Column("Volume", "name"),
     Column("Node", "labeled"),
@@ -53,21 +59,23 @@ _STATES: Final[dict[str, tuple[Tone, str]]] = {
 }
 
 
-def needs(_view: ClusterView, _request: Request) -> list[Query[Any]]:
-    return [BackupsQuery()]
+def needs(_view: ClusterView, request: Request) -> list[Query[Any]]:
+    return [NodeVolumesQuery(request.show == "sizes") if request.tab == "local" else BackupsQuery()]
 
 
 def content(view: ClusterView, request: Request) -> Content:
+    if request.tab == "local":
+        return _local_content(view, request)
     result = view.result(BackupsQuery())
     tools = [ui.choices(request, {"": "All", "problems": "Problems"}), ui.text_filter(request, "Filter volumes")]
     targets = result.value.targets[:PAGE_ROWS] if result.value else ()
     target_table = ui.table(_TARGET_COLUMNS, [_target_row(target, view.now) for target in targets])
-    note = f"Local volumes are shown once backed up or moved. `{view.command} volume ls --nodes` lists all volumes."
     sections = {
         "heading": ui.heading("Volumes", tools=tools),
+        "tabs": ui.tabs(request, "managed", _TABS),
         "list": ui.card(None, ui.loaded(result, "the volumes", lambda overview: _volumes(view, request, overview))),
         "targets": ui.card("Backup targets", target_table) if targets else None,
-        "footnote": h.p(".footnote")[ui.with_code(note)],
+        "footnote": h.p(".footnote")["Cluster volumes, and local volumes that have been backed up or moved."],
     }
     return Content("Volumes", sections)
 
@@ -75,6 +83,36 @@ def content(view: ClusterView, request: Request) -> Content:
 def backup_status(state: str, detail: str = "") -> Status:
     """`state` is that of a `VolumeReport` or a `BackupProblem`."""
     return Status(*_STATES.get(state, ("idle", state)), detail)
+
+
+def _local_content(view: ClusterView, request: Request) -> Content:
+    query = NodeVolumesQuery(request.show == "sizes")
+    tools = [ui.choices(request, {"": "List", "sizes": "Measure sizes"}), ui.text_filter(request, "Filter volumes")]
+    body = ui.loaded(view.result(query), "the nodes' volumes", lambda volumes: _local_volumes(request, volumes))
+    note = "Measuring reads every directory of every volume, so it is slow and is repeated only every 10 minutes."
+    sections = {
+        "heading": ui.heading("Volumes", tools=tools),
+        "tabs": ui.tabs(request, "local", _TABS),
+        "list": ui.card(None, body),
+        "footnote": h.p(".footnote")[note],
+    }
+    return Content("Local volumes", sections)
+
+
+def _local_volumes(request: Request, volumes: NodeVolumes) -> h.Node:
+    failures = [ui.failure(f"{node} is not listed.", error) for node, error in volumes.failures[:_FAILURES_SHOWN]]
+    if len(volumes.failures) > _FAILURES_SHOWN:
+        failures.append(ui.failure("The list is incomplete.", f"It lacks {count(len(volumes.failures), 'node')}."))
+    entries = (
+        Entry(
+            f"{row['NodeID']} {row['Name']}",
+            row["Name"],
+            (row["Node"], row["Status"], row["Driver"], "" if row["SizeBytes"] is None else row["Size"]),
+            row["Services"].split(",") if row["Services"] else (),
+        )
+        for row in volumes.rows
+    )
+    return [failures, ui.listing(request, "local volumes", _LOCAL_COLUMNS, entries)]
 
 
 def _volumes(view: ClusterView, request: Request, overview: BackupOverview) -> h.Node:

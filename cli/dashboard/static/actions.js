@@ -18,6 +18,8 @@ export function confirmAction(button) {
   const hasReplicas = "replicas" in action;
   part("question").textContent = action.question;
   part("effect").textContent = action.effect;
+  const changes = action.changes?.split("\n") ?? [];
+  part("changes").replaceChildren(...changes.map((textContent) => Object.assign(document.createElement("li"), { textContent })));
   part("submit").textContent = button.textContent;
   part("replicas-label").hidden = !hasReplicas;
   part("replicas").value = action.replicas ?? "0";

@@ -1,9 +1,10 @@
-// Show the logs that a `[data-logs]` element names: follow, pause and search them. Log text never becomes markup.
+// Show the logs that a `[data-logs]` element names: follow, pause, search and save them. Log text never becomes markup.
 
 import { send } from "./connection.js";
 
 const LINES_MAX = 5000;
 const SPANS_MAX = 3000; // older lines lose their colours, so that the page stays under 10,000 elements
+const DOWNLOAD_MS = 60000; // how long the browser may take to read a download from memory
 
 let viewer = null;
 
@@ -35,6 +36,7 @@ class LogViewer {
     this.status = "Loading…";
     this.search.addEventListener("input", () => this.filter());
     this.pause.addEventListener("click", () => this.togglePause());
+    element.querySelector(".logs-download").addEventListener("click", () => this.download());
     this.showStatus();
   }
 
@@ -52,6 +54,16 @@ class LogViewer {
     this.pause.textContent = this.isPaused ? "Resume" : "Pause";
     if (!this.isPaused) this.showWaiting();
     this.showStatus();
+  }
+
+  download() {
+    const rows = this.lines
+      .filter((line) => this.matches(line))
+      .map(({ timestamp, origin, text }) => `${new Date(timestamp * 1000).toISOString()} ${origin} | ${text}\n`);
+    const href = URL.createObjectURL(new Blob(rows, { type: "text/plain" }));
+    const download = `${document.querySelector("h1").textContent}.log`;
+    Object.assign(document.createElement("a"), { href, download }).click();
+    setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_MS);
   }
 
   showWaiting() {

@@ -15,8 +15,8 @@ from lib.dashboard import Dashboard, chromium, dashboard, dom_nodes, visit, wait
 from lib.still_cluster import StillCluster, running, still_cluster
 from msgspec.structs import replace
 
-from pyswarm.proto.model.objects import UpdateStatus
-from pyswarm.proto.model.spec import ContainerSpec
+from pyswarm.proto.model.objects import Config, UpdateStatus
+from pyswarm.proto.model.spec import ConfigSpec, ContainerSpec
 from pyswarm.proto.model.states import TaskState, UpdateState
 
 pytestmark = pytest.mark.long
@@ -133,6 +133,11 @@ def test_logs_can_be_paused_and_searched_and_keep_5000_lines(
     expect(status).to_have_text("1 of 5,000 lines")
     assert tab.locator(".log-line:not([hidden])").all_text_contents() == [f"needle {MARKUP}"]
 
+    with tab.expect_download() as saving:
+        tab.get_by_role("button", name="Download").click()
+    assert saving.value.suggested_filename == "shop_web.log"
+    assert re.fullmatch(rf"\S+Z shop_web.2@w2 \| needle {re.escape(MARKUP)}\n", saving.value.path().read_text())
+
 
 def test_markup_in_any_field_stays_text(cluster: StillCluster, server: Dashboard, tab: Any, expect: Any):
     labels = {MARKUP: MARKUP}
@@ -148,6 +153,16 @@ def test_markup_in_any_field_stays_text(cluster: StillCluster, server: Dashboard
         go(tab, server, path)
         expect(tab.locator("#app")).to_contain_text("<xss-probe")
         assert tab.locator("xss-probe, img:not([src^='/static/']), [onerror], #app script").count() == 0, path
+
+    cluster.create(Config("c1", spec=ConfigSpec("evil_conf", data=MARKUP.encode())))
+    go(tab, server, "/resources?tab=configs")
+    tab.get_by_role("link", name="evil_conf").click()
+    expect(tab.locator(".output")).to_have_text(MARKUP)
+    go(tab, server, "/services/evil_web")
+    tab.locator("[data-action=rollback]").click()
+    expect(tab.locator("#confirm-changes")).to_contain_text("<xss-probe")
+    expect(tab.locator("#confirm-changes li", has_text="env")).to_have_text("env: A removed")
+    assert tab.locator("xss-probe").count() == 0
 
 
 def test_a_shell_starts_only_from_the_dashboards_own_buttons(server: Dashboard, browser: Any, expect: Any):

@@ -14,7 +14,7 @@ from lib.sim.virtual_time import VirtualLoop
 
 from pyswarm.cli.dashboard.fetchers import follow
 from pyswarm.cli.dashboard.mirror import Mirror
-from pyswarm.cli.dashboard.records import HistoryQuery, Query, TasksQuery, UsageQuery, Viewer
+from pyswarm.cli.dashboard.records import HistoryQuery, ImagesQuery, Query, TasksQuery, UsageQuery, Viewer
 from pyswarm.cli.dashboard.subscriptions import Subscriptions
 from pyswarm.proto.errors import NoLeader, NotLeader, PermissionDenied, Reason, SwarmError
 
@@ -77,7 +77,7 @@ def mirror_of(client: Any) -> Mirror:
     return Mirror(client, lambda: asyncio.sleep(0, Viewer()), lambda: None)
 
 
-@pytest.mark.parametrize("query", [UsageQuery(), HistoryQuery(), TasksQuery()])
+@pytest.mark.parametrize("query", [UsageQuery(), HistoryQuery(), TasksQuery(), ImagesQuery()])
 def test_a_query_that_an_older_manager_refuses_is_repeated_once_a_minute(query: Query[Any]):
     client = FailingClient(OLDER_MANAGER)
     assert "Upgrade all managers" in subscribe(client, query)

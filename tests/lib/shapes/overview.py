@@ -2,16 +2,19 @@
 
 from functools import partial
 
-from lib.builders import a_revision, a_service
+from lib.builders import a_revision, a_service, a_task
 from lib.shapes.parts import NOW, Work, nodes_for, replicas, shape
+from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.log_lines import segments_of
 from pyswarm.manager.access.rights import UNRESTRICTED
 from pyswarm.manager.overview.changes import select
 from pyswarm.manager.overview.counts import TaskCounter
+from pyswarm.manager.overview.restarts import restarts_among
 from pyswarm.manager.overview.task_pages import task_page
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
+from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1.overview_pb2 import ListTaskPageRequest
 
 
@@ -41,6 +44,14 @@ def _(size: int) -> Work:
 @shape(task_page, "the last page of one large service")
 def _(size: int) -> Work:
     return partial(task_page, _one_large_service(size), UNRESTRICTED, ListTaskPageRequest(offset=size - 5, limit=5))
+
+
+@shape(restarts_among, "every slot of one large service has crashed")
+def _(size: int) -> Work:
+    failed = [a_task(f"old{slot}", slot=slot + 1, state=TaskState.FAILED, since=NOW) for slot in range(size)]
+    live = [replace(a_task(f"new{slot}", slot=slot + 1), attempt=1) for slot in range(size)]
+    snapshot = Snapshot.of(a_service(replicas=size), *failed, *live)
+    return partial(restarts_among, snapshot, live, UNRESTRICTED, now=NOW)
 
 
 @shape(segments_of, "escape sequences that never end")

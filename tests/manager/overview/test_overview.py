@@ -11,7 +11,7 @@ from lib.still_cluster import running
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.cluster_state import ClusterState, updated
-from pyswarm.cli.dashboard.records import TaskCounts
+from pyswarm.cli.dashboard.records import Restarts, TaskCounts
 from pyswarm.manager.api.overview import OverviewServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
@@ -49,6 +49,33 @@ class Api(AccessApi):
 @pytest.fixture
 async def api() -> Any:
     return await Api.start()
+
+
+@pytest.mark.parametrize(
+    ("history", "expected"),
+    [
+        ({0: TaskState.FAILED, 1: TaskState.FAILED, 2: TaskState.FAILED}, Restarts(3, False, 3, "exit 1", "t2")),
+        ({1: TaskState.FAILED, 2: TaskState.FAILED}, Restarts(2, True, 3, "exit 1", "t2")),
+        ({1: TaskState.SHUTDOWN, 2: TaskState.COMPLETE}, Restarts(1, False, 3, "task: exited with status 0", "t2")),
+        ({1: TaskState.FAILED, 2: TaskState.SHUTDOWN}, None),
+    ],
+)
+async def test_restarts_in_a_row_are_counted_until_the_task_has_run_for_a_while(
+    api: Api, history: dict[int, TaskState], expected: Restarts | None
+):
+    web = a_service("web")
+    await api.add(web, a_revision(web), replace(a_task("live", node="n1", state=TaskState.READY), attempt=3))
+    for attempt, state in history.items():
+        err = "exit 1" if state.is_failure else ""
+        ended = a_task(f"t{attempt}", node="n2", state=state, desired=TaskState.SHUTDOWN, since=NOW, err=err)
+        await api.add(replace(ended, attempt=attempt))
+    api.clock.advance(301)
+    assert (await api.state()).service_tasks["web"].restarts == expected
+    encoded = await api.overview.ListTaskPage(pb.ListTaskPageRequest(node_id="n1"), None)
+    assert list(pb.ListTaskPageResponse.FromString(encoded).restarts) == (["live"] if expected else [])
+
+    await api.writer.write([Update(replace(api.store.view.task("live"), status=TaskStatus(TaskState.RUNNING)))])
+    assert (await api.state()).service_tasks["web"].restarts is None
 
 
 async def test_tasks_are_counted_by_what_they_are_doing(api: Api):

@@ -19,7 +19,11 @@ from msgspec.structs import asdict, replace
 from pyswarm.cli.dashboard.pages import Request, needs, node_map, parse_url, render
 from pyswarm.cli.dashboard.records import (
     ClusterView,
+    LastOutputQuery,
+    NodeVolumes,
+    NodeVolumesQuery,
     Query,
+    Restarts,
     RestrictionQuery,
     Result,
     RoutesQuery,
@@ -77,7 +81,7 @@ def test_the_overview_lists_problems_before_the_nodes() -> None:
     problems = text[text.index("Needs attention 4") : text.index("5 of 6 ready")]
     assert "Down w3 4 minutes ago heartbeat timeout" in problems
     assert f"Degraded shop_web 5/6 {samples.NO_ROOM}" in problems
-    assert "Down shop_worker 0/2 task: non-zero exit (137): out of memory" in problems
+    assert "Restarting shop_worker 0/2 task: non-zero exit (137): out of memory · 3 restarts in a row" in problems
     assert "shop_api" not in problems, "a rolling update is no problem"
     assert "Waiting for a node shop_web." in text
 
@@ -106,6 +110,20 @@ def test_the_overview_reports_good_health_only_while_it_can_read_the_cluster() -
         ("/services/shop_web?tab=spec", "env PASSWORD changed", "hunter2"),
         ("/services/shop_web?tab=spec", "web:2.4.1-rc1 → registry", "swordfish"),
         ("/services/shop_web?tab=why", "resources: needs 2GiB", "With history"),
+        ("/services", "out of memory · 3 restarts in a row fatal: no database", "starting fatal"),
+        ("/services/shop_worker", "that ended Full logs starting fatal: no database", "Ready"),
+        ("/services/shop_worker", "Restarting task: non-zero exit (137): out of memory · 3 restarts", "Waiting"),
+        ("/nodes/m1", "3 restarts in a row fatal: no database", "Full logs"),
+        ("/resources", "shop_password 2 hours ago shop_db spare 2 hours ago none", "shop_conf"),
+        ("/resources?q=shop_db", "shop_password", "spare"),
+        ("/resources?q=zzz", "No secrets match", "spare"),
+        ("/resources?tab=configs", "shop_conf", "port 80"),
+        ("/configs/c1", "Content 7B port 80", "shop_web"),
+        ("/resources?tab=networks", "shop_net overlay 10.1.0.0/24 internal shop_api shop_cache", "ops_agent"),
+        ("/resources?tab=images", "postgres:16 5e5e5e5e5e5e 100MB 2 hours ago w3 (down) shop_db", "rc1"),
+        ("/resources?tab=images", "redis:7.4 5e5e5e5e5e5e shop_cache", "sha256"),
+        ("/volumes?tab=local", "shop_data w1 in use local 2GB shop_db", "Standby"),
+        ("/volumes?tab=local", "w3 is not listed. Node w3 is down.", "incomplete"),
         ("/tasks/gone", "There is no task gone", "Open shell"),
         ("/nodes?show=problems", "10.0.0.7", "10.0.0.2"),
         ("/nodes?q=zone%3Db", "10.0.0.3", "10.0.0.2"),
@@ -124,6 +142,39 @@ def test_a_url_selects_what_is_shown(url: str, shown: str, left_out: str) -> Non
     text = show(BROKEN, url).text
     assert shown in text
     assert left_out not in text
+
+
+def test_a_list_asks_for_the_output_of_at_most_ten_crashes() -> None:
+    cluster = samples.large_cluster(3, service_count=1, replicas=30)
+    restarts = {task.id: Restarts(2, ended_task_id=f"old-{task.id}") for task in cluster.tasks}
+    view = replace(cluster, restarts=restarts).view_for(Request("node", "m1"))
+    assert sum(isinstance(query, LastOutputQuery) for query in view.results) == 10
+    view = replace(cluster, restarts=restarts).view_for(Request("service", "team0_app0"))
+    assert sum(isinstance(query, LastOutputQuery) for query in view.results) == 10
+
+
+def test_the_rollback_dialog_has_the_changes_without_the_values_of_variables() -> None:
+    (changes,) = show(BROKEN, "/services/shop_db").values("data-changes")
+    assert changes.splitlines() == [f"image: postgres:16@{samples.DIGEST} -> postgres:16-rc1", "env: PASSWORD changed"]
+
+
+def test_volumes_are_measured_only_on_request() -> None:
+    assert needs(BROKEN.view, parse_url("/volumes?tab=local")) == [NodeVolumesQuery(with_sizes=False)]
+    assert needs(BROKEN.view, parse_url("/volumes?tab=local&show=sizes")) == [NodeVolumesQuery(with_sizes=True)]
+
+
+def test_long_lists_of_volumes_and_of_missing_nodes_are_cut() -> None:
+    rows = tuple({**BROKEN.node_volumes.rows[0], "Name": f"v{number}"} for number in range(3000))
+    cluster = replace(BROKEN, node_volumes=NodeVolumes(rows, BROKEN.node_volumes.failures * 300))
+    page = show(cluster, "/volumes?tab=local&page=2")
+    assert ("201 to 400 of 3,000" in page.text, "v200" in page.texts, "It lacks 300 nodes" in page.text) == (True,) * 3
+    assert page.nodes <= DOM_NODES_MAX
+    assert "No local volumes" in show(replace(BROKEN, node_volumes=NodeVolumes()), "/volumes?tab=local").text
+
+
+def test_a_viewer_is_told_why_a_config_has_no_content() -> None:
+    text = show(replace(BROKEN, view=replace(BROKEN.view, viewer=Viewer("bob", UserRole.VIEWER))), "/configs/c1").text
+    assert ("Only operators and admins" in text, "port 80" in text) == (True, False)
 
 
 def test_backup_problems_are_on_the_overview_and_the_volumes_page() -> None:
@@ -254,7 +305,7 @@ def test_every_page_reads_only_what_it_asks_for_and_renders_while_that_loads_or_
         assert not page.values("style")
         assert "Could not" not in Document(cluster.view, request).text
         # Without a restriction's answer the buttons stay enabled, and the managers refuse the action itself.
-        if any(not isinstance(query, WhyQuery | RestrictionQuery) for query in view.results):
+        if any(not isinstance(query, WhyQuery | RestrictionQuery | LastOutputQuery) for query in view.results):
             failed = replace(view, results=dict.fromkeys(view.results, Result(error="no leader")))
             assert "No leader" in Document(failed, request).text, request
 
@@ -325,6 +376,8 @@ def _map_texts(value: Any, change: Callable[[str], str], *, keeps_keys: bool = F
     """Return a copy with every text changed, at any depth."""
     if isinstance(value, str):
         return value if value in UNCHANGED else change(value)
+    if isinstance(value, bytes):
+        return change(value.decode()).encode()
     if isinstance(value, Message):
         return ParseDict(
             _map_texts(MessageToDict(value), lambda text: text if text.isdigit() else change(text), keeps_keys=True),
@@ -334,7 +387,9 @@ def _map_texts(value: Any, change: Callable[[str], str], *, keeps_keys: bool = F
         return replace(value, **{name: _map_texts(item, change) for name, item in asdict(value).items()})
     if isinstance(value, Mapping):
         return {
-            key if keeps_keys else _map_texts(key, change): _map_texts(item, change, keeps_keys=keeps_keys)
+            key if keeps_keys or "NodeID" in value else _map_texts(key, change): _map_texts(
+                item, change, keeps_keys=keeps_keys
+            )
             for key, item in value.items()
         }
     if isinstance(value, tuple | list):
