@@ -76,7 +76,7 @@ def test_rollback_restores_the_stack_and_follows_its_progress(pyswarm: Any, mana
     deploy = ("stack", "deploy", "-d", "-c")
     pyswarm.ok(*deploy, stack_file(tmp_path), "shop")
     refusal = pyswarm.fails("stack", "rollback", "shop")
-    assert "was deployed once" in refusal
+    assert "was deployed only once" in refusal
     assert "stack rm" not in refusal, "the advice would take a working stack down"
     pyswarm.ok(*deploy, stack_file(tmp_path, version=2, replicas=3), "shop")
     manager.until(lambda: len(manager.running("shop_web")) == 3)
