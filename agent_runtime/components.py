@@ -257,7 +257,7 @@ def _host_info(cgroups: Cgroups, paths: NodePaths, view: CgroupView | None, sett
         pool_links=str(paths.run / "runtime/cluster-volumes"),
         secrets=str(paths.run / "secrets"),
         oom_score_adj=int(Path("/proc/self/oom_score_adj").read_text()),
-        cgroup_names=(*view.folders, *view.shared) if view else (),
+        cgroup_names=(*view.directories, *view.shared) if view else (),
         all_cgroups=tuple(cgroups.privileged_view),
         root=str(paths.root),
         hostname=socket.gethostname,

@@ -55,12 +55,14 @@ class Disk:
         )
 
 
-def _container_usage(folders: Mapping[str, Path]) -> pb.DiskUsage:
+def _container_usage(directories: Mapping[str, Path]) -> pb.DiskUsage:
     usage = pb.DiskUsage()
-    for name, folder in folders.items():
-        upper = f"{folder}/upper"
+    for name, directory in directories.items():
+        upper = f"{directory}/upper"
         written = tree_bytes(upper)
-        usage.containers[name] = written + tree_bytes(str(folder), exclude=(upper, f"{folder}/{CONTAINER_VOLUMES}"))
+        usage.containers[name] = written + tree_bytes(
+            str(directory), exclude=(upper, f"{directory}/{CONTAINER_VOLUMES}")
+        )
         # The runtime's entries in /etc do not count as written by the container. Earlier releases put content there.
         usage.written[name] = max(0, written - _generated_etc_bytes(upper))
     return usage
@@ -79,5 +81,5 @@ def _generated_etc_bytes(upper: str) -> int:
     return total
 
 
-def _sizes(folders: Mapping[str, Path]) -> dict[str, int]:
-    return {name: tree_bytes(str(folder)) for name, folder in folders.items()}
+def _sizes(directories: Mapping[str, Path]) -> dict[str, int]:
+    return {name: tree_bytes(str(directory)) for name, directory in directories.items()}

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Install the Debian packages that a node needs, and do nothing when all are there.
+# Install the Debian packages that a node needs, and do nothing if all are installed.
 #
 #     deploy/install-prerequisites.sh
 #     deploy/install-prerequisites.sh [--node] [--lab] [--tests] [PACKAGE...]     instead these groups and packages
 #     deploy/install-prerequisites.sh --list ...                                  only print their names
 #
-# No package's own service runs because of this, neither now nor after a boot. Every name must exist in Debian 12, 13 and
+# The packages' own services are not started, neither now nor after a boot. Every name must exist in Debian 12, 13 and
 # testing, so none has a version. With PREREQUISITES=installed nothing is checked or installed.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -135,7 +135,7 @@ if [ ${#unavailable[@]} -gt 0 ]; then
   unsupported "Nothing was installed: apt's sources lack ${unavailable[*]}." "${missing[@]}"
 fi
 
-# Units that a boot starts: each is linked from the target that wants it. Those that systemd itself brings are left out,
+# Units that start at boot: each is linked from the target that wants it. systemd's own units are left out,
 # because a machine that is later booted with it needs its console and its mounts.
 wanted_at_boot() {
   find /etc/systemd/system -path '*.wants/*' -type l ! -name 'getty@*' ! -name remote-fs.target ! -name 'systemd-*' \
@@ -149,7 +149,7 @@ finish() {
   local new
   mapfile -t new < <(comm -13 <(echo "$before") <(wanted_at_boot))
   [ ${#new[@]} -eq 0 ] || ./turn-off-services.sh "${new[@]}"
-  # Also one of ours that an interrupted installation has left: it would keep every service of the machine from starting.
+  # This includes ours from an interrupted installation, which would keep all of the machine's services from starting.
   if grep -qsF "$own_policy" "$policy"; then rm -f "$policy"; fi
 }
 trap finish EXIT

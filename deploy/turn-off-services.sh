@@ -32,7 +32,7 @@ turn_off_without_systemd() {
   find /etc/systemd/system -path '*.wants/*' -type l -name "$1" -delete
   [ -x "/etc/init.d/$name" ] || return 0
   update-rc.d "$name" disable
-  # Some init scripts fail to stop a daemon that does not run.
+  # Some init scripts fail to stop a daemon that is not running.
   if service "$name" status >/dev/null 2>&1; then service "$name" stop; fi
 }
 

@@ -165,7 +165,7 @@ class ClusterMember:
         await _notify_best_effort(self._sessions.withdraw())
         if leave_raft is not None:
             await _notify_best_effort(leave_raft())
-        await _notify_best_effort(self._sessions.send_leave(for_good=True))
+        await _notify_best_effort(self._sessions.send_leave(is_permanent=True))
 
     async def end_tasks(self) -> None:
         """Stop this node's tasks, then notify the managers, which start replacements: no task ever runs twice at once.
@@ -177,7 +177,7 @@ class ClusterMember:
         await _notify_best_effort(self._sessions.withdraw())
         await self._agent.end_tasks()
         self._sessions.stop_reconnecting()
-        await _notify_best_effort(self._sessions.send_leave(for_good=False))
+        await _notify_best_effort(self._sessions.send_leave(is_permanent=False))
 
     async def pause(self) -> None:
         """Notify the managers that this daemon is about to restart, so that they reschedule no task meanwhile."""

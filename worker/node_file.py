@@ -17,5 +17,5 @@ def write(path: Path, record: NodeRecord) -> None:
 def remove_cluster_state(paths: NodePaths) -> None:
     """Delete the node's certificates, and the state of its manager and its agent."""
     names = ("certificates", "certificates.new", "certificates.old")
-    for folder in (*(paths.certificates.with_name(name) for name in names), paths.manager, paths.worker):
-        shutil.rmtree(folder, ignore_errors=True)
+    for directory in (*(paths.certificates.with_name(name) for name in names), paths.manager, paths.worker):
+        shutil.rmtree(directory, ignore_errors=True)

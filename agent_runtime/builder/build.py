@@ -44,7 +44,7 @@ class Builder:
 
     store: ImageStore
     parts: RuntimeComponents
-    folders: BuildDirectories
+    directories: BuildDirectories
     step_locks: KeyedLocks = field(default_factory=KeyedLocks)
     planning: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -54,7 +54,7 @@ class Builder:
         options = options_of(request, this_architecture())
         async with AsyncExitStack() as cleanup:
             hold = await cleanup.enter_async_context(self.store.writer.hold_layers())
-            sources = Sources(request, session, self.store.web, self.folders, cleanup, scratch)
+            sources = Sources(request, session, self.store.web, self.directories, cleanup, scratch)
             text = (await sources.dockerfile()).decode("utf-8", "replace")
             dockerfile = await self._in_thread(partial(parse_dockerfile, text, request.dockerfile or "Dockerfile"))
             bases = BaseImages(self.store, session, hold, pulls=request.pull)
@@ -68,7 +68,7 @@ class Builder:
                 await session.send(warning=warning)
             sources.needed = planned.needed
             tools = partial(BuildEnvironment, request, planned, session, sources)
-            stages = _Stages(lambda tree: tools(tree, scratch, self.folders, self.store.writer, self.parts), bases)
+            stages = _Stages(lambda tree: tools(tree, scratch, self.directories, self.store.writer, self.parts), bases)
             result = await stages.run(hold, self.step_locks)
             if request.exports_files:
                 await self._export(result.stack, session, scratch)

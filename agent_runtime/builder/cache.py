@@ -22,9 +22,9 @@ _COLLECTION_SECONDS = 600.0
 
 
 class BuildCache:
-    def __init__(self, making: ImageWriter, folders: BuildDirectories, clock: Clock) -> None:
+    def __init__(self, making: ImageWriter, directories: BuildDirectories, clock: Clock) -> None:
         self._making = making
-        self._folders = folders
+        self._directories = directories
         self._clock = clock
         self._removing = asyncio.Lock()
         self._collected_at: float | None = None
@@ -49,7 +49,7 @@ class BuildCache:
         """Remove what exceeds the cache's limits, unless a collection ran recently."""
         if self._collected_at is None or self._clock.monotonic() - self._collected_at >= _COLLECTION_SECONDS:
             self._collected_at = self._clock.monotonic()
-            disk = os.statvfs(self._folders.scratches)
+            disk = os.statvfs(self._directories.scratches)
             total, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
             await self._remove(partial(select_for_gc, now=self._clock.now(), disk_bytes=total, free_bytes=free))
 
@@ -57,10 +57,10 @@ class BuildCache:
         async with self._removing, AsyncExitStack() as cleanup:
             records, keys = await self._records()
             to_remove = choose(records)
-            if folders := [record.id for record in to_remove if record.kind != STEP]:
-                scratch = await cleanup.enter_async_context(self._folders.scratch())
-                for name in folders:
-                    self._folders.discard(name, scratch)
+            if directories := [record.id for record in to_remove if record.kind != STEP]:
+                scratch = await cleanup.enter_async_context(self._directories.scratch())
+                for name in directories:
+                    self._directories.discard(name, scratch)
             for key in keys.get("", ()):
                 self._making.holds.remove(key)
             for record in to_remove:
@@ -77,7 +77,7 @@ class BuildCache:
         async with self._making.gc_paused():
             records, keys = await run_to_completion(partial(self._read, shared), takes_long=True)
         stacks = {stack for held in self._making.holds.active.values() for stack in held}
-        in_use = {_id(chain) for stack in stacks for chain in chain_ids(stack)} | self._folders.in_use.keys()
+        in_use = {_id(chain) for stack in stacks for chain in chain_ids(stack)} | self._directories.in_use.keys()
         return [replace(record, is_in_use=record.id in in_use) for record in records], keys
 
     def _read(self, shared: set[str]) -> tuple[list[Record], dict[str, list[str]]]:
@@ -104,7 +104,7 @@ class BuildCache:
             lower = [layer for layer in stack[:-1] if layer[0] not in counted and _id(layer[0]) not in steps]
             counted.update(chain for chain, _ in lower)
             steps[name] = replace(steps[name], size_bytes=steps[name].size_bytes + sum(starmap(layers.size, lower)))
-        return [*steps.values(), *self._folders.records()], keys
+        return [*steps.values(), *self._directories.records()], keys
 
 
 def _id(chain: str) -> str:

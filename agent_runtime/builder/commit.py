@@ -52,7 +52,7 @@ class Committer:
     store: ImageStore
     parts: RuntimeComponents
     adjustments: ContainerUpdater
-    folders: BuildDirectories
+    directories: BuildDirectories
     clock: Clock
 
     async def changes(self, container_id: str) -> pb.FileChanges:
@@ -68,16 +68,16 @@ class Committer:
         )
 
     def _changes(self, record: ContainerRecord) -> list[Change]:
-        folder = self.parts.state.path(record.id)
-        with closing_descriptor(os.open(folder / "upper", DIRECTORY)) as upper:
-            return changes(upper, record.created.layers, mount_points(folder))
+        directory = self.parts.state.path(record.id)
+        with closing_descriptor(os.open(directory / "upper", DIRECTORY)) as upper:
+            return changes(upper, record.created.layers, mount_points(directory))
 
     async def export(self, container_id: str) -> AsyncGenerator[bytes]:
         """Yield the tar of a container's files. Raises NotFound, OSError."""
         record = self.parts.inventory.record(container_id)
         lower = self.parts.preparer.lower_layers(record, has_started=bool(record.etc_directory))
         layers = (*lower, str(self.parts.state.path(record.id) / "upper"))
-        async with self.folders.scratch() as scratch, aclosing(flattened(layers, scratch)) as chunks:
+        async with self.directories.scratch() as scratch, aclosing(flattened(layers, scratch)) as chunks:
             async for chunk in chunks:
                 yield chunk
         # Files that vanish are skipped, so if the container was removed meanwhile, the archive would wrongly look
@@ -91,7 +91,7 @@ class Committer:
         given = normalised_settings(read_json(request.config_json or b"{}", "the config"))
         unchanged = merged(merged(record.created.image, _container_config(record)), given)
         config = await asyncio.to_thread(changed_config, unchanged, request.changes)
-        async with self.store.writer.hold_layers() as hold, self.folders.scratch() as scratch:
+        async with self.store.writer.hold_layers() as hold, self.directories.scratch() as scratch:
             base = await self.store.resolve(record.created.image_id)
             image_state, blobs = state_from_config(base.config), self.store.writer.blobs_of(base)
             if len(image_state.stack) >= LAYERS_MAX:
@@ -125,7 +125,7 @@ class Committer:
             yield
             return
         # Lets the next daemon unpause the container if this one is killed meanwhile.
-        marker = self.folders.scratches / f"{PAUSED}{record.id}"
+        marker = self.directories.scratches / f"{PAUSED}{record.id}"
         marker.touch()
         try:
             with suppress(FailedPrecondition):  # it has exited meanwhile
@@ -146,7 +146,7 @@ class Committer:
             raise InvalidArgument(f"invalid URL {request.address}", remedy="Use an http:// or https:// URL.")
         comment = request.comment or f"Imported from {without_login(request.address) or '-'}"
         document |= {"comment": comment} | ({"variant": platform.variant} if platform.variant else {})
-        async with self.store.writer.hold_layers() as hold, self.folders.scratch() as scratch:
+        async with self.store.writer.hold_layers() as hold, self.directories.scratch() as scratch:
             file = scratch / "layer"
             await (
                 download(self.store.web, request.address, file, scratch / "tag")

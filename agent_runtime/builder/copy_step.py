@@ -8,10 +8,10 @@ from tempfile import mkdtemp
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.builder.environment import BuildEnvironment
-from pyswarm.agent_runtime.builder.files.copying import copy, is_archive, make_folder, owner_of
+from pyswarm.agent_runtime.builder.files.copying import copy, is_archive, make_directories, owner_of
 from pyswarm.agent_runtime.builder.files.selection import Selection, digest_of, select_files
 from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, Tree, closing_descriptor, opened, overlay
-from pyswarm.agent_runtime.builder.plan.steps import Copy, Folder, Source
+from pyswarm.agent_runtime.builder.plan.steps import Copy, Directory, Source
 from pyswarm.agent_runtime.image.layers.extract import extract
 from pyswarm.agent_runtime.image.layers.file_ops import opened_directory
 from pyswarm.agent_runtime.image.layers.layer_store import decompressed
@@ -36,8 +36,8 @@ async def _resolve_source(source: Source, step: Copy, tools: BuildEnvironment) -
     if source.kind == "files":
         return ResolvedSource(await tools.tree(step.origin), source.value, step.unpacks is not False)
     if source.kind == "git":
-        folder = await tools.sources.git(source.value, step.checksum, keeps_git=step.keeps_git)
-        return ResolvedSource(Tree([str(folder)]), "/")
+        directory = await tools.sources.git(source.value, step.checksum, keeps_git=step.keeps_git)
+        return ResolvedSource(Tree([str(directory)]), "/")
     if source.kind == "web":
         return ResolvedSource(
             Tree([str(await tools.sources.web(source.value, step.checksum))]), "*", step.unpacks is True
@@ -81,10 +81,10 @@ def _root(layers: Sequence[str], scratch: Path, upper: Path) -> Iterator[int]:
         yield root
 
 
-def write_folder(step: Folder, layers: Sequence[str], scratch: Path, upper: Path) -> None:
+def write_directory(step: Directory, layers: Sequence[str], scratch: Path, upper: Path) -> None:
     """Blocks."""
     with _root(layers, scratch, upper) as root:
-        make_folder(root, step.path, owner_of(root, step.owner))
+        make_directories(root, step.path, owner_of(root, step.owner))
 
 
 def write_copy(step: Copy, reads: Sequence[ResolvedSource], layers: Sequence[str], scratch: Path, upper: Path) -> None:
@@ -99,7 +99,7 @@ def write_copy(step: Copy, reads: Sequence[ResolvedSource], layers: Sequence[str
                 _unpack(each, staging, "")
                 plain += select_files(staging, "/", excludes=step.excludes)
             else:
-                make_folder(root, step.destination, None)
+                make_directories(root, step.destination, None)
                 _unpack(each, root, follow_links(root, step.destination).strip("/"))
         copy(plain, root, step.destination, owner, step.mode)
 
@@ -115,10 +115,10 @@ def _is_archive(file: Selection) -> bool:
         return is_archive(reading)
 
 
-def _unpack(file: Selection, root: int, folder: str) -> None:
+def _unpack(file: Selection, root: int, directory: str) -> None:
     try:
         with open(_path(file), "rb") as archive, decompressed(archive) as source:
-            extract(source, root, into=folder)
+            extract(source, root, into=directory)
     except BadLayer as error:
         why = f"{file.items[0].name} cannot be unpacked: {error.message}"
         raise InvalidArgument(why, remedy="Use COPY to add the file without unpacking it.") from error

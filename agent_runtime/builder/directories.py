@@ -45,12 +45,12 @@ class BuildDirectories:
 
     @asynccontextmanager
     async def scratch(self) -> AsyncIterator[Path]:
-        folder = self.scratches / os.urandom(8).hex()
-        folder.mkdir(mode=0o700)
+        directory = self.scratches / os.urandom(8).hex()
+        directory.mkdir(mode=0o700)
         try:
-            yield folder
+            yield directory
         finally:
-            await run_to_completion(partial(remove_partial, folder), takes_long=True)
+            await run_to_completion(partial(remove_partial, directory), takes_long=True)
 
     @asynccontextmanager
     async def acquire(self, kind: str, key: str, description: str, *, sharing: str = "shared") -> AsyncIterator[Path]:
@@ -59,28 +59,30 @@ class BuildDirectories:
         """
         ids = (hashlib.sha256(f"{kind} {number} {key}".encode()).hexdigest()[:ID_LENGTH] for number in count())
         name = next(each for each in ids if sharing != "private" or not self.in_use[each])
-        folder = self._cache_root / name
+        directory = self._cache_root / name
         self.in_use[name] += 1
         try:
             async with nullcontext() if sharing == "shared" else self._locks[name]:
-                about = folder / "about"
+                about = directory / "about"
                 if not about.exists() or not about.stat().st_size:  # its creator may have been killed
-                    folder.mkdir(mode=0o700, exist_ok=True)
+                    directory.mkdir(mode=0o700, exist_ok=True)
                     about.write_bytes(msgspec.json.encode(_Metadata(kind, description, self._clock.now())))
                 os.utime(about)
-                yield folder
+                yield directory
         finally:
             self.in_use -= Counter([name])
 
     def records(self) -> Iterator[Record]:
         """Blocks: it stats every file."""
-        for folder in sorted(self._cache_root.iterdir()):
+        for directory in sorted(self._cache_root.iterdir()):
             try:
-                about = msgspec.json.decode((folder / "about").read_bytes(), type=_Metadata)
-                used_at = (folder / "about").stat().st_mtime
+                about = msgspec.json.decode((directory / "about").read_bytes(), type=_Metadata)
+                used_at = (directory / "about").stat().st_mtime
             except (FileNotFoundError, msgspec.DecodeError):
                 about, used_at = _Metadata(), 0.0  # its creator was killed
-            yield Record(folder.name, about.kind, about.description, tree_bytes(str(folder)), about.created_at, used_at)
+            yield Record(
+                directory.name, about.kind, about.description, tree_bytes(str(directory)), about.created_at, used_at
+            )
 
     def discard(self, name: str, scratch: Path) -> None:
         """Remove a cache directory atomically. Its files are deleted with the scratch directory."""

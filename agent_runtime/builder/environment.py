@@ -24,6 +24,6 @@ class BuildEnvironment:
     sources: Sources
     tree: Callable[[Origin], Awaitable[Tree]]
     scratch: Path
-    folders: BuildDirectories
+    directories: BuildDirectories
     image_writer: ImageWriter
     parts: RuntimeComponents

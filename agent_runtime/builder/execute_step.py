@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.builder.copy_step import resolve_sources, source_digests, write_copy, write_folder
+from pyswarm.agent_runtime.builder.copy_step import resolve_sources, source_digests, write_copy, write_directory
 from pyswarm.agent_runtime.builder.environment import BuildEnvironment
 from pyswarm.agent_runtime.builder.files.trees import Tree
 from pyswarm.agent_runtime.builder.layer_writer import LayerWriter, Write
@@ -81,7 +81,7 @@ class StepExecutor:
             reads = await resolve_sources(action, self._tools)
             writing = partial(_in_thread, partial(write_copy, action, reads, layers, scratch))
             return [read.tree for read in reads], partial(source_digests, reads, action, scratch), writing
-        return [], list, partial(_in_thread, partial(write_folder, action, layers, scratch))
+        return [], list, partial(_in_thread, partial(write_directory, action, layers, scratch))
 
     async def _lookup(self, key: str, is_cached: bool) -> CachedStep | None:
         cached = self._holds.use(key) if is_cached or key in self._built_keys else None

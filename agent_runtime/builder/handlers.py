@@ -35,10 +35,10 @@ class BuildHandlers:
         assert isinstance(store, ImageStore), "images are made in the real store alone"
         self._directory = directory
         with _disk_errors("the builder's directory", self._directory):
-            folders = BuildDirectories(directory, SYSTEM_CLOCK)
-        self.cache = BuildCache(store.writer, folders, SYSTEM_CLOCK)
-        self._builder = Builder(store, parts, folders)
-        self._committer = Committer(store, parts, adjustments, folders, SYSTEM_CLOCK)
+            directories = BuildDirectories(directory, SYSTEM_CLOCK)
+        self.cache = BuildCache(store.writer, directories, SYSTEM_CLOCK)
+        self._builder = Builder(store, parts, directories)
+        self._committer = Committer(store, parts, adjustments, directories, SYSTEM_CLOCK)
         self._tasks = tasks
         self._running: set[asyncio.Task[None]] = set()
 
@@ -80,7 +80,7 @@ class BuildHandlers:
         async with AsyncExitStack() as cleanup:
             try:
                 with _disk_errors("the files of a build", self._directory):
-                    scratch = await cleanup.enter_async_context(self._builder.folders.scratch())
+                    scratch = await cleanup.enter_async_context(self._builder.directories.scratch())
                     outcome = pb.BuildOutput(result=await self._builder.build(request, session, scratch))
             except Exception as error:  # noqa: BLE001 - handed to the caller
                 outcome = error
@@ -124,8 +124,8 @@ async def _listen(inputs: AsyncIterator[pb.BuildInput], session: BuildSession) -
 
 
 @contextmanager
-def _disk_errors(what: str, folder: Path) -> Iterator[None]:
+def _disk_errors(what: str, directory: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise disk_error(error, what, folder) from error
+        raise disk_error(error, what, directory) from error

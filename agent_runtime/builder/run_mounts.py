@@ -92,20 +92,20 @@ class RunMounts:
         key = f"{_cache_name(mount)} {seed}"
         if key not in self._caches:
             description = f"cached mount {mount.target} with id {mount.id}"
-            taken = self._tools.folders.acquire("exec.cachemount", key, description, sharing=mount.sharing)
-            folder = await self._cleanup.enter_async_context(taken)
-            if not (folder / "files").exists():
+            taken = self._tools.directories.acquire("exec.cachemount", key, description, sharing=mount.sharing)
+            directory = await self._cleanup.enter_async_context(taken)
+            if not (directory / "files").exists():
                 await run_to_completion(
-                    partial(self._fill, folder, self._tools.sources.new_path(), mount, tree), takes_long=True
+                    partial(self._fill, directory, self._tools.sources.new_path(), mount, tree), takes_long=True
                 )
-            self._caches[key] = folder / "files"
+            self._caches[key] = directory / "files"
         return self._caches[key]
 
     def _digest(self, tree: Tree, path: str) -> str:
         with opened(tree, self._tools.scratch) as root:
             return digest_of([select_mounted(root, path)], remembers=tree.remembers)
 
-    def _fill(self, folder: Path, files: Path, mount: RunMount, tree: Tree | None) -> None:
+    def _fill(self, directory: Path, files: Path, mount: RunMount, tree: Tree | None) -> None:
         files.mkdir()
         os.chown(files, mount.uid, mount.gid)
         files.chmod(mount.mode)
@@ -113,7 +113,7 @@ class RunMounts:
             with opened(tree, self._tools.scratch) as root, closing_descriptor(os.open(files, DIRECTORY)) as new:
                 if not copy_directory(root, mount.source, new):
                     raise NotFound(f'"{mount.source}": not found', remedy=f"Is it in {mount.origin}?")
-        fill(folder, files)
+        fill(directory, files)
 
     async def _secret(self, mount: RunMount) -> None:
         value = await self._tools.sources.secret(mount.id)

@@ -48,8 +48,8 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
             for container_id in containers:
                 with suppress(NotFound):
                     await self._parts.containers.remove(container_id, force=True)
-            for folder in filter(Path.is_dir, scratches):
-                await run_to_completion(partial(remove_tree, str(folder)), takes_long=True)
+            for directory in filter(Path.is_dir, scratches):
+                await run_to_completion(partial(remove_tree, str(directory)), takes_long=True)
         except (SwarmError, OSError) as error:
             log.error("failed to clean up after interrupted builds", error=error)
 

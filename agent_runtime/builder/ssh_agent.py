@@ -26,8 +26,8 @@ async def forwarded_agent(
     session: BuildSession, agent: str, path: Path, owner: tuple[int, int], mode: int
 ) -> AsyncIterator[None]:
     with socket.socket(socket.AF_UNIX) as listener:
-        with closing_descriptor(os.open(path.parent, DIRECTORY)) as folder:
-            listener.bind(f"/proc/self/fd/{folder}/{path.name}")  # a socket path is limited to 107 bytes
+        with closing_descriptor(os.open(path.parent, DIRECTORY)) as directory:
+            listener.bind(f"/proc/self/fd/{directory}/{path.name}")  # a socket path is limited to 107 bytes
         os.chown(path, *owner)
         path.chmod(mode)
         listener.listen()

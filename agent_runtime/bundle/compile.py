@@ -173,18 +173,18 @@ def _device_nodes(w: Writer, rootfs: RootfsWriter, spec: Spec, handover: Handove
         if f"device {device.path}" in handover:
             rootfs.bind(Mount(device.path, source=device.path), handover.slot(f"device {device.path}"), False)
             continue
-        folder, name = os.path.split(device.path)
-        if folder not in parents:
-            parents[folder] = rootfs.directory(folder)
+        directory, name = os.path.split(device.path)
+        if directory not in parents:
+            parents[directory] = rootfs.directory(directory)
         mode = DEVICE_TYPES[device.type] | stat.S_IMODE(device.file_mode)
         number, is_roots = os.makedev(device.major, device.minor), not device.uid and not device.gid
         # EEXIST: the image has this node. The device rules, which go by major and minor number, still restrict it.
         exists = ((errno.EEXIST, 0 if is_roots else 1),)
         path, label = w.text(name), f"make {device.path}"
-        w.call("mknodat", parents[folder], path, mode, number, label=label, tolerated=exists)
+        w.call("mknodat", parents[directory], path, mode, number, label=label, tolerated=exists)
         if not is_roots:
             label = f"give {device.path} away"
-            w.call("fchownat", parents[folder], path, device.uid, device.gid, n.AT_SYMLINK_NOFOLLOW, label=label)
+            w.call("fchownat", parents[directory], path, device.uid, device.gid, n.AT_SYMLINK_NOFOLLOW, label=label)
     w.field = "linux.devices"
     dev = parents.get("/dev") or rootfs.directory("/dev")
     exists = ((errno.EEXIST, 0),)

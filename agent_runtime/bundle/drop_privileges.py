@@ -266,7 +266,7 @@ def _candidates(process: Process) -> list[str]:
     if "/" in name:
         return [name]
     path = next((line[5:] for line in process.env if line.startswith("PATH=")), defaults.PATH)
-    return [f"{folder or '.'}/{name}" for folder in path.split(":")]
+    return [f"{directory or '.'}/{name}" for directory in path.split(":")]
 
 
 @dataclass(frozen=True)

@@ -189,9 +189,9 @@ class RootfsWriter:
     def file(self, path: str) -> Slot:
         """Open a file of the rootfs, making an empty one if it is missing."""
         relative, label = path.lstrip("/"), f"open the file {path}"
-        folder = os.path.dirname(relative)
-        if folder:
-            self.directory(folder)
+        directory = os.path.dirname(relative)
+        if directory:
+            self.directory(directory)
         opened, created = self._w.new_slot(), self._w.new_slot()
         self._open(relative, os.O_PATH, _IN_ROOT, label, opened, skip=3, tolerated=((errno.ENOENT, 0),))
         create = os.O_CREAT | os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY
@@ -226,16 +226,16 @@ class RootfsWriter:
         self._w.call("open_tree", terminal, self._empty, copy, label=label, save=clone)
         self._w.call("move_mount", clone, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
 
-    def share(self, folder: Slot, mount: Mount) -> Slot:
+    def share(self, directory: Slot, mount: Mount) -> Slot:
         """Bind-mount a subdirectory of a mounted tmpfs, instead of mounting a separate tmpfs."""
         w, name = self._w, self._w.text(os.path.basename(mount.destination))
         options, label, part = mount_options.parse(mount.options), f"mount {mount.destination}", w.new_slot()
         mode = next(int(option[5:], 8) for option in options.data if option.startswith("mode="))
-        w.call("mkdirat", folder, name, mode, label=label)
-        w.call("open_tree", folder, name, n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC, label=label, save=part)
+        w.call("mkdirat", directory, name, mode, label=label)
+        w.call("open_tree", directory, name, n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC, label=label, save=part)
         attributes = Attributes(options.attributes.set, n.MOUNT_ATTR_ATIME)  # resets to the default, relatime
         self._set_attributes(part, label, attributes)
-        w.call("move_mount", part, self._empty, folder, name, n.MOVE_MOUNT_F_EMPTY_PATH, label=label)
+        w.call("move_mount", part, self._empty, directory, name, n.MOVE_MOUNT_F_EMPTY_PATH, label=label)
         return part
 
     def attach_empty(self, sysfs: Slot, point: str) -> None:

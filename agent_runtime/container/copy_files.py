@@ -68,7 +68,7 @@ class FileCopier:
         Raises NotFound, InvalidArgument (not a tar, or it would replace a directory), FailedPrecondition,
         ResourceExhausted.
         """
-        container_id, folder = request.id, request.path
+        container_id, directory = request.id, request.path
         record = self._locks.record(container_id)
         with TemporaryFile(dir=self._preparer.state.root) as archive:
             try:
@@ -79,7 +79,7 @@ class FileCopier:
             except OSError as error:
                 raise disk_error(error, "the files", self._preparer.state.root) from error
             async with self._root(container_id, to_write=True) as root:
-                with _translate_errors(container_id, folder):
+                with _translate_errors(container_id, directory):
                     await run_to_completion(partial(_unpack, root, record, request, archive))
 
     @asynccontextmanager

@@ -46,12 +46,12 @@ def file_to_write(calls: SyscallBatch, path: str) -> int:
     return calls.call("openat", n.AT_FDCWD, path.encode(), os.O_WRONLY | os.O_CLOEXEC)
 
 
-def fifo(calls: SyscallBatch, folder: int, name: str, spec: Spec) -> int:
+def fifo(calls: SyscallBatch, directory: int, name: str, spec: Spec) -> int:
     """Open a FIFO for the container; its user may open it again, as /dev/stdout."""
     user = spec.process.user
     if user.uid or user.gid:
-        calls.call("fchownat", folder, name.encode(), user.uid, user.gid, 0)
-    return calls.call("openat", folder, name.encode(), os.O_RDWR | os.O_CLOEXEC)
+        calls.call("fchownat", directory, name.encode(), user.uid, user.gid, 0)
+    return calls.call("openat", directory, name.encode(), os.O_RDWR | os.O_CLOEXEC)
 
 
 def network_namespace(path: str) -> int:

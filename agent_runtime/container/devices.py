@@ -78,16 +78,16 @@ def _devices_at(source: str, target: str) -> list[Device]:
     return nodes
 
 
-def _devices_below(folder: str, target: str) -> Iterator[Device]:
-    for directory, folders, files in os.walk(folder):
-        folders[:] = sorted(set(folders) - _EXCLUDED_DEV_ENTRIES)
+def _devices_below(source: str, target: str) -> Iterator[Device]:
+    for directory, directories, files in os.walk(source):
+        directories[:] = sorted(set(directories) - _EXCLUDED_DEV_ENTRIES)
         for name in sorted(set(files) - _EXCLUDED_DEV_ENTRIES):
             path = posixpath.join(directory, name)
             try:
                 status = os.lstat(path)
             except FileNotFoundError:
                 continue  # unplugged just now
-            yield from _node(posixpath.join(target, posixpath.relpath(path, folder)), status)
+            yield from _node(posixpath.join(target, posixpath.relpath(path, source)), status)
 
 
 def _node(path: str, status: os.stat_result) -> Iterator[Device]:
@@ -134,8 +134,8 @@ def _emulate_hook(hook: cdi.Hook, device_set: DeviceSet) -> None:
 def _library_names(device_set: DeviceSet) -> Iterator[tuple[str, str]]:
     """Yield the links that ldconfig would create, by reading those it created next to the node's libraries."""
     mounted = {mount.source: mount.destination for mount in device_set.mounts.values() if ".so" in mount.source}
-    for folder in sorted({Path(source).parent for source in mounted}):
-        for link in folder.glob("*.so.*"):
-            inside = mounted.get(str(folder / os.readlink(link))) if link.is_symlink() else None
+    for directory in sorted({Path(source).parent for source in mounted}):
+        for link in directory.glob("*.so.*"):
+            inside = mounted.get(str(directory / os.readlink(link))) if link.is_symlink() else None
             if inside is not None and str(link) not in mounted:
                 yield posixpath.join(posixpath.dirname(inside), link.name), posixpath.basename(inside)

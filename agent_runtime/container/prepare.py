@@ -180,10 +180,10 @@ class Preparer:
             opened.append(descriptor)
             return descriptor
 
-        folder = f"{self.state.root}/{record.id}"
-        changed = os.listdir(f"{folder}/upper")
+        directory = f"{self.state.root}/{record.id}"
+        changed = os.listdir(f"{directory}/upper")
         layers = self.lower_layers(record, has_started=True)
-        rootfs = close_later(self.overlay(record, folder, layers))
+        rootfs = close_later(self.overlay(record, directory, layers))
         spec = _with_user(spec, self._user(record, rootfs, is_unchanged=not changed))
         if record.config.run_as_non_root and spec.process.user.uid == 0:
             raise _runs_as_root(record.config)
@@ -238,7 +238,7 @@ class Preparer:
 
         calls = SyscallBatch()
         first = [memory_file(calls, program.encode())]
-        first.append(calls.call("openat", n.AT_FDCWD, folder.encode(), _DIRECTORY | os.O_RDONLY))
+        first.append(calls.call("openat", n.AT_FDCWD, directory.encode(), _DIRECTORY | os.O_RDONLY))
         calls.write_file(first[1], SPEC_FILE.encode(), runtime_spec.encode(spec), flags=_NEW, mode=0o644)
         clone_cgroup = self.cgroups.clone_target(record.id)
         if clone_cgroup is not None:
@@ -262,7 +262,7 @@ class Preparer:
         return Prepared(spec, program, (*ours, *slots), clone_cgroup is not None, terminal)
 
     def _etc_mounts(
-        self, calls: SyscallBatch, record: ContainerRecord, spec: Spec, folder: int, paths: Sequence[str]
+        self, calls: SyscallBatch, record: ContainerRecord, spec: Spec, directory_fd: int, paths: Sequence[str]
     ) -> dict[str, int]:
         """Write the container's /etc files unless it shares another's, and create mounts of those at `paths`."""
         config = record.config
@@ -270,7 +270,7 @@ class Preparer:
         if not directory:
             directory = f"{self.state.root}/{record.id}"
             contents = etc_mounts.generate(config, spec.hostname, self.host)
-            etc_mounts.write(calls, folder, contents, may_be_updated=config.restartable)
+            etc_mounts.write(calls, directory_fd, contents, may_be_updated=config.restartable)
         return {
             f"file {path}": opening.inert_tree(
                 calls, directory + path.removeprefix("/etc"), is_writable=not config.read_only
@@ -321,12 +321,14 @@ class Preparer:
         return layers if init_layer is None else (*layers, init_layer)
 
     def overlay(
-        self, record: ContainerRecord, folder: str, layers: Sequence[str], *, only_to_read: bool = False
+        self, record: ContainerRecord, directory: str, layers: Sequence[str], *, only_to_read: bool = False
     ) -> int:
         """Return the detached mount of a container's writable layer on `layers`."""
         is_durable = record.config.restartable and not record.config.volatile and not only_to_read
         try:
-            return mounts.overlay(layers, f"{folder}/upper", f"{folder}/work", at=f"{folder}/rootfs", lasts=is_durable)
+            return mounts.overlay(
+                layers, f"{directory}/upper", f"{directory}/work", at=f"{directory}/rootfs", lasts=is_durable
+            )
         except FileNotFoundError as error:
             raise NotFound(
                 f"a layer of the image {record.config.image} is missing on this node",

@@ -134,26 +134,28 @@ class StateDirectory:
     def _create(self, record: ContainerRecord, temporary: bytes) -> None:
         calls = SyscallBatch()
         calls.call("mkdirat", n.AT_FDCWD, temporary, 0o700)
-        folder = calls.call("openat", n.AT_FDCWD, temporary, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-        calls.write_file(folder, b"config.pb", record.config.SerializeToString(), flags=os.O_CREAT, mode=0o644)
-        calls.write_file(folder, b"container.json", msgspec.json.encode(record.created), flags=os.O_CREAT, mode=0o644)
+        directory = calls.call("openat", n.AT_FDCWD, temporary, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+        calls.write_file(directory, b"config.pb", record.config.SerializeToString(), flags=os.O_CREAT, mode=0o644)
+        calls.write_file(
+            directory, b"container.json", msgspec.json.encode(record.created), flags=os.O_CREAT, mode=0o644
+        )
         for name in (b"upper", b"work"):
-            calls.call("mkdirat", folder, name, 0o755)
+            calls.call("mkdirat", directory, name, 0o755)
         # Overlayfs takes the owner and mode of / from the upper layer, so copy the image's, ignoring the umask.
         owner, group, mode = _root_of(record.created.layers)
         if owner or group:
-            calls.call("fchownat", folder, b"upper", owner, group, 0)
-        calls.call("fchmodat", folder, b"upper", mode)
+            calls.call("fchownat", directory, b"upper", owner, group, 0)
+        calls.call("fchmodat", directory, b"upper", mode)
         for name in (b"stdout", b"stderr", *((b"stdin",) if record.config.open_stdin else ())):
-            calls.call("mknodat", folder, name, stat.S_IFIFO | 0o600, 0)
-        calls.close(folder)
+            calls.call("mknodat", directory, name, stat.S_IFIFO | 0o600, 0)
+        calls.close(directory)
         calls.call("renameat2", n.AT_FDCWD, temporary, n.AT_FDCWD, f"{self.root}/{record.id}".encode(), 0)
         calls.make()
 
     def sync(self, container_id: str) -> None:
         """Fsync a new container. Raises OSError."""
-        folder = self.path(container_id)
-        lives.sync([folder / "config.pb", folder / "container.json", folder, self.root])
+        directory = self.path(container_id)
+        lives.sync([directory / "config.pb", directory / "container.json", directory, self.root])
 
     def write_outcome(self, container_id: str, outcome: ContainerOutcome) -> None:
         self._replace(container_id, lives.OUTCOME_FILE, msgspec.json.encode(outcome))

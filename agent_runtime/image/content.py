@@ -86,11 +86,11 @@ async def receive_blob(digest: str, size: int, chunks: AsyncIterator[bytes], wri
         raise WrongDigest(f"blob digest mismatch: expected {digest}, got {actual} ({count} bytes)")
 
 
-def disk_error(error: OSError, what: str, folder: Path | None = None) -> ResourceExhausted | Internal:
-    """Convert an OSError from writing `what` into `folder`. A failed write does not name its file."""
+def disk_error(error: OSError, what: str, directory: Path | None = None) -> ResourceExhausted | Internal:
+    """Convert an OSError from writing `what` into `directory`. A failed write does not name its file."""
     failure: ResourceExhausted | Internal
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        where = f" on the disk of {folder}" if folder is not None else ""
+        where = f" on the disk of {directory}" if directory is not None else ""
         failure = ResourceExhausted(f"no space left for {what}{where}", remedy=DISK_FULL_REMEDY)
     else:
         failure = Internal(f"{what} could not be written: {error}")

@@ -275,8 +275,8 @@ class ImageStore:
         Raises InvalidArgument, BadLayer, WrongDigest, ResourceExhausted; images before the faulty one are kept.
         """
         loaded = []
-        async with self._addition(), archive.unpacked(chunks, self._directory) as folder:
-            for saved in await run_to_completion(partial(archive.images, folder)):
+        async with self._addition(), archive.unpacked(chunks, self._directory) as directory:
+            for saved in await run_to_completion(partial(archive.images, directory)):
                 digest = await run_to_completion(
                     partial(archive.import_saved_image, saved, self._content, self._layers)
                 )

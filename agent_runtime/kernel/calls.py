@@ -46,13 +46,13 @@ class SyscallBatch:
         self._calls.append((_CLOSE, 0, tolerated, descriptor))
 
     def write_file(
-        self, folder: int, name: bytes, *words: bytes, flags: int = 0, mode: int = 0, optional: bool = False
+        self, directory: int, name: bytes, *words: bytes, flags: int = 0, mode: int = 0, optional: bool = False
     ) -> None:
-        """Write to a file in the directory `folder`, one write per word; an `optional` file may be missing."""
+        """Write to a file in the directory `directory`, one write per word; an `optional` file may be missing."""
         calls = self._calls
         file = _FIRST_RESULT + len(calls)
         missing, unopened = (errno.ENOENT, errno.EBADF) if optional else (0, 0)
-        calls.append((_OPENAT, 0, missing, folder, name, os.O_WRONLY | os.O_CLOEXEC | flags, mode))
+        calls.append((_OPENAT, 0, missing, directory, name, os.O_WRONLY | os.O_CLOEXEC | flags, mode))
         for word in words:
             calls.append((_WRITE, len(word), unopened, file, word, len(word)))
         calls.append((_CLOSE, 0, unopened, file))

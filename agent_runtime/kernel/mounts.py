@@ -117,9 +117,9 @@ def clone_tree(path: Path, *, recursive: bool = True) -> int:
     return syscall("open_tree", n.AT_FDCWD, os.fsencode(path), flags)
 
 
-def clone_beneath(folder: str, path: str, *, recursive: bool = True) -> int:
-    """Return `clone_tree` of a path in a folder. Raises OSError (EXDEV if a symlink leads outside it)."""
-    top = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+def clone_beneath(directory: str, path: str, *, recursive: bool = True) -> int:
+    """Return `clone_tree` of a path in a directory. Raises OSError (EXDEV if a symlink leads outside it)."""
+    top = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         target = openat2(top, path, os.O_PATH | os.O_CLOEXEC, resolve=n.RESOLVE_BENEATH | n.RESOLVE_NO_MAGICLINKS)
     finally:
@@ -150,17 +150,17 @@ def change(
     syscall("mount_setattr", tree, b"", flags, block, len(block))
 
 
-def mounts_below(folder: Path) -> list[Path]:
-    """Return the mount points under `folder` in our mount namespace, deepest first."""
-    prefix = f"{os.path.realpath(folder)}/"
+def mounts_below(directory: Path) -> list[Path]:
+    """Return the mount points under `directory` in our mount namespace, deepest first."""
+    prefix = f"{os.path.realpath(directory)}/"
     return [Path(point) for point, _ in sorted(_mounted(), reverse=True) if point.startswith(prefix)]
 
 
-def kernel_mounts_outside(folder: Path) -> list[str]:
-    """Return the mount points of procfs and sysfs outside `folder`, newest first. Stacked mounts repeat their mount
+def kernel_mounts_outside(directory: Path) -> list[str]:
+    """Return the mount points of procfs and sysfs outside `directory`, newest first. Stacked mounts repeat their mount
     point.
     """
-    prefix = f"{os.path.realpath(folder)}/"
+    prefix = f"{os.path.realpath(directory)}/"
     points = [point for point, kind in _mounted() if kind in ("proc", "sysfs") and not point.startswith(prefix)]
     return points[::-1]
 

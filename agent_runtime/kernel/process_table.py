@@ -59,12 +59,12 @@ def user_name(uid: int) -> str:
 
 
 def _read(pid: int, booted_at: float) -> ProcessInfo | None:
-    folder = Path(f"/proc/{pid}")
+    directory = Path(f"/proc/{pid}")
     try:
-        stat = ProcessStat((folder / "stat").read_bytes())
-        with (folder / "cmdline").open("rb") as file:
+        stat = ProcessStat((directory / "stat").read_bytes())
+        with (directory / "cmdline").open("rb") as file:
             words = file.read(LONGEST_COMMAND_BYTES).rstrip(b"\0")
-        status = (folder / "status").read_text(errors="replace")
+        status = (directory / "status").read_text(errors="replace")
     except (FileNotFoundError, ProcessLookupError):
         return None
     # Not the directory's owner: that is root while a process is not dumpable.

@@ -72,21 +72,21 @@ def _read_link(root: int, path: str) -> str:
         os.close(descriptor)
 
 
-def write_files(root: int, folder: str, contents: Mapping[str, str], links: Mapping[str, str] = {}) -> None:
+def write_files(root: int, directory: str, contents: Mapping[str, str], links: Mapping[str, str] = {}) -> None:
     """Replace files or symlinks in a directory of the rootfs, creating the directory if necessary. `links` are created
     only if their names do not exist yet.
     """
     try:
-        _write_files(root, folder, contents, links)
+        _write_files(root, directory, contents, links)
     except FileNotFoundError:
-        os.close(make_directory(root, folder))
-        _write_files(root, folder, contents, links)
+        os.close(make_directory(root, directory))
+        _write_files(root, directory, contents, links)
 
 
-def _write_files(root: int, folder: str, contents: Mapping[str, str], links: Mapping[str, str]) -> None:
+def _write_files(root: int, directory: str, contents: Mapping[str, str], links: Mapping[str, str]) -> None:
     calls = SyscallBatch()
     how = open_how(os.O_PATH | os.O_DIRECTORY, _RESOLVE)
-    parent = calls.call("openat2", root, os.fsencode(folder), how, len(how))
+    parent = calls.call("openat2", root, os.fsencode(directory), how, len(how))
     for name in contents:
         calls.call("unlinkat", parent, os.fsencode(name), 0, tolerated=errno.ENOENT)
     for name, target in links.items():

@@ -19,12 +19,12 @@ _FLAGS = struct.Struct("=i")
 _UNSUPPORTED = (errno.ENOTTY, errno.EOPNOTSUPP, errno.EINVAL)
 
 
-def mark_top_directory(folder: Path) -> bool:
+def mark_top_directory(directory: Path) -> bool:
     """Set `chattr +T`, which spreads out future subdirectories. Return whether the file system supports it.
 
     Raises OSError. Needs to own the directory.
     """
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         # The kernel reads and writes an int, although the ioctl number encodes the size of a long.
         (flags,) = _FLAGS.unpack(fcntl.ioctl(descriptor, _FS_IOC_GETFLAGS, bytes(_FLAGS.size)))

@@ -30,23 +30,23 @@ def directory_descriptor(directory: Path) -> Iterator[int]:
         os.close(descriptor)
 
 
-def remove_tree(folder: str, *, native: bool = HAS_NATIVE) -> None:
+def remove_tree(directory: str, *, native: bool = HAS_NATIVE) -> None:
     """Remove a directory tree of any depth, without following symlinks. Raises OSError."""
     if native:
         try:
-            _unlocked.remove_tree(folder)
+            _unlocked.remove_tree(directory)
             return
         except OSError as error:
             if error.errno != errno.ENAMETOOLONG:
                 raise
-    _remove_level(folder)
+    _remove_level(directory)
 
 
-def _remove_level(folder: str) -> None:
+def _remove_level(directory: str) -> None:
     """Move each directory up to the top before emptying it. A container may nest millions of them, and neither paths
     nor the stack may grow with the depth.
     """
-    top, numbers = tempfile.mkdtemp(dir=folder), count()
+    top, numbers = tempfile.mkdtemp(dir=directory), count()
     waiting: list[str] = []
 
     def empty(emptied: str) -> None:
@@ -58,20 +58,20 @@ def _remove_level(folder: str) -> None:
                     waiting.append(f"{top}/{next(numbers)}")
                     os.rename(entry.path, waiting[-1])
 
-    empty(folder)
+    empty(directory)
     while waiting:
         emptied = waiting.pop()
         empty(emptied)
         os.rmdir(emptied)
     os.rmdir(top)
-    os.rmdir(folder)
+    os.rmdir(directory)
 
 
-def tree_bytes(folder: str, *, exclude: Collection[str] = ()) -> int:
+def tree_bytes(directory: str, *, exclude: Collection[str] = ()) -> int:
     """Return the total file size of a tree, counting hard links once. Files that vanish meanwhile, are beyond PATH_MAX
-    or are in the folders `exclude` are not counted. Raises OSError.
+    or are in the directories `exclude` are not counted. Raises OSError.
     """
-    total, pending = 0, [folder]
+    total, pending = 0, [directory]
     linked: set[int] = set()
     while pending:
         for status, path in _listed(pending.pop()):
@@ -85,9 +85,9 @@ def tree_bytes(folder: str, *, exclude: Collection[str] = ()) -> int:
     return total
 
 
-def _listed(folder: str) -> Iterator[tuple[os.stat_result, str]]:
+def _listed(directory: str) -> Iterator[tuple[os.stat_result, str]]:
     try:
-        with os.scandir(folder) as entries:
+        with os.scandir(directory) as entries:
             for entry in entries:
                 with suppress(FileNotFoundError):
                     yield entry.stat(follow_symlinks=False), entry.path

@@ -72,13 +72,13 @@ class ContainerCgroup:
     def path(self) -> str:
         return f"{self.cgroups.parent}/{self.name}" if self.cgroups.parent else self.name
 
-    def folders(self) -> dict[str, Path]:
+    def directories(self) -> dict[str, Path]:
         """Return the container's directory by the mount point's name, and the v2 one under ""."""
         layout = self.cgroups.layout
-        folders = {top.name: top / self.path for top in dict.fromkeys(layout.v1.values())}
+        directories = {top.name: top / self.path for top in dict.fromkeys(layout.v1.values())}
         if layout.unified:
-            folders[""] = layout.unified / self.path
-        return folders
+            directories[""] = layout.unified / self.path
+        return directories
 
     def make(self, resources: Resources) -> None:
         """Create the cgroup and set its limits. Raises InvalidConfig, SwarmError, OSError; the caller must clean up."""
@@ -86,14 +86,14 @@ class ContainerCgroup:
         if not layout.hierarchies:
             return
         for top in layout.hierarchies:
-            folder = top
+            directory = top
             for part in PurePosixPath(self.path).parts:
                 if top == layout.unified:
-                    _enable_controllers(folder)
-                folder /= part
-                folder.mkdir(exist_ok=True)
+                    _enable_controllers(directory)
+                directory /= part
+                directory.mkdir(exist_ok=True)
                 if top == layout.v1.get("cpuset"):
-                    inherit_cpus(folder)
+                    inherit_cpus(directory)
         self.limit(resources)
 
     def limit(self, resources: Resources) -> None:
@@ -202,8 +202,8 @@ class ContainerCgroup:
 
     def processes(self) -> set[int]:
         pids: set[int] = set()
-        for folder in self.folders().values():
-            for inner in _tree(folder):
+        for directory in self.directories().values():
+            for inner in _tree(directory):
                 try:
                     pids.update(int(line) for line in (inner / "cgroup.procs").read_text().split())
                 except OSError as error:
@@ -213,8 +213,8 @@ class ContainerCgroup:
 
     def remove(self) -> None:
         """Remove the cgroup and its descendants. Raises OSError if they still have processes."""
-        for folder in self.folders().values():
-            for inner in _tree(folder)[:-1]:
+        for directory in self.directories().values():
+            for inner in _tree(directory)[:-1]:
                 with suppress(FileNotFoundError):
                     os.rmdir(inner)
         self.cgroups.remove(self.name)
@@ -235,24 +235,24 @@ class ContainerCgroup:
                         raise
 
 
-def _tree(folder: Path) -> list[Path]:
+def _tree(directory: Path) -> list[Path]:
     """Return a cgroup and its descendants, deepest first, skipping any that vanish: systemd removes empty
     scopes too.
     """
-    return [Path(path) for path, _, _ in os.walk(folder, topdown=False)]
+    return [Path(path) for path, _, _ in os.walk(directory, topdown=False)]
 
 
-def _enable_controllers(folder: Path) -> None:
+def _enable_controllers(directory: Path) -> None:
     """Enable controllers for the children of a v2 cgroup. Raises FailedPrecondition if it has processes."""
-    available = (folder / "cgroup.controllers").read_text().split()
-    enabled = (folder / "cgroup.subtree_control").read_text().split()
+    available = (directory / "cgroup.controllers").read_text().split()
+    enabled = (directory / "cgroup.subtree_control").read_text().split()
     for name in _V2_CONTROLLERS_TO_ENABLE:
         # Cgroups above a delegated subtree are not writable. The limit's file will then be missing.
-        if name in available and name not in enabled and os.access(folder / "cgroup.subtree_control", os.W_OK):
+        if name in available and name not in enabled and os.access(directory / "cgroup.subtree_control", os.W_OK):
             try:
-                (folder / "cgroup.subtree_control").write_text(f"+{name}")
+                (directory / "cgroup.subtree_control").write_text(f"+{name}")
             except OSError as error:
                 raise FailedPrecondition(
-                    f"cannot enable the controller {name} in {folder}: {os.strerror(error.errno or 0)}",
+                    f"cannot enable the controller {name} in {directory}: {os.strerror(error.errno or 0)}",
                     remedy="Give another linux.cgroupsPath: a v2 cgroup with processes cannot have limited children.",
                 ) from error

@@ -41,30 +41,32 @@ def choose_path(wanted: str, container_id: str, resources: Resources) -> str:
     return NONE
 
 
-def folders_to_join(cgroup: ContainerCgroup, wanted: Sequence[str], first_process: int) -> dict[str, Path]:
-    """Return the directories that an exec process must join, as `ContainerCgroup.folders` does.
+def directories_to_join(cgroup: ContainerCgroup, wanted: Sequence[str], first_process: int) -> dict[str, Path]:
+    """Return the directories that an exec process must join, as `ContainerCgroup.directories` does.
 
     `wanted` names cgroups below the container's own: `PATH`, or `CONTROLLER[,CONTROLLER]:PATH` in v1 hierarchies.
     Raises InvalidArgument.
     """
-    folders, layout = cgroup.folders(), cgroup.cgroups.layout
-    if layout.unified and not wanted and (folders[""] / "cgroup.subtree_control").read_text().strip():
+    directories, layout = cgroup.directories(), cgroup.cgroups.layout
+    if layout.unified and not wanted and (directories[""] / "cgroup.subtree_control").read_text().strip():
         # The container has created child cgroups, as systemd does, so its own cannot hold processes. Join that of its
         # main process.
         path = own_path(Path(f"/proc/{first_process}/cgroup").read_text().splitlines())
-        folders[""] = layout.unified / path.lstrip("/")
+        directories[""] = layout.unified / path.lstrip("/")
     for text in wanted:
         names, _, path = text.rpartition(":")
         tops = (
-            {layout.v1[name].name if name in layout.v1 else name for name in names.split(",")} if names else {*folders}
+            {layout.v1[name].name if name in layout.v1 else name for name in names.split(",")}
+            if names
+            else {*directories}
         )
-        if ".." in path.split("/") or not tops <= folders.keys():
+        if ".." in path.split("/") or not tops <= directories.keys():
             raise InvalidArgument(
                 f"--cgroup {text}: no such cgroup in the container", remedy="Use a path below the container's cgroup."
             )
         for top in tops:
-            folders[top] /= path.lstrip("/")
-    return folders
+            directories[top] /= path.lstrip("/")
+    return directories
 
 
 def own_path(lines: Iterable[str]) -> str:
@@ -78,12 +80,12 @@ def requested_limits(resources: Resources) -> list[str]:
     return sorted({setting.file for setting in files if setting.controller != "devices"})
 
 
-def _may_make(folder: Path) -> bool:
+def _may_make(directory: Path) -> bool:
     """Whether we may create this cgroup and move processes into it."""
-    parent = folder.parent
+    parent = directory.parent
     while not parent.exists():
         parent = parent.parent
     return os.access(parent, os.W_OK) and os.access(parent / "cgroup.procs", os.W_OK)
 
 
-__all__ = ["NONE", "OWN_PARENT", "choose_path", "folders_to_join", "own_path", "requested_limits"]
+__all__ = ["NONE", "OWN_PARENT", "choose_path", "directories_to_join", "own_path", "requested_limits"]

@@ -131,7 +131,7 @@ def create(root: StateRoot, wanted: CreateOptions, warn: Callable[[str], None]) 
     )  # fmt: skip
     abandoned.clean(root, wanted.id, warn)
     _check_cgroup_unused(cgroup, warn)
-    with root.claim(container) as folder, ExitStack() as undo:
+    with root.claim(container) as directory, ExitStack() as undo:
         undo.callback(root.forget, wanted.id)
         with ExitStack() as stack:
             undo.callback(scope.forget, container.scope, warn)
@@ -143,8 +143,8 @@ def create(root: StateRoot, wanted: CreateOptions, warn: Callable[[str], None]) 
                 cgroup.make(resources)
             for words in cgroup.ignored(resources):
                 warn(f"config.json: linux.resources.{words}")
-            make_fifo(folder / "go")
-            make_fifo(folder / "report")
+            make_fifo(directory / "go")
+            make_fifo(directory / "report")
             root.save_config(wanted.id, spec)
             created = _Creator(root, wanted, spec, container, cgroup, stack, undo, warn).create()
         undo.pop_all()
@@ -179,7 +179,7 @@ class _Creator:
         cgroup_files = [Path(file) for file in self.cgroup.cgroups.attach_files(self.cgroup.name)]
         given = of_command_line(spec, cgroup_files=len(cgroup_files), in_user_namespace=in_user_namespace())
         opened = OpenDescriptors(self.stack)
-        own = self.root.folder(self.options.id)
+        own = self.root.directory(self.options.id)
         open_all(spec, Path(self.container.bundle), Path(self.container.rootfs), cgroup_files, given, opened, own)
         spec = self._completed_from_rootfs(spec, opened.by_name["rootfs"])
         report, sync = self._pipes(opened)

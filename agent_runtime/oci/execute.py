@@ -25,7 +25,7 @@ from pyswarm.agent_runtime.kernel.rootfs_files import read_file
 from pyswarm.agent_runtime.oci import seccomp_listener, terminal
 from pyswarm.agent_runtime.oci.apparmor import with_checked_profile
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
-from pyswarm.agent_runtime.oci.cgroup_path import folders_to_join
+from pyswarm.agent_runtime.oci.cgroup_path import directories_to_join
 from pyswarm.agent_runtime.oci.create import (
     chown_standard_streams,
     grantable_capabilities,
@@ -190,9 +190,11 @@ def _join(
     close_later(report)
     ours, childs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     stack.callback(ours.close)
-    folders = folders_to_join(ContainerCgroup.of(container.cgroup), wanted.cgroups, container.pid)
-    clone_cgroup = folders.pop("", None)
-    files = [close_later(os.open(folder / "tasks", os.O_WRONLY | os.O_CLOEXEC)) for folder in folders.values()]
+    directories = directories_to_join(ContainerCgroup.of(container.cgroup), wanted.cgroups, container.pid)
+    clone_cgroup = directories.pop("", None)
+    files = [
+        close_later(os.open(directory / "tasks", os.O_WRONLY | os.O_CLOEXEC)) for directory in directories.values()
+    ]
     seccomp: Filter = seccomp_filter(spec.linux.seccomp, root.filters)
     flags = _foreign_namespaces(container.pid)
     given = JoinHandover(len(files))

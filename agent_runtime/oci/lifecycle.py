@@ -69,7 +69,7 @@ def _wrap_in_exec(root: StateRoot, container: Container, process: Process, hook:
     wanted = msgspec.structs.replace(
         process, args=(hook.path, *hook.args[1:]), env=env, cwd="/", terminal=False, console_size=None
     )
-    file = root.folder(container.id) / name
+    file = root.directory(container.id) / name
     file.write_bytes(msgspec.json.encode(wanted))
     words = ("--root", str(root.path), "exec", "--process", str(file), container.id)
     return Hook(sys.executable, (sys.executable, "-m", "pyswarm.agent_runtime.oci.main", *words), (), hook.timeout)

@@ -78,15 +78,15 @@ def with_cgroup_mounts(spec: Spec, cgroup: ContainerCgroup) -> Spec:
         if mount.type not in ("cgroup", "cgroup2") or mount_options.parse(mount.options).binds:
             expanded.append(mount)
             continue
-        folders = cgroup.folders()
-        if list(folders) == [""]:
-            source, options = str(folders[""]), ("bind", *mount.options)
+        directories = cgroup.directories()
+        if list(directories) == [""]:
+            source, options = str(directories[""]), ("bind", *mount.options)
             expanded.append(msgspec.structs.replace(mount, type="bind", source=source, options=options))
             continue
         expanded.append(Mount(mount.destination, "tmpfs", "tmpfs", (*_without_data(mount.options), "mode=755")))
-        for name, folder in folders.items():
+        for name, directory in directories.items():
             target = f"{mount.destination.rstrip('/')}/{name or 'unified'}"
-            after.append(Mount(target, "bind", str(folder), ("bind", *mount.options)))
+            after.append(Mount(target, "bind", str(directory), ("bind", *mount.options)))
     return msgspec.structs.replace(spec, mounts=(*expanded, *after))
 
 
@@ -156,11 +156,11 @@ def _open_sources(spec: Spec, bundle: Path, opened: OpenDescriptors) -> None:
             opened.directories.add(f"mounts[{index}]")
 
 
-def _device(spec: Spec, index: int, folder: Path) -> int:
+def _device(spec: Spec, index: int, directory: Path) -> int:
     """Create a device node for a container in a user namespace, where mknod is not permitted, and return a
     mount of it.
     """
-    device, node = spec.linux.devices[index], folder / f"device-{index}"
+    device, node = spec.linux.devices[index], directory / f"device-{index}"
     os.mknod(node, DEVICE_TYPES[device.type], os.makedev(device.major, device.minor))
     owner = host_id_of(device.uid, spec.linux.uid_mappings), host_id_of(device.gid, spec.linux.gid_mappings)
     os.chown(node, *owner)

@@ -48,12 +48,12 @@ def is_users_root() -> bool:
 
 def default_root() -> Path:
     """Return the default state directory for a user's containers. Raises FailedPrecondition."""
-    folder = os.environ.get("XDG_RUNTIME_DIR", "")
-    if not folder:
+    directory = os.environ.get("XDG_RUNTIME_DIR", "")
+    if not directory:
         raise FailedPrecondition(
             "no directory for container state: XDG_RUNTIME_DIR is not set", remedy="Give one with --root."
         )
-    return Path(folder, "pyswarm-oci")
+    return Path(directory, "pyswarm-oci")
 
 
 def enter_new(spec: Spec) -> NoReturn:

@@ -52,7 +52,7 @@ def scope_of(wanted: str, container_id: str, *, of_user: bool = False) -> Scope:
     return Scope(name, parts[0] or default_slice, of_user)
 
 
-def folder_of(slice_name: str) -> str:
+def directory_of(slice_name: str) -> str:
     """Return a slice's path below its manager's cgroup: a-b.slice is in a.slice. Pure."""
     words = slice_name.removesuffix(".slice").split("-")
     if words == ["", ""]:  # -.slice, the root
@@ -105,7 +105,7 @@ def cgroup_path_of(scope: Scope) -> str:
     if scope.of_user:
         with systemd.Manager(of_user=True) as manager:
             top = manager.cgroup()
-    return f"{top}/{folder_of(scope.slice)}/{scope.name}".strip("/")
+    return f"{top}/{directory_of(scope.slice)}/{scope.name}".strip("/")
 
 
 @contextmanager

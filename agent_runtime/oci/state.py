@@ -67,7 +67,7 @@ class StateRoot:
         """Where compiled seccomp filters are kept."""
         return self.path / ".filters"
 
-    def folder(self, container_id: str) -> Path:
+    def directory(self, container_id: str) -> Path:
         return self.path / container_id
 
     @contextmanager
@@ -80,7 +80,7 @@ class StateRoot:
         self.path.mkdir(parents=True, exist_ok=True, mode=0o711)
         with self._claims_lock():
             try:
-                self.folder(container.id).mkdir(mode=0o700)
+                self.directory(container.id).mkdir(mode=0o700)
             except FileExistsError:
                 raise AlreadyExists(
                     f"container with id {container.id} already exists", remedy=f"Delete it: `delete {container.id}`."
@@ -89,7 +89,7 @@ class StateRoot:
             fcntl.lockf(held, fcntl.LOCK_EX | fcntl.LOCK_NB)
             os.write(held, msgspec.json.encode(container))
         try:
-            yield self.folder(container.id)
+            yield self.directory(container.id)
         finally:
             os.close(held)
 
@@ -97,7 +97,7 @@ class StateRoot:
     def abandoned(self, container_id: str) -> Iterator[Container | None]:
         """Lock an id whose creator was killed, and yield what it was creating. Yields None if it is not abandoned."""
         held = -1
-        if is_id(container_id) and self.folder(container_id).is_dir():
+        if is_id(container_id) and self.directory(container_id).is_dir():
             with self._claims_lock():
                 held = self._take_abandoned(container_id)
         try:
@@ -108,7 +108,7 @@ class StateRoot:
 
     def _take_abandoned(self, container_id: str) -> int:
         """Lock and return the descriptor of an abandoned claim; -1 if there is none."""
-        if (self.folder(container_id) / "state.json").exists():
+        if (self.directory(container_id) / "state.json").exists():
             return -1
         try:
             # A creator that was killed between its first two steps has no file yet.
@@ -120,7 +120,7 @@ class StateRoot:
         except BlockingIOError:
             os.close(held)
             return -1
-        if (self.folder(container_id) / "state.json").exists():
+        if (self.directory(container_id) / "state.json").exists():
             os.close(held)
             return -1  # the creation has just completed
         return held
@@ -136,14 +136,14 @@ class StateRoot:
             os.close(descriptor)
 
     def _claim(self, container_id: str) -> Path:
-        return self.folder(container_id) / "claim.json"
+        return self.directory(container_id) / "claim.json"
 
     def hooks_begun(self, container_id: str) -> Path:
         """A marker file that exists once a hook may have run."""
-        return self.folder(container_id) / "hooks-begun"
+        return self.directory(container_id) / "hooks-begun"
 
     def save(self, container: Container) -> None:
-        temporary = self.folder(container.id) / "state.json.new"
+        temporary = self.directory(container.id) / "state.json.new"
         temporary.write_bytes(msgspec.json.encode(container))
         temporary.rename(temporary.with_name("state.json"))
 
@@ -152,36 +152,36 @@ class StateRoot:
         try:
             if not is_id(container_id):
                 raise FileNotFoundError
-            return msgspec.json.decode((self.folder(container_id) / "state.json").read_bytes(), type=Container)
+            return msgspec.json.decode((self.directory(container_id) / "state.json").read_bytes(), type=Container)
         except FileNotFoundError:
             raise NotFound(
                 f"container does not exist: {container_id}", remedy="`list` shows the existing containers."
             ) from None
 
     def save_config(self, container_id: str, spec: Spec) -> None:
-        (self.folder(container_id) / "config.json").write_bytes(runtime_spec.encode(spec))
+        (self.directory(container_id) / "config.json").write_bytes(runtime_spec.encode(spec))
 
     def config(self, container_id: str) -> Spec:
-        return runtime_spec.decode((self.folder(container_id) / "config.json").read_bytes())
+        return runtime_spec.decode((self.directory(container_id) / "config.json").read_bytes())
 
     def all(self) -> Iterator[Container]:
         if not self.path.is_dir():
             return
-        for folder in sorted(self.path.iterdir()):
+        for directory in sorted(self.path.iterdir()):
             try:
-                yield self.load(folder.name)
+                yield self.load(directory.name)
             except NotFound:
                 continue  # being created, or deleted concurrently
 
     def forget(self, container_id: str) -> None:
-        shutil.rmtree(self.folder(container_id))
+        shutil.rmtree(self.directory(container_id))
 
     def go(self, container_id: str) -> Path:
         """The FIFO on which a created container waits; it is gone once it was started."""
-        return self.folder(container_id) / "go"
+        return self.directory(container_id) / "go"
 
     def report(self, container_id: str) -> Path:
-        return self.folder(container_id) / "report"
+        return self.directory(container_id) / "report"
 
 
 def is_id(text: str) -> bool:

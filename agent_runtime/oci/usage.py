@@ -22,14 +22,17 @@ def usage(cgroup: ContainerCgroup) -> dict[str, Any]:
     layout = cgroup.cgroups.layout
     v2 = layout.unified / cgroup.path if layout.unified else None
 
-    def folder(controller: str) -> Path | None:
+    def directory(controller: str) -> Path | None:
         top = layout.v1.get(controller)
         return top / cgroup.path if top else v2
 
     return {
-        "cpu": _cpu_v1(layout.v1["cpuacct"] / cgroup.path, folder("cpu")) if "cpuacct" in layout.v1 else _cpu_v2(v2),
+        "cpu": _cpu_v1(layout.v1["cpuacct"] / cgroup.path, directory("cpu")) if "cpuacct" in layout.v1 else _cpu_v2(v2),
         "memory": _memory_v1(layout.v1["memory"] / cgroup.path) if "memory" in layout.v1 else _memory_v2(v2),
-        "pids": {"current": _number(folder("pids"), "pids.current"), "limit": _number(folder("pids"), "pids.max")},
+        "pids": {
+            "current": _number(directory("pids"), "pids.current"),
+            "limit": _number(directory("pids"), "pids.max"),
+        },
     }
 
 
@@ -43,8 +46,8 @@ def _cpu_v1(accounting: Path, cpu: Path | None) -> dict[str, Any]:
     return _cpu(times, cpu_stat, percpu=[int(word) for word in _read(accounting, "cpuacct.usage_percpu").split()])
 
 
-def _cpu_v2(folder: Path | None) -> dict[str, Any]:
-    cpu_stat = _read(folder, "cpu.stat")
+def _cpu_v2(directory: Path | None) -> dict[str, Any]:
+    cpu_stat = _read(directory, "cpu.stat")
     return _cpu(v2_cpu_times(cpu_stat), cpu_stat)
 
 
@@ -60,41 +63,41 @@ def _cpu(times: CpuTimes, cpu_stat: bytes, **v1_only: list[int]) -> dict[str, An
     }
 
 
-def _memory_v1(folder: Path) -> dict[str, Any]:
+def _memory_v1(directory: Path) -> dict[str, Any]:
     def entry(prefix: str) -> dict[str, int]:
         return {
-            "usage": _number(folder, f"{prefix}.usage_in_bytes"),
-            "max": _number(folder, f"{prefix}.max_usage_in_bytes"),
-            "failcnt": _number(folder, f"{prefix}.failcnt"),
-            "limit": _number(folder, f"{prefix}.limit_in_bytes"),
+            "usage": _number(directory, f"{prefix}.usage_in_bytes"),
+            "max": _number(directory, f"{prefix}.max_usage_in_bytes"),
+            "failcnt": _number(directory, f"{prefix}.failcnt"),
+            "limit": _number(directory, f"{prefix}.limit_in_bytes"),
         }
 
-    raw = counters(_read(folder, "memory.stat").decode())
+    raw = counters(_read(directory, "memory.stat").decode())
     return {
         "cache": raw.get("total_cache", 0), "usage": entry("memory"), "swap": entry("memory.memsw"),
         "kernel": entry("memory.kmem"), "raw": raw,
     }  # fmt: skip
 
 
-def _memory_v2(folder: Path | None) -> dict[str, Any]:
-    raw = counters(_read(folder, "memory.stat").decode())
-    swap = {"usage": _number(folder, "memory.swap.current"), "limit": _number(folder, "memory.swap.max")}
+def _memory_v2(directory: Path | None) -> dict[str, Any]:
+    raw = counters(_read(directory, "memory.stat").decode())
+    swap = {"usage": _number(directory, "memory.swap.current"), "limit": _number(directory, "memory.swap.max")}
     used = {
-        "usage": _number(folder, "memory.current"), "limit": _number(folder, "memory.max"),
-        "max": _number(folder, "memory.peak"), "failcnt": counter(_read(folder, "memory.events"), b"max"),
+        "usage": _number(directory, "memory.current"), "limit": _number(directory, "memory.max"),
+        "max": _number(directory, "memory.peak"), "failcnt": counter(_read(directory, "memory.events"), b"max"),
     }  # fmt: skip
     return {"cache": raw.get("file", 0), "usage": used, "swap": swap, "raw": raw}
 
 
-def _read(folder: Path | None, name: str) -> bytes:
+def _read(directory: Path | None, name: str) -> bytes:
     try:
-        return (folder / name).read_bytes() if folder else b""
+        return (directory / name).read_bytes() if directory else b""
     except OSError as error:
         if error.errno in (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP):
             return b""
         raise
 
 
-def _number(folder: Path | None, name: str) -> int:
+def _number(directory: Path | None, name: str) -> int:
     """Return a file's number; 0 stands for "max" too, as in runc."""
-    return number(_read(folder, name))
+    return number(_read(directory, name))

@@ -96,7 +96,7 @@ class Volumes:
 
     def leftovers(self) -> list[str]:
         """Return the temporary directories that a previous daemon left, to be erased."""
-        return [str(path) for folder in (self.root, self.copies_root()) for path in list_matching(folder, ".*")]
+        return [str(path) for directory in (self.root, self.copies_root()) for path in list_matching(directory, ".*")]
 
     def copies_root(self) -> Path:
         """Return the directory of `copies/store.py`. Renames do not cross mounts, so it is inside the volumes'
@@ -212,23 +212,23 @@ class Volumes:
         self._on_event("destroy", name, self._origins.pop(name, DIRECTORY).driver)
         return temporary
 
-    def move_in(self, folder: Path, name: str) -> None:
+    def move_in(self, directory: Path, name: str) -> None:
         """Make a copy's directory a new volume. Raises OSError if the volume exists."""
         with self._lock:
             self.create_root()
-            folder.rename(self.root / name)
+            directory.rename(self.root / name)
         self._after_creation(name, "")
 
-    def move_out(self, name: str, folder: Path) -> None:
-        """Make a volume the copy `folder`, which must not exist."""
+    def move_out(self, name: str, directory: Path) -> None:
+        """Make a volume the copy `directory`, which must not exist."""
         with self._lock:
-            (self.root / name).rename(folder)
+            (self.root / name).rename(directory)
         self._on_event("destroy", name, "")
 
-    def swap(self, name: str, folder: Path) -> None:
+    def swap(self, name: str, directory: Path) -> None:
         """Exchange a volume and a copy. The name is never missing, so no container can get an empty volume."""
         with self._lock:
-            exchange(self.root / name, folder)
+            exchange(self.root / name, directory)
 
     def _remove_mount_point(self, name: str) -> None:
         """Remove the mount point of a volume that is to be erased. Raises FailedPrecondition if it is still mounted."""
@@ -324,23 +324,23 @@ class Volumes:
         return read_volume(self.root / name)
 
 
-def read_volume(folder: Path) -> Volume | None:
+def read_volume(directory: Path) -> Volume | None:
     """Return the record in the directory of a volume or of a copy, or None if there is none."""
-    record = folder / _RECORD
+    record = directory / _RECORD
     try:
         return msgspec.json.decode(record.read_bytes(), type=Volume)
     except FileNotFoundError:
         return None
     # The power failed before the record reached the disk; the volume's data is what matters.
     except msgspec.DecodeError:
-        return Volume(folder.name, record.stat().st_mtime, {})
+        return Volume(directory.name, record.stat().st_mtime, {})
 
 
-def write_volume(folder: Path, volume: Volume, *, sync: Sync = Sync.NONE) -> None:
+def write_volume(directory: Path, volume: Volume, *, sync: Sync = Sync.NONE) -> None:
     # If a mounted volume lost its record, its containers would write to a local directory instead.
     if volume.origin.is_mounted and sync is Sync.NONE:
         sync = Sync.CONTENT
-    with open_atomic(folder / _RECORD, sync=sync, temporary=folder / f".{_RECORD}") as file:
+    with open_atomic(directory / _RECORD, sync=sync, temporary=directory / f".{_RECORD}") as file:
         file.write(msgspec.json.encode(volume))
 
 

@@ -1,6 +1,6 @@
 """AWS implementation of the `deploy/machines` provider: one CloudFormation stack from cluster.yaml, and an S3 bucket.
 
-A file in the deployment's folder records the account. Without it no stack is considered ours, whatever its name.
+A file in the deployment's directory records the account. Without it no stack is considered ours, whatever its name.
 """
 
 from collections.abc import Mapping, Sequence
@@ -47,7 +47,7 @@ class AwsProvider:
         self._context, self._api, self._report = context, api, context.report
         self._name = config.stack_name(context.name)
         self._stack, self._groups = Stack(api, self._name, context.report), AutoScalingGroups(api, self._name)
-        self._account_file = context.folder / "aws-account"
+        self._account_file = context.directory / "aws-account"
 
     def check(self, desired: DesiredCluster) -> Sequence[str]:
         wanted, state = self._config(desired), self._state()

@@ -35,7 +35,7 @@ async def run(boot_settings: settings.BootSettings) -> None:
         # The machine must still join, and leave on a termination notice.
         log.get_logger(__name__).error("failed to configure the cloud's registries", reason=str(error))
     node = LocalNode(paths, init_flags=[f"--{n}={text}" for n, text in flags.items() if text])
-    boot_files = files.BootFiles(files.FOLDER)
+    boot_files = files.BootFiles(files.DIRECTORY)
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=client_tls_context())) as session:
         cloud = connect(boot_settings, session, metadata_url=METADATA_URL)
         identity = await retry_logged(

@@ -9,14 +9,14 @@ from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.deploy.boot.joining import BootState
 from pyswarm.proto.errors import FailedPrecondition, ResourceExhausted
 
-FOLDER: Final = Path("/var/lib/pyswarm-boot")
+DIRECTORY: Final = Path("/var/lib/pyswarm-boot")
 _OK = "ok"
 """`pyswarm-install --wait` compares against this value too."""
 
 
 class BootFiles:
-    def __init__(self, folder: Path) -> None:
-        self._state, self._outcome = folder / "memory.json", folder / "outcome"
+    def __init__(self, directory: Path) -> None:
+        self._state, self._outcome = directory / "memory.json", directory / "outcome"
         self.boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
     def read(self) -> BootState:

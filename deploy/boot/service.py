@@ -37,7 +37,7 @@ table ip pyswarm_cloud {
 def enable() -> None:
     # An error here fails the deployment, whereas in the unit it would only be logged.
     settings.parse(settings.FILE.read_bytes())
-    files.BootFiles(files.FOLDER).clear_failure()
+    files.BootFiles(files.DIRECTORY).clear_failure()
     shutil.copyfile(Path(__file__).with_name(_UNIT), Path("/etc/systemd/system", _UNIT))
     subprocess.run(["systemctl", "enable", "--now", _UNIT], check=True, timeout=600)
 

@@ -45,9 +45,9 @@ def set_lab_cpu_weight(name: str = "pyswarm-lab") -> None:
 
 def thaw_cgroup_tree(name: str) -> None:
     """On cgroup v1, a frozen process does not die of SIGKILL until it is thawed."""
-    for folder, _, _ in os.walk(CGROUP_ROOT / "freezer" / name):
+    for directory, _, _ in os.walk(CGROUP_ROOT / "freezer" / name):
         try:
-            Path(folder, "freezer.state").write_text("THAWED")
+            Path(directory, "freezer.state").write_text("THAWED")
         except OSError as error:
             if error.errno not in (errno.ENOENT, errno.ENODEV):  # its daemon has just removed it
                 raise
@@ -59,8 +59,8 @@ def remove_cgroup_tree(name: str) -> None:
     Its processes must already be dead; the kernel may take a short while to release the last ones.
     """
     for top in (root / name for root in hierarchies()):
-        for folder, _, _ in os.walk(top, topdown=False):
-            _remove(Path(folder))
+        for directory, _, _ in os.walk(top, topdown=False):
+            _remove(Path(directory))
         for parent in top.parents:
             if not parent.name.startswith("pyswarm-lab") and "pyswarm-lab" not in parent.parts:
                 break
@@ -72,11 +72,11 @@ def remove_cgroup_tree(name: str) -> None:
                 break  # another host or lab still has cgroups there
 
 
-def _remove(folder: Path) -> None:
+def _remove(directory: Path) -> None:
     deadline = time.monotonic() + _GONE_SECONDS
     while True:
         try:
-            folder.rmdir()
+            directory.rmdir()
             return
         except FileNotFoundError:
             return

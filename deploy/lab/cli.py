@@ -71,7 +71,7 @@ def up(name: str, managers: int | None, workers: int | None, bare: bool) -> None
     prepare_routes(cluster, click.echo)
     if not bare:
         demo.show(cluster, click.echo)
-    # A package runs this program from its libexec folder, through a launcher on the PATH.
+    # A package runs this program from its libexec directory, through a launcher on the PATH.
     command = "pyswarm lab" if "/libexec/" in sys.argv[0] else f"{os.path.relpath(sys.argv[0])} lab"
     click.echo(f"\nlab {name} is up ({time.monotonic() - started:.0f} s). Next steps:")
     click.echo(demo.next_steps(cluster, command))

@@ -114,9 +114,9 @@ def build_image(files: Mapping[str, bytes | str], config: Mapping[str, Any], *, 
     """Return a single-layer image. Each value in `files` is a file's content or a symlink's target."""
     raw = io.BytesIO()
     with tarfile.open(fileobj=raw, mode="w", format=tarfile.PAX_FORMAT) as tar:
-        for folder in ("bin", "dev", "etc", "proc", "root", "sys", "tmp", "usr", "var"):
-            entry = tarfile.TarInfo(folder)
-            entry.type, entry.mode = tarfile.DIRTYPE, 0o1777 if folder == "tmp" else 0o755
+        for directory in ("bin", "dev", "etc", "proc", "root", "sys", "tmp", "usr", "var"):
+            entry = tarfile.TarInfo(directory)
+            entry.type, entry.mode = tarfile.DIRTYPE, 0o1777 if directory == "tmp" else 0o755
             tar.addfile(entry)
         for name in sorted(files):
             content = files[name]

@@ -89,8 +89,8 @@ class LabHost:
             raise
 
     def _write_disk(self) -> None:
-        for folder in ("etc/pyswarm", "var/lib/pyswarm", "var/log/pyswarm", "run/pyswarm"):
-            (self.state / folder).mkdir(parents=True, exist_ok=True)
+        for directory in ("etc/pyswarm", "var/lib/pyswarm", "var/log/pyswarm", "run/pyswarm"):
+            (self.state / directory).mkdir(parents=True, exist_ok=True)
         (self.state / "etc/hosts").write_text(self.lab.hosts_file())
         (self.state / "etc/pyswarm/config.toml").write_text(config_toml(self.lab, self.plan) + self.extra_config)
 

@@ -83,14 +83,14 @@ def _digest(file: Path) -> str:
         return hashlib.file_digest(content, "sha256").hexdigest()
 
 
-def stored_copy(artefact: Artefact, folder: Path, *, downloads_locally: bool) -> Artefact:
-    """Return a copy of the artefact in the deployment's folder: the next `make package` deletes the one in dist/.
+def stored_copy(artefact: Artefact, directory: Path, *, downloads_locally: bool) -> Artefact:
+    """Return a copy of the artefact in the deployment's directory: the next `make package` deletes the one in dist/.
 
     A URL is left as it is for machines that fetch it themselves.
     """
     if artefact.url and not downloads_locally:
         return artefact
-    copy = folder / "packages" / artefact.sha256 / artefact.name
+    copy = directory / "packages" / artefact.sha256 / artefact.name
     if not copy.exists():
         if not artefact.url and not Path(artefact.path).is_file():
             raise DeployError(f"{artefact.path} no longer exists", remedy="Pass --package again.")
@@ -109,8 +109,8 @@ def stored_copy(artefact: Artefact, folder: Path, *, downloads_locally: bool) ->
     return replace(artefact, path=str(copy), url="")
 
 
-def prune_packages(artefact: Artefact, folder: Path) -> None:
-    for each in (folder / "packages").glob("*"):
+def prune_packages(artefact: Artefact, directory: Path) -> None:
+    for each in (directory / "packages").glob("*"):
         if each.name != artefact.sha256:
             shutil.rmtree(each)
 

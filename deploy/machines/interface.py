@@ -49,7 +49,7 @@ class Artefact:
     """The file's name: letters, digits and `._+~-`; it ends in `.deb` or `.tar.gz`."""
     sha256: str
     path: str = ""
-    """Absolute; from `apply` on it is a copy in the deployment's folder."""
+    """Absolute; from `apply` on it is a copy in the deployment's directory."""
     url: str = ""
 
     @property
@@ -204,9 +204,9 @@ class ProviderContext:
 
     name: str
     options: Options
-    folder: Path
-    """The deployment's local folder, mode 0700, for files such as `known_hosts`. It exists from just before the first
-    `apply` until `down` has removed everything.
+    directory: Path
+    """The deployment's local directory, mode 0700, for files such as `known_hosts`. It exists from just before the
+    first `apply` until `down` has removed everything.
     """
     report: Report
 

@@ -30,7 +30,7 @@ class LabProvider:
         if os.geteuid() != 0:
             raise DeployError("a lab needs root to create namespaces", remedy="Run the command again with sudo.")
         self._context = context
-        self._marker = context.folder / "lab"
+        self._marker = context.directory / "lab"
         """Distinguishes the deployment's lab from one with the same name that `pyswarm lab up` created."""
         self._lab: Lab | None = None
         if self._marker.exists() and context.name in Lab.names(LABS):
@@ -110,8 +110,8 @@ class LabProvider:
             self._lab = None
 
     def leftovers(self) -> Sequence[str]:
-        folder = LABS / self._context.name
-        return [str(folder)] if self._marker.exists() and folder.exists() else []
+        directory = LABS / self._context.name
+        return [str(directory)] if self._marker.exists() and directory.exists() else []
 
 
 @dataclass(frozen=True)

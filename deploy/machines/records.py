@@ -1,4 +1,4 @@
-"""The local record of each deployment: a folder with the desired state, the options and the package.
+"""The local record of each deployment: a directory with the desired state, the options and the package.
 
 It holds no token and no key. The actual state is always read from the provider and the cluster.
 """
@@ -51,7 +51,7 @@ def deployments_directory() -> Path:
     return Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state").absolute() / "pyswarm/deployments"
 
 
-def folder_of(name: str) -> Path:
+def directory_of(name: str) -> Path:
     if len(name) > _NAME_CHARACTERS_MAX or not _NAME.fullmatch(name):
         raise DeployError(
             f"invalid deployment name {name[:80]!r}",
@@ -64,10 +64,10 @@ def names() -> list[str]:
     return sorted(file.parent.name for file in deployments_directory().glob(f"*/{_FILE}"))
 
 
-def read(folder: Path) -> DeploymentRecord | None:
-    record = read_file(folder / _FILE, DeploymentRecord)
+def read(directory: Path) -> DeploymentRecord | None:
+    record = read_file(directory / _FILE, DeploymentRecord)
     if record is not None and record.format != _FORMAT:
-        raise DeployError(f"{folder} was written by a later version", remedy="Use that version of pyswarm.")
+        raise DeployError(f"{directory} was written by a later version", remedy="Use that version of pyswarm.")
     return record
 
 
@@ -77,7 +77,7 @@ def existing(name: str | None) -> DeploymentRecord:
     if name is None and len(known) > 1:
         raise DeployError(f"there are several deployments: {', '.join(known)}", remedy="Choose one with --name.")
     name = next(iter(known), None) if name is None else name
-    if name is not None and (record := read(folder_of(name))):
+    if name is not None and (record := read(directory_of(name))):
         return record
     raise DeployError(
         f"there is no deployment{f' {name}' if name else ''} in {deployments_directory()}",
@@ -85,8 +85,8 @@ def existing(name: str | None) -> DeploymentRecord:
     )
 
 
-def write(folder: Path, record: DeploymentRecord) -> None:
-    write_file(folder / _FILE, record)
+def write(directory: Path, record: DeploymentRecord) -> None:
+    write_file(directory / _FILE, record)
 
 
 def read_file(file: Path, kind: type[T]) -> T | None:
@@ -103,32 +103,32 @@ def write_file(file: Path, content: object) -> None:
 
 
 @contextmanager
-def locked(folder: Path, *, expected: DeploymentRecord | None) -> Iterator[None]:
+def locked(directory: Path, *, expected: DeploymentRecord | None) -> Iterator[None]:
     """Lock the deployment against other commands, and check that its record is still `expected`.
 
-    A folder without a record is removed on exit.
+    A directory without a record is removed on exit.
     """
     import fcntl  # not at the top: `pyswarm deploy --help` works on Windows too
 
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    busy = DeployError(f"another command is changing {folder.name}", remedy="Try again when it has finished.")
-    descriptor = os.open(folder, os.O_RDONLY)
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    busy = DeployError(f"another command is changing {directory.name}", remedy="Try again when it has finished.")
+    descriptor = os.open(directory, os.O_RDONLY)
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise busy from None
         try:
-            if read(folder) != expected:
+            if read(directory) != expected:
                 raise busy
             yield
         finally:
-            if not (folder / _FILE).exists():
-                shutil.rmtree(folder)
+            if not (directory / _FILE).exists():
+                shutil.rmtree(directory)
     finally:
         os.close(descriptor)
 
 
-def forget(folder: Path) -> None:
+def forget(directory: Path) -> None:
     """Delete the record. Call this while the deployment is `locked`."""
-    (folder / _FILE).unlink()
+    (directory / _FILE).unlink()

@@ -34,15 +34,15 @@ def build(pythons: list[str], out: Path, *, with_windows: bool = False) -> list[
         )
     interpreters = {each.version: each for each in map(Interpreter.named, pythons)}
     xterm.fetch()
-    with tempfile.TemporaryDirectory(prefix="pyswarm-package-") as folder:
-        made = Path(folder, "made")
+    with tempfile.TemporaryDirectory(prefix="pyswarm-package-") as directory:
+        made = Path(directory, "made")
         made.mkdir()
         sdist = _build_sdist(SOURCES, made)
         for python in interpreters.values():
             print(f"Building for Python {python.version}", file=sys.stderr)
             wheel = _build_wheel(sdist, python, made)
             version = wheel.name.split("-")[1]
-            program = Path(folder, python.version, "pyswarm")
+            program = Path(directory, python.version, "pyswarm")
             tree.lay_out(program, wheel=wheel, python=python, sources=SOURCES)
             archives.tarball(program, version=version, python=python, out=made)
             archives.deb(program, version=version, python=python, out=made)

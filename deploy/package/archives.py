@@ -27,7 +27,7 @@ Description: cluster orchestrator in the manner of Docker Swarm
 
 
 def tarball(program: Path, *, version: str, python: Interpreter, out: Path) -> None:
-    """Write an archive of the folder `pyswarm`, with `install` and `uninstall` in it."""
+    """Write an archive of the directory `pyswarm`, with `install` and `uninstall` in it."""
     scripts = [program / "install", program / "uninstall"]
     for file in scripts:
         write_program(file, script(file.name))
@@ -45,8 +45,8 @@ def deb(program: Path, *, version: str, python: Interpreter, out: Path) -> None:
     home = root / HOME.relative_to("/")
     apt_config = root / APT_CONFIG.relative_to("/")
     apt_config.parent.mkdir(parents=True)
-    for folder in ("DEBIAN", "opt", "usr/bin", "usr/lib/systemd", "usr/share/doc/pyswarm", "etc/pyswarm"):
-        (root / folder).mkdir(parents=True)
+    for directory in ("DEBIAN", "opt", "usr/bin", "usr/lib/systemd", "usr/share/doc/pyswarm", "etc/pyswarm"):
+        (root / directory).mkdir(parents=True)
     program.rename(home)
     for command in (home / "bin").glob("pyswarm*"):
         (root / "usr/bin" / command.name).symlink_to(HOME / "bin" / command.name)

@@ -35,7 +35,7 @@ def link(venv: Path) -> int:
         shutil.rmtree(_LINKED)
     (_LINKED / "bin").mkdir(parents=True)
     for program in (venv / "bin").glob("pyswarm*"):
-        write_launcher(_LINKED / "bin" / program.name, program=program, home=venv, guard_folder=_LINKED)
+        write_launcher(_LINKED / "bin" / program.name, program=program, home=venv, guard_directory=_LINKED)
     write_guard(_LINKED, installed_as=_LINKED, home=venv, python_version=sysconfig.get_python_version())
     shutil.copytree(_UNITS, _LINKED / "systemd")
     return subprocess.run(["sh", "-c", script("link", home=venv)], check=False, timeout=_SECONDS).returncode

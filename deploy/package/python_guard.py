@@ -26,13 +26,13 @@ DPkg::Post-Invoke {{ "[ ! -x {check} ] || {check} after-dpkg || true"; }};
 """
 
 
-def write_guard(folder: Path, *, installed_as: Path, home: Path, python_version: str) -> None:
-    """Write `check-python` and `apt.conf` into `folder`, which is `installed_as` on the node."""
-    write_program(folder / "check-python", script("check-python", home=home))
+def write_guard(directory: Path, *, installed_as: Path, home: Path, python_version: str) -> None:
+    """Write `check-python` and `apt.conf` into `directory`, which is `installed_as` on the node."""
+    write_program(directory / "check-python", script("check-python", home=home))
     pattern = python_version.replace(".", r"\.")
-    (folder / "apt.conf").write_text(_APT_CONFIG.format(pattern=pattern, check=installed_as / "check-python"))
+    (directory / "apt.conf").write_text(_APT_CONFIG.format(pattern=pattern, check=installed_as / "check-python"))
 
 
-def write_launcher(file: Path, *, program: Path, home: Path, guard_folder: Path) -> None:
+def write_launcher(file: Path, *, program: Path, home: Path, guard_directory: Path) -> None:
     """Write a launcher for `program`, which by itself fails with "file not found" if its interpreter is missing."""
-    write_program(file, _LAUNCHER.format(home=home, check=guard_folder / "check-python", program=program))
+    write_program(file, _LAUNCHER.format(home=home, check=guard_directory / "check-python", program=program))

@@ -56,7 +56,7 @@ def _libraries(program: Path, wheel: Path, python: Interpreter, sources: Path) -
         if file.suffix in _ONLY_TO_BUILD or file.name == "direct_url.json":
             file.unlink()
     # Libraries in `*.libs` were rewritten by patchelf, and strip can break those.
-    rewritten = {folder.stem for folder in site.glob("*.libs")}
+    rewritten = {directory.stem for directory in site.glob("*.libs")}
     run("strip", "--strip-unneeded", *(so for so in site.rglob("*.so") if _top(so, site) not in rewritten))
     # Unchecked hashes: file times change in transit, and root would recompile into files that the package does not own.
     options = ("-q", "-j0", "--invalidation-mode", "unchecked-hash", "-s", program, "-p", HOME)
@@ -74,12 +74,14 @@ def _commands(program: Path, python: Interpreter, sources: Path) -> None:
     for name, entry in tomllib.loads((sources / "pyproject.toml").read_text())["project"]["scripts"].items():
         module, function = entry.split(":")
         write_program(program / "libexec" / name, _COMMAND.format(home=HOME, module=module, function=function))
-        write_launcher(program / "bin" / name, program=HOME / "libexec" / name, home=HOME, guard_folder=HOME / "share")
+        write_launcher(
+            program / "bin" / name, program=HOME / "libexec" / name, home=HOME, guard_directory=HOME / "share"
+        )
 
 
-def _shared(folder: Path, sources: Path) -> None:
-    (folder / "systemd").mkdir(parents=True)
+def _shared(directory: Path, sources: Path) -> None:
+    (directory / "systemd").mkdir(parents=True)
     for unit in (sources / "deploy/systemd").glob("*.service"):
-        (folder / "systemd" / unit.name).write_text(unit.read_text().replace("/usr/local/bin/", f"{HOME}/bin/"))
+        (directory / "systemd" / unit.name).write_text(unit.read_text().replace("/usr/local/bin/", f"{HOME}/bin/"))
     for file in (SCRIPTS / "config.toml", sources / "CHANGELOG.md", sources / "deploy/turn-off-services.sh"):
-        shutil.copy(file, folder)
+        shutil.copy(file, directory)

@@ -64,11 +64,11 @@ class FileFilter(NamedTuple):
         indexes = {}
         for index, file in enumerate(files):
             path = file.path.decode(errors="surrogateescape")
-            folder, _, name = path.rpartition("/")
+            directory, _, name = path.rpartition("/")
             if name and path not in indexes:
-                indexes[f"{folder}/{name}" if folder else name] = index
-                children.setdefault(folder, []).append((name, stat.S_ISDIR(unix_mode(file.mode))))
-        return [indexes[path] for path in walk(lambda folder: children.get(folder, ()), without=self.without)]
+                indexes[f"{directory}/{name}" if directory else name] = index
+                children.setdefault(directory, []).append((name, stat.S_ISDIR(unix_mode(file.mode))))
+        return [indexes[path] for path in walk(lambda directory: children.get(directory, ()), without=self.without)]
 
 
 def _fit_in_headers(patterns: Sequence[str]) -> bool:

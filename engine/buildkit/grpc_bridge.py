@@ -43,12 +43,12 @@ class Pipe(Protocol):
 @contextmanager
 def _private_path(parent: Path) -> Iterator[str]:
     """Yield a short path in a directory of mode 0700. The path is never reused, so gRPC cannot reconnect to another."""
-    folder = Path(tempfile.mkdtemp(prefix="buildkit-", dir=parent))
+    directory = Path(tempfile.mkdtemp(prefix="buildkit-", dir=parent))
     with ExitStack() as exit_stack:
-        exit_stack.callback(shutil.rmtree, folder)
-        descriptor = os.open(folder, os.O_PATH | os.O_CLOEXEC)
+        exit_stack.callback(shutil.rmtree, directory)
+        descriptor = os.open(directory, os.O_PATH | os.O_CLOEXEC)
         exit_stack.callback(os.close, descriptor)
-        yield f"/proc/self/fd/{descriptor}/{folder.name}.sock"
+        yield f"/proc/self/fd/{descriptor}/{directory.name}.sock"
 
 
 async def serve(wire: Wire, handlers: Sequence[Any], parent: Path) -> None:

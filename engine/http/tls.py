@@ -114,12 +114,12 @@ class TlsAcceptor:
     """Authenticates TCP clients. The files are checked for each client: they may be renewed, or the node may leave."""
 
     def __init__(self, paths: NodePaths, settings: EngineSettings) -> None:
-        folder = paths.config_file.parent
+        directory = paths.config_file.parent
         self._trusts_cluster = not settings.client_ca
-        authority = paths.certificates / ROOT_CA if self._trusts_cluster else folder / settings.client_ca
-        self._files = (folder / settings.certificate, folder / settings.key, authority)
+        authority = paths.certificates / ROOT_CA if self._trusts_cluster else directory / settings.client_ca
+        self._files = (directory / settings.certificate, directory / settings.key, authority)
         self._node_file = paths.node_file
-        self._revoked = RevokedFile(folder / REVOKED)
+        self._revoked = RevokedFile(directory / REVOKED)
         self._cached_context: tuple[object, ssl.SSLContext] | None = None
         self._cached_roots: tuple[object, bytes] | None = None
         self._handshakes: dict[asyncio.StreamWriter, None] = {}

@@ -39,15 +39,15 @@ async def export(request: Request) -> Response:
 @routes.on("PUT", "/containers/{name}/archive", precondition=403)
 async def write(request: Request) -> Response:
     container = await find_container(request.node, request.name)
-    folder = _file(request, container)
-    folder.follow = True
-    if not stat.S_ISDIR((await _stat(request, folder)).mode):
+    directory = _file(request, container)
+    directory.follow = True
+    if not stat.S_ISDIR((await _stat(request, directory)).mode):
         raise InvalidArgument("extraction point is not a directory")
 
     async def chunks() -> AsyncIterator[pb.WriteFilesRequest]:
         yield pb.WriteFilesRequest(
             id=container.id,
-            path=folder.path,
+            path=directory.path,
             replaces_kinds=not request.flag("noOverwriteDirNonDir"),
             as_its_user=request.flag("copyUIDGID"),
         )

@@ -70,44 +70,46 @@ class SecretFiles(PayloadStore):
         if not spec.secrets and not spec.configs:
             return ()
         await self._ready()
-        return await self.run_file_operation(spec, partial(self._write, self._folder(task_id, container), spec, values))
+        return await self.run_file_operation(
+            spec, partial(self._write, self._container_directory(task_id, container), spec, values)
+        )
 
     def variables(self, task_id: str, spec: ContainerSpec, *, container: str = "") -> list[pb.SecretVariable]:
         """Return a container's secret variables, with the paths to which `write` writes their values."""
         return [
-            pb.SecretVariable(name=reference.variable, path=str(self._folder(task_id, container) / name))
+            pb.SecretVariable(name=reference.variable, path=str(self._container_directory(task_id, container) / name))
             for name, reference in _variables(spec)
         ]
 
-    def _folder(self, task_id: str, container: str) -> Path:
+    def _container_directory(self, task_id: str, container: str) -> Path:
         # The name is checked by the managers; quoting keeps any other inside the task's directory.
         return self._directory / task_id / (f"of-{quote(container, safe='')}" if container else "")
 
-    def _write(self, folder: Path, spec: ContainerSpec, values: Mapping[str, str]) -> tuple[Mount, ...]:
+    def _write(self, directory: Path, spec: ContainerSpec, values: Mapping[str, str]) -> tuple[Mount, ...]:
         dynamic = dynamic_directory(spec)
         # Files are numbered without those of the dynamic directory, whose count changes.
         references = [each for each in files_of(spec) if posixpath.dirname(each.path) != dynamic]
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         shared = _shared_directories(spec)
         content_of = partial(self.render, spec, values)
         for name, secret in _variables(spec):
-            if not (folder / name).exists():
+            if not (directory / name).exists():
                 value = content_of(secret)
                 check_variable_value(secret.variable, value, source=f"secret {secret.secret_name}")
-                atomic_write(folder / name, value, sync=Sync.NONE, mode=0o400)
+                atomic_write(directory / name, value, sync=Sync.NONE, mode=0o400)
         for name in shared.values():
-            (folder / name).mkdir(exist_ok=True)
-            (folder / name).chmod(0o755)
-        if dynamic and not is_published(folder / shared[dynamic]):
-            self._publish(folder / shared[dynamic], dynamic, spec, values)
+            (directory / name).mkdir(exist_ok=True)
+            (directory / name).chmod(0o755)
+        if dynamic and not is_published(directory / shared[dynamic]):
+            self._publish(directory / shared[dynamic], dynamic, spec, values)
         mounts = []
         for number, reference in enumerate(references):
             within = posixpath.dirname(reference.path)
             if within in shared:
-                self._file(folder / shared[within] / posixpath.basename(reference.path), reference, content_of)
+                self._file(directory / shared[within] / posixpath.basename(reference.path), reference, content_of)
             else:
-                mounts.append(self._file(folder / str(number), reference, content_of))
-        mounts += [_bind_mount(folder / name, within) for within, name in shared.items()]
+                mounts.append(self._file(directory / str(number), reference, content_of))
+        mounts += [_bind_mount(directory / name, within) for within, name in shared.items()]
         return tuple(mounts)
 
     def replace(
@@ -127,7 +129,7 @@ class SecretFiles(PayloadStore):
         }
         for target, reference in targets.items():
             within, name = posixpath.split(reference.path)
-            directory = self._folder(task_id, container) / shared[within]
+            directory = self._container_directory(task_id, container) / shared[within]
             try:
                 if within == dynamic:
                     is_changed = is_published(directory) and self._publish(directory, dynamic, spec, values)

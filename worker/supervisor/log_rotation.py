@@ -18,10 +18,10 @@ BYTES_MAX = 10 * 1024 * 1024
 CHECK_SECONDS = 10.0
 
 
-async def rotate_logs(folder: Path) -> None:
-    """Check every log in the folder periodically. Runs until cancelled."""
+async def rotate_logs(directory: Path) -> None:
+    """Check every log in the directory periodically. Runs until cancelled."""
     while True:
-        for file in folder.glob("*.log"):
+        for file in directory.glob("*.log"):
             try:
                 rotate_if_large(file)
             except OSError as error:

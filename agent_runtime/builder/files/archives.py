@@ -39,11 +39,11 @@ def unpack_once(file: Path, cache: Path, staging: Path, fallback_name: str) -> s
     return identity
 
 
-def unpack(file: Path, folder: Path, fallback_name: str) -> None:
-    """A file that is not an archive is placed in the folder as `fallback_name`. Raises InvalidArgument, OSError."""
-    with file.open("rb") as archive, closing_descriptor(os.open(folder, DIRECTORY)) as root:
+def unpack(file: Path, directory: Path, fallback_name: str) -> None:
+    """A file that is not an archive is placed in the directory as `fallback_name`. Raises InvalidArgument, OSError."""
+    with file.open("rb") as archive, closing_descriptor(os.open(directory, DIRECTORY)) as root:
         if not is_archive(archive):
-            os.link(file, folder / fallback_name)
+            os.link(file, directory / fallback_name)
             return
         try:
             with decompressed(archive) as source:
@@ -53,4 +53,4 @@ def unpack(file: Path, folder: Path, fallback_name: str) -> None:
                 f"failed to unpack the build context: {error.message}", remedy="Recreate the archive."
             ) from error
     file.unlink()
-    chown_to_root(folder)
+    chown_to_root(directory)

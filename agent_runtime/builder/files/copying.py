@@ -47,33 +47,33 @@ def owner_of(root: int, text: str) -> Owner | None:
     return user.uid, user.uid if name.isdecimal() and not group else user.gid
 
 
-def make_folder(root: int, path: str, owner: Owner | None) -> None:
+def make_directories(root: int, path: str, owner: Owner | None) -> None:
     """Create a directory and its missing parents. Raises FailedPrecondition."""
-    with _folders(root, owner) as folders:
-        folders.locate([*parts_of(follow_links(root, path)), ""])
+    with _directories(root, owner) as directories:
+        directories.locate([*parts_of(follow_links(root, path)), ""])
 
 
 def copy(chosen: Sequence[Selection], root: int, destination: str, owner: Owner | None, mode: str) -> None:
     """Raises FailedPrecondition, OSError."""
     parts = parts_of(follow_links(root, destination))
-    is_folder = destination.endswith("/") or _is_folder(root, destination)
-    if not is_folder and len(chosen) > 1 and any(each.is_file for each in chosen):
+    is_directory = destination.endswith("/") or _is_directory(root, destination)
+    if not is_directory and len(chosen) > 1 and any(each.is_file for each in chosen):
         raise FailedPrecondition(
             f"cannot copy multiple sources to the file {destination}", remedy="End the destination with a slash."
         )
-    with _folders(root, owner) as folders:
-        writer = _Writer(root, folders, owner, mode)
+    with _directories(root, owner) as directories:
+        writer = _Writer(root, directories, owner, mode)
         for each in chosen:
-            if each.is_file and not is_folder:
+            if each.is_file and not is_directory:
                 writer.write(each.root, each.items[0], parts)
                 continue
-            folders.locate([*parts, ""])
+            directories.locate([*parts, ""])
             for item in each.items:
                 writer.write(each.root, item, [*parts, *item.name.split("/")])
         writer.finish()
 
 
-def _is_folder(root: int, path: str) -> bool:
+def _is_directory(root: int, path: str) -> bool:
     try:
         os.close(openat2(root, path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC, resolve=IN_ROOT))
     except (FileNotFoundError, NotADirectoryError):
@@ -82,21 +82,21 @@ def _is_folder(root: int, path: str) -> bool:
 
 
 @contextmanager
-def _folders(root: int, owner: Owner | None) -> Iterator[DirectoryCursor]:
+def _directories(root: int, owner: Owner | None) -> Iterator[DirectoryCursor]:
     """Yield a helper that creates parent directories, and change their owner on exit."""
     try:
-        with DirectoryCursor(root) as folders:
-            yield folders
+        with DirectoryCursor(root) as directories:
+            yield directories
     except BadLayer as error:
         raise FailedPrecondition(error.message.replace(" in the layer", ""), remedy=_REMEDY) from error
-    for path in sorted(folders.implied - {()}) if owner else ():
+    for path in sorted(directories.implied - {()}) if owner else ():
         os.chown("/".join(path), *(owner or ()), dir_fd=root, follow_symlinks=False)
 
 
 class _Writer:
-    def __init__(self, root: int, folders: DirectoryCursor, owner: Owner | None, mode: str) -> None:
+    def __init__(self, root: int, directories: DirectoryCursor, owner: Owner | None, mode: str) -> None:
         self._root = root
-        self._folders = folders
+        self._directories = directories
         self._owner = owner
         self._mode = mode
         self._times: dict[str, int] = {}
@@ -105,14 +105,14 @@ class _Writer:
         self._linked: dict[str, tuple[int, int]] = {}
 
     def write(self, source: int, item: Item, parts: list[str]) -> None:
-        place, status = self._folders.locate(parts), item.status
+        place, status = self._directories.locate(parts), item.status
         parent, name, path = place.parent, place.name, "/".join(place.path)
         if stat.S_ISDIR(status.st_mode):
             if exists(parent, name) and not is_directory(parent, name):
-                self._folders.locate([*parts, ""])  # a link to a directory stays, and is followed
+                self._directories.locate([*parts, ""])  # a link to a directory stays, and is followed
                 return
             make_directory(parent, name)
-            self._folders.implied.discard(place.path)
+            self._directories.implied.discard(place.path)
             self._times[path] = status.st_mtime_ns
             self._set_metadata(source, item, place)
             return

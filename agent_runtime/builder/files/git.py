@@ -136,7 +136,7 @@ async def _wait_for_exit(pid: int) -> int:
 def _clean_checkout(files: Path, keeps_git: bool) -> None:
     if not keeps_git:
         remove_tree(str(files / ".git"))
-        for folder, _, names in os.walk(files):
+        for directory, _, names in os.walk(files):
             if ".git" in names:
-                os.unlink(f"{folder}/.git")  # a submodule's
+                os.unlink(f"{directory}/.git")  # a submodule's
     chown_to_root(files, evens_modes=True)

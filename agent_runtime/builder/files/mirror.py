@@ -38,8 +38,8 @@ class _Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stamp: int
 
 
-async def sync_context(folder: Path, session: BuildSession, context: str, only: Sequence[str]) -> int:
-    """Sync `folder/files` with the client's directory and return the bytes transferred. Raises OSError, SwarmError."""
+async def sync_context(directory: Path, session: BuildSession, context: str, only: Sequence[str]) -> int:
+    """Sync `directory/files` with the client's copy and return the bytes transferred. Raises OSError, SwarmError."""
     async with session.open_request(files=pb.ListFilesRequest(context=context, only=only)) as request:
         entries = await _receive_listing(request)
         links = (os.fsdecode(each.path) for each in entries if stat.S_ISLNK(each.mode))
@@ -48,10 +48,10 @@ async def sync_context(folder: Path, session: BuildSession, context: str, only: 
             or "/" in map(clean_path, only)
             or not await run_to_completion(partial(is_reached, links, only), takes_long=True)
         ):
-            return await _sync(folder, entries, request)
+            return await _sync(directory, entries, request)
         await _receive_contents(request, [], entries, -1)
     # A source that passes through a symlink may need any file, so fetch the whole context.
-    return await sync_context(folder, session, context, ())
+    return await sync_context(directory, session, context, ())
 
 
 async def _receive_listing(request: ClientRequest) -> list[_Entry]:
@@ -63,8 +63,8 @@ async def _receive_listing(request: ClientRequest) -> list[_Entry]:
     return entries
 
 
-async def _sync(folder: Path, entries: list[_Entry], request: ClientRequest) -> int:
-    index, files = folder / "index", folder / "files"
+async def _sync(directory: Path, entries: list[_Entry], request: ClientRequest) -> int:
+    index, files = directory / "index", directory / "files"
     wanted = await run_to_completion(partial(_rearrange, index, files, entries), takes_long=True)
     with closing_descriptor(os.open(files, DIRECTORY)) as root:
         size = await _receive_contents(request, wanted or [], entries, root)
@@ -121,19 +121,19 @@ def _read_index(index: Path) -> list[_Entry] | None:
 
 def _check(entries: Iterable[_Entry]) -> None:
     """Each entry must be in a directory listed before it, so that no path passes through a symlink or escapes."""
-    folders, paths = {b""}, set()
+    directories, paths = {b""}, set()
     for entry in entries:
-        folder, slash, name = entry.path.rpartition(b"/")
+        directory, slash, name = entry.path.rpartition(b"/")
         is_plain = (
-            name not in (b"", b".", b"..") and b"\0" not in entry.path + entry.link and bool(folder) == bool(slash)
+            name not in (b"", b".", b"..") and b"\0" not in entry.path + entry.link and bool(directory) == bool(slash)
         )
-        if folder not in folders or not is_plain or entry.path in paths or entry.path.count(b"/") >= DEPTH_MAX:
+        if directory not in directories or not is_plain or entry.path in paths or entry.path.count(b"/") >= DEPTH_MAX:
             raise InvalidArgument(
                 f"invalid or misplaced path {os.fsdecode(entry.path)!r} in the build context", remedy=_REMEDY
             )
         paths.add(entry.path)
         if stat.S_ISDIR(entry.mode):
-            folders.add(entry.path)
+            directories.add(entry.path)
 
 
 async def _receive_contents(

@@ -88,17 +88,17 @@ def _exists(root: int, path: str, flags: int = 0) -> bool:
 
 def _item(root: int, path: str, name: str) -> Item:
     """A dangling symlink is selected as itself."""
-    folder, _, last = path.rpartition("/")
-    real = follow_links(root, path) if _exists(root, path) else f"{follow_links(root, folder or '/')}/{last}"
+    directory, _, last = path.rpartition("/")
+    real = follow_links(root, path) if _exists(root, path) else f"{follow_links(root, directory or '/')}/{last}"
     real = real.lstrip("/") or "."
     return Item(real, name, os.lstat(real, dir_fd=root))
 
 
-def _content(root: int, folder: str, prefix: str, excludes: Sequence[str]) -> Iterator[Item]:
-    for path in walk(partial(children, root, folder), without=excludes):
-        status = os.lstat(f"{folder}/{path}", dir_fd=root)
+def _content(root: int, directory: str, prefix: str, excludes: Sequence[str]) -> Iterator[Item]:
+    for path in walk(partial(children, root, directory), without=excludes):
+        status = os.lstat(f"{directory}/{path}", dir_fd=root)
         if not stat.S_ISSOCK(status.st_mode):
-            yield Item(f"{folder}/{path}", prefix + path, status)
+            yield Item(f"{directory}/{path}", prefix + path, status)
 
 
 def _with_parents(root: int, path: str, before: int, excludes: Sequence[str]) -> Selection:
@@ -119,15 +119,17 @@ def _with_parents(root: int, path: str, before: int, excludes: Sequence[str]) ->
 def _matches(root: int, pattern: str, *, any_depth: bool) -> Iterator[str]:
     paths = [""]
     for wanted in pattern.split("/")[1:]:
-        folders = [path for path in paths if _exists(root, f"{path}/", os.O_DIRECTORY)]
+        directories = [path for path in paths if _exists(root, f"{path}/", os.O_DIRECTORY)]
         if wanted == "**" and any_depth:
-            inner = (f"{folder}/{path}" for folder in folders for path in walk(partial(children, root, folder)))
-            paths = list(dict.fromkeys((*folders, *inner)))
+            inner = (
+                f"{directory}/{path}" for directory in directories for path in walk(partial(children, root, directory))
+            )
+            paths = list(dict.fromkeys((*directories, *inner)))
         elif has_wildcard(wanted):
-            named = ((folder, name) for folder in folders for name, _ in children(root, folder, ""))
-            paths = [f"{folder}/{name}" for folder, name in named if name == wanted or matches(name, wanted)]
+            named = ((directory, name) for directory in directories for name, _ in children(root, directory, ""))
+            paths = [f"{directory}/{name}" for directory, name in named if name == wanted or matches(name, wanted)]
         else:
-            paths = [f"{each}/{wanted}" for each in folders if _exists(root, f"{each}/{wanted}", os.O_NOFOLLOW)]
+            paths = [f"{each}/{wanted}" for each in directories if _exists(root, f"{each}/{wanted}", os.O_NOFOLLOW)]
     yield from filter(None, paths)
 
 

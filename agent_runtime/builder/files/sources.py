@@ -45,14 +45,14 @@ class Sources:
         request: pb.BuildRequest,
         session: BuildSession,
         web: HttpTransport,
-        folders: BuildDirectories,
+        directories: BuildDirectories,
         cleanup: AsyncExitStack,
         scratch: Path,
     ) -> None:
         self._request = request
         self._session = session
         self._web = web
-        self._folders = folders
+        self._directories = directories
         self._cleanup = cleanup
         self._scratch = scratch
         self._locks = KeyedLocks()
@@ -77,10 +77,10 @@ class Sources:
             raise InvalidArgument(
                 "the build has no Dockerfile", remedy="Include the Dockerfile's content in the request."
             )
-        folder = await self._fetched("")
-        text = _read(folder, name)
+        directory = await self._fetched("")
+        text = _read(directory, name)
         if text is None and name == "Dockerfile":
-            text = _read(folder, "dockerfile")
+            text = _read(directory, "dockerfile")
         if text is None:
             raise NotFound(f"Cannot locate specified Dockerfile: {name}", remedy="Name it with --file.")
         return text
@@ -97,24 +97,24 @@ class Sources:
 
     async def _mirrored(self, name: str) -> Tree:
         directory = self._context_spec(name).directory
-        taken = self._folders.acquire("source.local", directory, f"local source {directory}", sharing="private")
-        folder = await self._cleanup.enter_async_context(taken)
+        taken = self._directories.acquire("source.local", directory, f"local source {directory}", sharing="private")
+        cache = await self._cleanup.enter_async_context(taken)
         async with self._session.step(
             f"[context {name}] load from client" if name else "[internal] load build context"
         ) as step:
-            sent = await sync_context(folder, self._session, name, self.needed.get(name, ()))
+            sent = await sync_context(cache, self._session, name, self.needed.get(name, ()))
             step.status(f"transferring context: {size(sent)} done")
-        return Tree([str(folder / "files")], remembers=True)
+        return Tree([str(cache / "files")], remembers=True)
 
     async def _filtered(self, name: str) -> Tree:
-        folder = await self._fetched(name)
-        own = None if name else _read(folder, f"{self._request.dockerfile or 'Dockerfile'}.dockerignore")
-        patterns = ignore_patterns(os.fsdecode((_read(folder, ".dockerignore") or b"") if own is None else own))
+        directory = await self._fetched(name)
+        own = None if name else _read(directory, f"{self._request.dockerfile or 'Dockerfile'}.dockerignore")
+        patterns = ignore_patterns(os.fsdecode((_read(directory, ".dockerignore") or b"") if own is None else own))
         if patterns:
-            whole, folder = folder, self.new_path()
-            await run_to_completion(partial(link_tree, str(whole), folder, without=patterns), takes_long=True)
+            whole, directory = directory, self.new_path()
+            await run_to_completion(partial(link_tree, str(whole), directory, without=patterns), takes_long=True)
         identity = self._identities.get(name)
-        return Tree([str(folder)], ascii((identity, patterns)) if identity else "")
+        return Tree([str(directory)], ascii((identity, patterns)) if identity else "")
 
     async def _fetched(self, name: str) -> Path:
         """Return a directory with the unfiltered contents of a context that is not a client directory."""
@@ -129,19 +129,19 @@ class Sources:
         if repository_of(wanted.address):
             keeps_git = self._request.arguments.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR", "").lower() in ("1", "t", "true")
             return await self.git(wanted.address, keeps_git=keeps_git and not name)
-        file, folder = self.new_path(), self.new_path()
-        folder.mkdir()
-        folder.chmod(0o755)
+        file, directory = self.new_path(), self.new_path()
+        directory.mkdir()
+        directory.chmod(0o755)
         # A file that is not an archive is the Dockerfile itself.
         fallback_name = file_name_of(wanted.address) if name else "Dockerfile"
         if wanted.archive:
             async with self._session.open_request(archive=name) as request:
                 await spool(_data(request), file)
             about = " ".join(("archive", *self._request.tags[:1], name)).strip()
-            taken = self._folders.acquire("source.local", about, about, sharing="private")
+            taken = self._directories.acquire("source.local", about, about, sharing="private")
             cache = await self._cleanup.enter_async_context(taken)
             self._identities[name] = await run_to_completion(
-                partial(unpack_once, file, cache, folder, fallback_name), takes_long=True
+                partial(unpack_once, file, cache, directory, fallback_name), takes_long=True
             )
             return cache / "files"
         if is_web_address(wanted.address):
@@ -150,15 +150,15 @@ class Sources:
             remedy = "Use a directory, a git repository, an HTTP URL or, for a named context, docker-image://NAME."
             raise InvalidArgument(f"unsupported context {without_login(wanted.address)}", remedy=remedy)
         else:
-            return folder
-        await run_to_completion(partial(unpack, file, folder, fallback_name), takes_long=True)
-        return folder
+            return directory
+        await run_to_completion(partial(unpack, file, directory, fallback_name), takes_long=True)
+        return directory
 
     async def web(self, address: str, checksum: str = "") -> Path:
         """Download a URL and return a directory that contains only that file."""
-        name, folder = file_name_of(address), self.new_path()
-        folder.mkdir()
-        async with self._folders.acquire("source.http", address, without_login(address), sharing="locked") as cache:
+        name, directory = file_name_of(address), self.new_path()
+        directory.mkdir()
+        async with self._directories.acquire("source.http", address, without_login(address), sharing="locked") as cache:
             file = cache / "file"
             if not (
                 checksum
@@ -172,8 +172,8 @@ class Sources:
                 ):
                     remedy = "If the file was meant to change, change --checksum."
                     raise InvalidArgument(f"digest mismatch: got {actual}, expected {checksum}", remedy=remedy)
-            os.link(file, folder / name)
-        return folder
+            os.link(file, directory / name)
+        return directory
 
     async def git(self, address: str, checksum: str = "", *, keeps_git: bool = False) -> Path:
         """Check out a git URL and return the directory that it refers to."""
@@ -189,7 +189,9 @@ class Sources:
                     f"expected checksum {checksum}, got {commit}", remedy="Name the commit after `#`."
                 )
             key, shown = f"{remote} {commit} {keeps_git and (git.tag,)}", f"{remote}#{commit}"
-            cache = await self._cleanup.enter_async_context(self._folders.acquire("source.git.checkout", key, shown))
+            cache = await self._cleanup.enter_async_context(
+                self._directories.acquire("source.git.checkout", key, shown)
+            )
             if not (cache / "files").exists():
                 await run_to_completion(
                     partial(fill, cache, await git.check_out(commit, keeps_git=keeps_git)), takes_long=True
@@ -219,9 +221,9 @@ async def _data(request: ClientRequest) -> AsyncIterator[bytes]:
         yield answer.data
 
 
-def _read(folder: Path, path: str) -> bytes | None:
+def _read(directory: Path, path: str) -> bytes | None:
     """Return the beginning of a regular file in a context, or None if there is no such file."""
-    with closing_descriptor(os.open(folder, DIRECTORY)) as root:
+    with closing_descriptor(os.open(directory, DIRECTORY)) as root:
         try:
             descriptor = openat2(root, path, os.O_PATH | os.O_CLOEXEC, resolve=IN_ROOT)
         except OSError:

@@ -47,14 +47,14 @@ def closing_descriptor(descriptor: int) -> Iterator[int]:
 
 def overlay(layers: Sequence[str], scratch: Path, upper: Path | None = None) -> int:
     """Return a detached overlay, whose writes go to a new directory: `upper`, or one in `scratch`."""
-    folder = Path(mkdtemp(dir=scratch))
-    upper = upper or folder / "upper"
-    for each in (upper, folder / "work"):
+    directory = Path(mkdtemp(dir=scratch))
+    upper = upper or directory / "upper"
+    for each in (upper, directory / "work"):
         each.mkdir()
     top = os.stat(layers[-1])
     os.chown(upper, top.st_uid, top.st_gid)
     os.chmod(upper, stat.S_IMODE(top.st_mode) | 0o055)
-    return mounts.overlay(layers, upper, folder / "work", at=folder / "rootfs")
+    return mounts.overlay(layers, upper, directory / "work", at=directory / "rootfs")
 
 
 @contextmanager
@@ -95,11 +95,11 @@ def submount(detached: int, path: str, scratch: Path) -> int:
         return in_private_mount_namespace(clone_submount)
 
 
-def children(root: int, start: str, folder: str) -> list[tuple[str, bool]]:
-    """List `start/folder` of a tree in byte order, as pairs of name and whether it is a directory."""
+def children(root: int, start: str, directory: str) -> list[tuple[str, bool]]:
+    """List `start/directory` of a tree in byte order, as pairs of name and whether it is a directory."""
     with (
-        closing_descriptor(openat2(root, f"/{start}/{folder}", DIRECTORY, resolve=IN_ROOT)) as opened_folder,
-        os.scandir(opened_folder) as entries,
+        closing_descriptor(openat2(root, f"/{start}/{directory}", DIRECTORY, resolve=IN_ROOT)) as opened_directory,
+        os.scandir(opened_directory) as entries,
     ):
         listing = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries]
     return sorted(listing, key=lambda each: os.fsencode(each[0]))
@@ -108,25 +108,25 @@ def children(root: int, start: str, folder: str) -> list[tuple[str, bool]]:
 def link_tree(source: str, target: Path, *, without: Sequence[str] = ()) -> None:
     """Copy a directory tree with hard links."""
     target.mkdir()
-    folders = ["."]
+    directories = ["."]
     with closing_descriptor(os.open(source, DIRECTORY)) as old, closing_descriptor(os.open(target, DIRECTORY)) as new:
         for path in walk(partial(children, old, ""), without=without):
             if stat.S_ISDIR(os.lstat(path, dir_fd=old).st_mode):
                 os.mkdir(path, dir_fd=new)
-                folders.append(path)
+                directories.append(path)
             else:
                 os.link(path, path, src_dir_fd=old, dst_dir_fd=new, follow_symlinks=False)
-        for path in folders:
+        for path in directories:
             with opened_directory(old, path) as theirs, opened_directory(new, path) as ours:
                 copy_attributes(theirs, ours)
 
 
-def chown_to_root(folder: Path, *, evens_modes: bool = False) -> None:
+def chown_to_root(directory: Path, *, evens_modes: bool = False) -> None:
     """Make root own a whole tree. With `evens_modes`, modes become 0644 or 0755 by the owner's execute bit,
     as in git.
     """
-    for path, folders, files, parent in os.fwalk(folder):
-        for name in (*folders, *files, *["."] * (path == str(folder))):
+    for path, directories, files, parent in os.fwalk(directory):
+        for name in (*directories, *files, *["."] * (path == str(directory))):
             status = os.lstat(name, dir_fd=parent)
             mode = (0o755 if status.st_mode & 0o100 else 0o644) if evens_modes else stat.S_IMODE(status.st_mode)
             if status.st_uid or status.st_gid or evens_modes:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from pyswarm.agent_runtime.builder.plan import arguments
 from pyswarm.agent_runtime.builder.plan.actions import Scope, copy_of, run_of
-from pyswarm.agent_runtime.builder.plan.steps import Copy, Folder, Step
+from pyswarm.agent_runtime.builder.plan.steps import Copy, Directory, Step
 from pyswarm.common.dockerfile.lines import Instruction
 from pyswarm.common.dockerfile.location import InvalidDockerfile
 from pyswarm.common.dockerfile.urls import without_login
@@ -58,7 +58,7 @@ def _step(instruction: Instruction, scope: Scope, declared: dict[str, str], oute
         return Step(written, place, f"{keyword} {instruction.values[0]}")
     history = settings.apply(instruction)
     if keyword == "WORKDIR" and settings.directory != "/":
-        return Step(written, place, history, Folder(settings.directory, settings.user), history)
+        return Step(written, place, history, Directory(settings.directory, settings.user), history)
     return Step(written, place, "" if keyword == "ONBUILD" else history)  # BuildKit does not write one either
 
 

@@ -87,12 +87,12 @@ class Copy(Struct, frozen=True, tag=True):
     keeps_git: bool = False
 
 
-class Folder(Struct, frozen=True, tag=True):
+class Directory(Struct, frozen=True, tag=True):
     path: str
     owner: str
 
 
-Action = Run | Copy | Folder
+Action = Run | Copy | Directory
 
 
 def reads_of(action: Action | None) -> list[tuple[Origin, str]]:

@@ -62,8 +62,8 @@ def owner_directory(root: Path, config: pb.ContainerConfig) -> str:
     if not config.network_owner:
         return ""
     check_id(config.network_owner)
-    folder = f"{root}/{config.network_owner}"
-    return folder if os.path.exists(f"{folder}/hosts") else ""
+    directory = f"{root}/{config.network_owner}"
+    return directory if os.path.exists(f"{directory}/hosts") else ""
 
 
 def existing_directory(root: Path, record: ContainerRecord) -> str:
@@ -74,11 +74,11 @@ def existing_directory(root: Path, record: ContainerRecord) -> str:
     return owner_directory(root, record.config) or (own if os.path.exists(f"{own}/hosts") else "")
 
 
-def write(calls: SyscallBatch, folder: int, contents: Mapping[str, str], *, may_be_updated: bool) -> None:
+def write(calls: SyscallBatch, directory: int, contents: Mapping[str, str], *, may_be_updated: bool) -> None:
     """Add the calls that write the files for a start. Edits of an earlier run are lost, as in Docker."""
     for name, content in contents.items():
         data = content.encode()
-        file = calls.call("openat", folder, name.encode(), _CREATE, 0o644)
+        file = calls.call("openat", directory, name.encode(), _CREATE, 0o644)
         calls.call("fchmod", file, 0o644)  # regardless of the umask
         calls.call("write", file, data, len(data), least=len(data))
         # Not O_TRUNC: containers that share the file would see it empty, and ext4 would flush it when it is closed.
@@ -86,17 +86,17 @@ def write(calls: SyscallBatch, folder: int, contents: Mapping[str, str], *, may_
         calls.close(file)
     if may_be_updated:
         name_bytes = _GENERATED_FILE.encode()
-        calls.call("unlinkat", folder, name_bytes, 0, tolerated=errno.ENOENT)
-        calls.write_file(folder, name_bytes, msgspec.json.encode(contents), flags=os.O_CREAT, mode=0o600)
+        calls.call("unlinkat", directory, name_bytes, 0, tolerated=errno.ENOENT)
+        calls.write_file(directory, name_bytes, msgspec.json.encode(contents), flags=os.O_CREAT, mode=0o600)
 
 
-def update(folder: Path, config: pb.ContainerConfig, host: HostInfo) -> None:
+def update(directory: Path, config: pb.ContainerConfig, host: HostInfo) -> None:
     """Bring the files of a running container in line with `config`, and keep its own edits.
 
     Does nothing for a container that was started by an earlier release. Raises OSError, InvalidArgument.
     """
     try:
-        old = msgspec.json.decode(small_files.read(folder / _GENERATED_FILE), type=dict[str, str])
+        old = msgspec.json.decode(small_files.read(directory / _GENERATED_FILE), type=dict[str, str])
     except FileNotFoundError:
         return
     new = generate(config, old["hostname"].removesuffix("\n"), host)
@@ -105,7 +105,7 @@ def update(folder: Path, config: pb.ContainerConfig, host: HostInfo) -> None:
     for name, merge in (("hosts", etc_files.merge_hosts), ("resolv.conf", etc_files.merge_resolv_conf)):
         if new[name] != old[name]:
             # O_NONBLOCK: the container may hold a lease on the file, for which an open would wait 45 seconds.
-            with open(os.open(folder / name, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC), "r+b") as file:
+            with open(os.open(directory / name, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC), "r+b") as file:
                 current = file.read(LARGEST_READ_BYTES + 1)
                 if len(current) > LARGEST_READ_BYTES:
                     raise OSError(errno.EFBIG, f"/etc/{name} is larger than {LARGEST_READ_BYTES} bytes")
@@ -115,4 +115,4 @@ def update(folder: Path, config: pb.ContainerConfig, host: HostInfo) -> None:
                 # Padded, or a reader could see the end of an old line, with a wrong address, before the truncation.
                 file.write(data.ljust(len(current), b"\n"))
                 file.truncate(len(data))
-    atomic_write(folder / _GENERATED_FILE, msgspec.json.encode(new), sync=Sync.NONE)
+    atomic_write(directory / _GENERATED_FILE, msgspec.json.encode(new), sync=Sync.NONE)

@@ -83,8 +83,8 @@ class PersistentVolumes:
                 log.info("failed to populate a container's volumes before its start", container=record.id, error=error)
 
     def _fill(self, record: ContainerRecord) -> None:
-        folder = str(self._preparer.state.path(record.id))
-        rootfs = self._preparer.overlay(record, folder, record.created.layers, only_to_read=True)
+        state_path = str(self._preparer.state.path(record.id))
+        rootfs = self._preparer.overlay(record, state_path, record.created.layers, only_to_read=True)
         try:
             for mount in _volumes_of(record):
                 if not origin_of(mount.volume).is_mounted and not self._volumes.origin_of(mount.source).is_mounted:

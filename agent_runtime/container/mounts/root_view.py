@@ -82,9 +82,9 @@ def _open_in_thread(enter: Callable[[], int], opened: list[int]) -> int:
 
 
 def _attached_rootfs(preparer: Preparer, record: ContainerRecord, *, to_write: bool) -> int:
-    folder = preparer.state.path(record.id)
+    directory = preparer.state.path(record.id)
     layers = preparer.lower_layers(record, has_started=bool(record.etc_directory))
-    root, point = preparer.overlay(record, str(folder), layers, only_to_read=not to_write), folder / "rootfs"
+    root, point = preparer.overlay(record, str(directory), layers, only_to_read=not to_write), directory / "rootfs"
     point.mkdir(exist_ok=True)
     syscall("move_mount", root, b"", n.AT_FDCWD, os.fsencode(point), n.MOVE_MOUNT_F_EMPTY_PATH)
     return root
@@ -117,8 +117,8 @@ def _attach(wanted: Mount, root: int, *, create_mount_point: bool, follow: bool 
 
 
 def _create_mount_point(root: int, path: str, *, is_directory: bool) -> None:
-    folder, name = posixpath.split(rootfs_files.follow_links(root, path))
-    parent = rootfs_files.make_directory(root, folder)
+    directory, name = posixpath.split(rootfs_files.follow_links(root, path))
+    parent = rootfs_files.make_directory(root, directory)
     try:
         with suppress(FileExistsError):
             if is_directory:

@@ -38,36 +38,36 @@ a daemon that is killed in between leaves one of these two states.
 """
 
 
-def reset(folder: Path, record: ContainerRecord, former: PreviousRun | None) -> None:
+def reset(directory: Path, record: ContainerRecord, former: PreviousRun | None) -> None:
     """Reset a container that is not running to the created state. Raises OSError."""
     if former is not None and former != record.former:
-        _replace(folder, _FORMER, msgspec.json.encode(former))
+        _replace(directory, _FORMER, msgspec.json.encode(former))
     for name in _PER_RUN_FILES:
         with suppress(FileNotFoundError):
-            os.unlink(f"{folder}/{name}")
+            os.unlink(f"{directory}/{name}")
 
 
-def recreate_fifos(folder: Path, config: pb.ContainerConfig) -> None:
+def recreate_fifos(directory: Path, config: pb.ContainerConfig) -> None:
     """Recreate the FIFOs, so that a process that holds one from a previous run cannot affect the next.
     Raises OSError.
     """
     for name in (*STREAMS, *((STDIN,) if config.open_stdin else ())):
         with suppress(FileNotFoundError):
-            os.unlink(f"{folder}/{name}")
-        os.mknod(f"{folder}/{name}", stat.S_IFIFO | 0o600)
+            os.unlink(f"{directory}/{name}")
+        os.mknod(f"{directory}/{name}", stat.S_IFIFO | 0o600)
 
 
-def write_network(folder: Path, network: pb.StartContainerInRequest) -> None:
-    _replace(folder, _NETWORK, network.SerializeToString())
+def write_network(directory: Path, network: pb.StartContainerInRequest) -> None:
+    _replace(directory, _NETWORK, network.SerializeToString())
 
 
-def write_name(folder: Path, name: str) -> None:
+def write_name(directory: Path, name: str) -> None:
     """Write the name atomically and durably."""
-    atomic_write(folder / _NAME, name, sync=Sync.FULL, mode=0o644)
+    atomic_write(directory / _NAME, name, sync=Sync.FULL, mode=0o644)
 
 
-def write_was_stopped(folder: Path) -> None:
-    small_files.write_new(folder / _WAS_STOPPED, b"")
+def write_was_stopped(directory: Path) -> None:
+    small_files.write_new(directory / _WAS_STOPPED, b"")
 
 
 def sync(paths: Iterable[Path]) -> None:
@@ -80,30 +80,30 @@ def sync(paths: Iterable[Path]) -> None:
             os.close(descriptor)
 
 
-def load_into(folder: Path, record: ContainerRecord) -> ContainerRecord:
+def load_into(directory: Path, record: ContainerRecord) -> ContainerRecord:
     """Return the record with the content of these files applied. Raises OSError."""
     config, former = record.config, None
-    if name := _read(folder, _NAME):
+    if name := _read(directory, _NAME):
         config = with_name(config, name.decode(errors="replace"))
     with suppress(DecodeError):
-        if network := _read(folder, _NETWORK):
+        if network := _read(directory, _NETWORK):
             config = with_network(config, pb.StartContainerInRequest.FromString(network))
     with suppress(msgspec.DecodeError):
-        former = msgspec.json.decode(_read(folder, _FORMER), type=PreviousRun)
-    was_stopped = record.process is not None and (folder / _WAS_STOPPED).exists()
+        former = msgspec.json.decode(_read(directory, _FORMER), type=PreviousRun)
+    was_stopped = record.process is not None and (directory / _WAS_STOPPED).exists()
     return replace(record, config=config, former=former, was_stopped=was_stopped)
 
 
-def _read(folder: Path, name: str) -> bytes:
+def _read(directory: Path, name: str) -> bytes:
     try:
-        return small_files.read(f"{folder}/{name}")
+        return small_files.read(f"{directory}/{name}")
     except FileNotFoundError:
         return b""
 
 
-def _replace(folder: Path, name: str, content: bytes) -> None:
-    small_files.write_new(f"{folder}/{name}.new", content)
+def _replace(directory: Path, name: str, content: bytes) -> None:
+    small_files.write_new(f"{directory}/{name}.new", content)
     # Renaming over an existing file makes ext4 flush the new one first, which would delay the start.
     with suppress(FileNotFoundError):
-        os.unlink(f"{folder}/{name}")
-    os.rename(f"{folder}/{name}.new", f"{folder}/{name}")
+        os.unlink(f"{directory}/{name}")
+    os.rename(f"{directory}/{name}.new", f"{directory}/{name}")

@@ -10,9 +10,9 @@ from types import ModuleType
 _AGENT_RUNTIME = __file__.rsplit("/", 3)[0]
 
 
-def _package(name: str, folder: str) -> None:
+def _package(name: str, directory: str) -> None:
     module = ModuleType(name)
-    module.__path__ = [folder]
+    module.__path__ = [directory]
     sys.modules[name] = module
 
 

@@ -16,7 +16,7 @@ CONFIG_TYPE = "application/vnd.oci.image.config.v1+json"
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
 _OCI_TYPES = {"application/vnd.docker.image.rootfs.diff.tar.gzip": f"{LAYER_TYPE}+gzip"}
-_FOLDER = "blobs/sha256/"
+_DIRECTORY = "blobs/sha256/"
 
 
 class ImageToSave(Struct, frozen=True):
@@ -105,4 +105,4 @@ def _document(name: str, content: object) -> ArchiveFile:
 
 
 def _path(digest: str) -> str:
-    return _FOLDER + digest.removeprefix("sha256:")
+    return _DIRECTORY + digest.removeprefix("sha256:")

@@ -41,15 +41,15 @@ class SavedImage(Struct, frozen=True):
     layers: tuple[Path, ...]
     references: tuple[str, ...]
     bare_tag: str = ""
-    """A tag without a repository, as skopeo and buildah write for `oci:FOLDER:TAG`."""
+    """A tag without a repository, as skopeo and buildah write for `oci:DIRECTORY:TAG`."""
 
 
 @asynccontextmanager
 async def unpacked(chunks: AsyncIterator[bytes], near: Path) -> AsyncIterator[Path]:
-    """Receive an archive and yield a folder with its content, which is removed afterwards."""
-    folder = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=near))
+    """Receive an archive and yield a directory with its content, which is removed afterwards."""
+    directory = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=near))
     try:
-        file, content = folder / "archive.tar", folder / "content"
+        file, content = directory / "archive.tar", directory / "content"
         content.mkdir()
         try:
             with file.open("wb") as out:
@@ -61,17 +61,17 @@ async def unpacked(chunks: AsyncIterator[bytes], near: Path) -> AsyncIterator[Pa
         file.unlink()
         yield content
     finally:
-        remove_partial(folder)
+        remove_partial(directory)
 
 
 def clear_leftovers(near: Path) -> None:
     """Remove the temporary files of interrupted loads."""
-    for folder in near.glob(f"{_PREFIX}*"):
-        remove_partial(folder)
+    for directory in near.glob(f"{_PREFIX}*"):
+        remove_partial(directory)
 
 
-def _extract(file: Path, folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def _extract(file: Path, directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         with file.open("rb") as source, decompressed(source) as tar:
             extract(tar, descriptor)
@@ -79,44 +79,44 @@ def _extract(file: Path, folder: Path) -> None:
         os.close(descriptor)
 
 
-def images(folder: Path) -> list[SavedImage]:
+def images(directory: Path) -> list[SavedImage]:
     """Return the images in an unpacked archive: an OCI layout if it is one, else what `docker save` wrote.
 
     Blocks: call it in a thread. Raises InvalidArgument, WrongDigest.
     """
     try:
-        if (folder / "index.json").is_file():
-            return list(_from_layout(folder))
-        if (folder / "manifest.json").is_file():
-            return list(_from_docker(folder))
+        if (directory / "index.json").is_file():
+            return list(_from_layout(directory))
+        if (directory / "manifest.json").is_file():
+            return list(_from_docker(directory))
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise InvalidArgument(f"the archive's list of images is malformed: {error}", remedy=_REMEDY) from error
     raise InvalidArgument("not an image archive: it has neither index.json nor manifest.json", remedy=_REMEDY)
 
 
-def _from_layout(folder: Path) -> Iterator[SavedImage]:
-    for entry in read_json(_read(folder, "index.json"), "index.json").get("manifests") or ():
+def _from_layout(directory: Path) -> Iterator[SavedImage]:
+    for entry in read_json(_read(directory, "index.json"), "index.json").get("manifests") or ():
         annotations = entry.get("annotations") or {}
         name = next((str(annotations[key]) for key in REFERENCE_ANNOTATIONS if annotations.get(key)), "")
         is_name = "/" in name or ":" in name
         documents: dict[str, bytes] = {}
         while (digest := follow_indexes(entry["digest"], documents, "the saved image")[-1]) not in documents:
-            documents[digest] = _blob(folder, digest)
+            documents[digest] = _blob(directory, digest)
         data = documents[digest]
         manifest = read_manifest(data, "the saved image")
         yield SavedImage(
             manifest=data,
-            config=_blob(folder, manifest.config.digest),
-            layers=tuple(_archive_member(folder, _blob_name(layer.digest)) for layer in manifest.layers),
+            config=_blob(directory, manifest.config.digest),
+            layers=tuple(_archive_member(directory, _blob_name(layer.digest)) for layer in manifest.layers),
             references=(name,) if is_name else (),
             bare_tag="" if is_name else name,
         )
 
 
-def _from_docker(folder: Path) -> Iterator[SavedImage]:
-    for entry in json.loads(_read(folder, "manifest.json")):
-        config = _read(folder, entry["Config"])
-        layers = tuple(_archive_member(folder, name) for name in entry["Layers"] or ())
+def _from_docker(directory: Path) -> Iterator[SavedImage]:
+    for entry in json.loads(_read(directory, "manifest.json")):
+        config = _read(directory, entry["Config"])
+        layers = tuple(_archive_member(directory, name) for name in entry["Layers"] or ())
         # The archive has no registry manifest, so generate one for exactly these files.
         manifest: dict[str, Any] = {
             "schemaVersion": 2,
@@ -167,20 +167,20 @@ def _blob_name(digest: str) -> str:
     return "blobs/sha256/" + check_digest(digest).removeprefix("sha256:")
 
 
-def _blob(folder: Path, digest: str) -> bytes:
-    data = _read(folder, _blob_name(digest))
+def _blob(directory: Path, digest: str) -> bytes:
+    data = _read(directory, _blob_name(digest))
     if digest_of(data) != digest:
         raise WrongDigest(f"blob {digest} of the archive is damaged")
     return data
 
 
-def _read(folder: Path, name: str) -> bytes:
-    return _archive_member(folder, name).read_bytes()
+def _read(directory: Path, name: str) -> bytes:
+    return _archive_member(directory, name).read_bytes()
 
 
-def _archive_member(folder: Path, name: str) -> Path:
+def _archive_member(directory: Path, name: str) -> Path:
     """Return a file of the archive. Raises InvalidArgument if it is missing, a link, or outside the archive."""
-    path = folder / name
-    if not path.resolve().is_relative_to(folder.resolve()) or not path.is_file():
+    path = directory / name
+    if not path.resolve().is_relative_to(directory.resolve()) or not path.is_file():
         raise InvalidArgument(f"the archive has no file {name}")
     return path

@@ -86,16 +86,16 @@ def extract(
     """
     prefix = into.split("/") if into else []
     try:
-        with opened_tar(stream, recorder.feed if recorder else None) as tar, DirectoryCursor(directory) as folders:
+        with opened_tar(stream, recorder.feed if recorder else None) as tar, DirectoryCursor(directory) as directories:
             writer = (
-                _LayerWriter(tar, directory, folders, recorder, replaced)
+                _LayerWriter(tar, directory, directories, recorder, replaced)
                 if into is None
-                else _FileWriter(tar, directory, folders, prefix, copying)
+                else _FileWriter(tar, directory, directories, prefix, copying)
             )
             for entry in entries(tar):
                 writer.take(entry)
             writer.finish()
-            return folders.implied
+            return directories.implied
     except OSError as error:
         if error.errno not in _BAD_ENTRY_ERRNOS:
             raise
@@ -109,13 +109,13 @@ class _Writer:
         self,
         tar: TarReader,
         directory: int,
-        folders: DirectoryCursor,
+        directories: DirectoryCursor,
         prefix: list[str],
         recorder: RecipeWriter | None,
     ) -> None:
         self._tar = tar
         self._directory = directory
-        self._folders = folders
+        self._directories = directories
         self._prefix = prefix
         self._recorder = recorder
         self._times: dict[tuple[str, ...], int] = {}
@@ -124,7 +124,7 @@ class _Writer:
         """
 
     def finish(self) -> None:
-        self._folders.reset()
+        self._directories.reset()
         for path in reversed(self._times):
             # Later entries may have replaced some.
             with suppress(FileNotFoundError, BadLayer):
@@ -134,7 +134,7 @@ class _Writer:
         make_directory(location.parent, location.name)
         with opened_directory(location.parent, location.name) as made:
             _set_metadata(entry, made)
-        self._folders.implied.discard(location.path)
+        self._directories.implied.discard(location.path)
 
     def _write_file(self, entry: tarfile.TarInfo, location: EntryLocation) -> None:
         parent, name = location.parent, location.name
@@ -191,11 +191,11 @@ class _LayerWriter(_Writer):
         self,
         tar: TarReader,
         directory: int,
-        folders: DirectoryCursor,
+        directories: DirectoryCursor,
         recorder: RecipeWriter | None,
         replaced: ReplacedFiles | None,
     ) -> None:
-        super().__init__(tar, directory, folders, [], recorder)
+        super().__init__(tar, directory, directories, [], recorder)
         self._replaced = replaced
         self._entry_position = 0
         """Where the current entry begins in the archive."""
@@ -211,9 +211,9 @@ class _LayerWriter(_Writer):
         if not parts:
             if entry.isdir():
                 _set_metadata(entry, self._directory)
-                self._folders.implied.discard(())
+                self._directories.implied.discard(())
             return
-        location = self._folders.locate(parts)
+        location = self._directories.locate(parts)
         if location.name == OPAQUE:
             with opened_directory(location.parent, ".") as hiding:
                 set_opaque(hiding)
@@ -224,7 +224,7 @@ class _LayerWriter(_Writer):
         elif entry.isdir():
             if not is_directory(location.parent, location.name) and not is_whiteout(location.parent, location.name):
                 self._clear(location)
-                location = self._folders.locate(parts)
+                location = self._directories.locate(parts)
             self._write_directory(entry, location)
         elif _is_small_plain_file(entry):
             self._write_small_file(entry, parts, location)
@@ -233,7 +233,7 @@ class _LayerWriter(_Writer):
                 self._write_file(entry, location)
             except FileExistsError:
                 self._clear(location)
-                self._write_file(entry, self._folders.locate(parts))
+                self._write_file(entry, self._directories.locate(parts))
 
     def _write_small_file(self, entry: tarfile.TarInfo, parts: list[str], location: EntryLocation) -> None:
         if self._recorder is not None:
@@ -244,7 +244,7 @@ class _LayerWriter(_Writer):
             create(location.parent, location.name, content)
         except FileExistsError:
             self._clear(location)
-            location = self._folders.locate(parts)
+            location = self._directories.locate(parts)
             create(location.parent, location.name, content)
         if self._recorder is not None:
             self._recorder.extent("/".join(location.path), entry.size)
@@ -262,7 +262,7 @@ class _LayerWriter(_Writer):
         else:
             existed = self._replaced.move_aside(location, self._entry_position)
         if existed:
-            self._folders.reset()
+            self._directories.reset()
 
     def _white_out(self, location: EntryLocation) -> None:
         """Hide a name in the lower layers, but keep this layer's own entry of that name (OCI image-spec, layer.md)."""
@@ -272,7 +272,7 @@ class _LayerWriter(_Writer):
         if is_directory(location.parent, name):
             with opened_directory(location.parent, name) as hiding:
                 set_opaque(hiding)
-            self._folders.implied.discard((*location.path[:-1], name))
+            self._directories.implied.discard((*location.path[:-1], name))
             return
         with suppress(FileExistsError):
             os.mknod(name, stat.S_IFCHR, os.makedev(0, 0), dir_fd=location.parent)
@@ -282,9 +282,9 @@ class _FileWriter(_Writer):
     """Writes files into a container, which may be running and changing them concurrently."""
 
     def __init__(
-        self, tar: TarReader, directory: int, folders: DirectoryCursor, prefix: list[str], copying: CopyOptions
+        self, tar: TarReader, directory: int, directories: DirectoryCursor, prefix: list[str], copying: CopyOptions
     ) -> None:
-        super().__init__(tar, directory, folders, prefix, None)
+        super().__init__(tar, directory, directories, prefix, None)
         self._copying = copying
 
     def take(self, entry: tarfile.TarInfo) -> None:
@@ -294,8 +294,8 @@ class _FileWriter(_Writer):
         parts = [*self._prefix, *named]
         if entry.isdir():
             self._times[tuple(parts)] = _nanoseconds(entry)
-        self._folders.reset()
-        location = self._folders.locate(parts)
+        self._directories.reset()
+        location = self._directories.locate(parts)
         if self._copying.owner is not None:
             entry.uid, entry.gid = self._copying.owner
         if not (entry.isdir() and is_directory(location.parent, location.name)):

@@ -76,8 +76,8 @@ class LayerStore:
         if self.recipes.has(diff_id):
             return self.recipes.sizes(diff_id)[1]
         return sum(
-            os.lstat(os.path.join(folder, name)).st_size
-            for folder, _, names in os.walk(self.path(chain_id))
+            os.lstat(os.path.join(directory, name)).st_size
+            for directory, _, names in os.walk(self.path(chain_id))
             for name in names
         )
 
@@ -284,10 +284,10 @@ class _ZstdFrames:
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
-        self._pieces = filter(None, self._frames())
+        self._chunks = filter(None, self._frames())
 
     def read(self, _size: int) -> bytes:
-        return next(self._pieces, b"")
+        return next(self._chunks, b"")
 
     def _frames(self) -> Iterator[bytes]:
         while first_byte := self._file.read(1):
@@ -310,9 +310,9 @@ class _ZstdFrames:
     def _take(self, size: int) -> bytes:
         data = b""
         while len(data) < size:
-            if not (piece := self._file.read(size - len(data))):
+            if not (chunk := self._file.read(size - len(data))):
                 raise BadLayer("the layer's archive is truncated")
-            data += piece
+            data += chunk
         return data
 
 
@@ -333,11 +333,11 @@ class _GzipReader(io.RawIOBase):
     def read(self, size: int = -1) -> bytes:
         """Return `size` bytes, fewer only at the end. Unlike a BufferedReader, this rarely copies them."""
         assert size >= 0, "an archive is never read into memory as a whole"
-        pieces = []
-        while size and (piece := self._inflate(size)):
-            pieces.append(piece)
-            size -= len(piece)
-        return b"".join(pieces)
+        chunks = []
+        while size and (chunk := self._inflate(size)):
+            chunks.append(chunk)
+            size -= len(chunk)
+        return b"".join(chunks)
 
     def _inflate(self, max_bytes: int) -> bytes:
         while True:

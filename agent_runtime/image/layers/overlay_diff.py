@@ -63,13 +63,13 @@ class _Walk:
             "/".join(path.split("/")[:n]) for path in self._runtime_paths for n in range(1, path.count("/") + 2)
         }
 
-    def content(self, folder: int, path: str, below: Sequence[str], *, is_hiding: bool) -> None:
+    def content(self, directory: int, path: str, below: Sequence[str], *, is_hiding: bool) -> None:
         """`below` is the same directory in each lower layer where it is visible, uppermost first."""
         if path.count("/") >= DEPTH_MAX:
             raise FailedPrecondition(
                 f"directories are nested more than {DEPTH_MAX} deep", remedy="Reduce the nesting depth."
             )
-        names = set(os.listdir(folder))
+        names = set(os.listdir(directory))
         hidden = {*_visible_names(below)} - names if is_hiding else set()
         for name in sorted(names | hidden, key=os.fsencode):
             if name in hidden:
@@ -77,10 +77,10 @@ class _Walk:
                 continue
             # A running container may have removed or replaced it meanwhile.
             with suppress(FileNotFoundError, NotADirectoryError):
-                self._take(folder, name, path + name, below, is_hiding)
+                self._take(directory, name, path + name, below, is_hiding)
 
-    def _take(self, folder: int, name: str, path: str, below: Sequence[str], is_hiding: bool) -> None:
-        status = os.stat(name, dir_fd=folder, follow_symlinks=False)
+    def _take(self, directory: int, name: str, path: str, below: Sequence[str], is_hiding: bool) -> None:
+        status = os.stat(name, dir_fd=directory, follow_symlinks=False)
         former, directories = _lookup(below, name)
         kind = ChangeKind.ADDED if former is None else ChangeKind.CHANGED
         if not stat.S_ISDIR(status.st_mode):
@@ -90,13 +90,13 @@ class _Walk:
             elif (
                 stat.S_ISSOCK(status.st_mode)
                 or path in self._runtime_paths
-                or (is_runtime_link and os.readlink(name, dir_fd=folder) == self._links[path])
+                or (is_runtime_link and os.readlink(name, dir_fd=directory) == self._links[path])
             ):
                 kind = ChangeKind.IGNORED
             self.changes.append(Change(path, kind))
             return
         at = len(self.changes)
-        with opened_directory(folder, name) as inner:
+        with opened_directory(directory, name) as inner:
             # Some kernels mark every new directory opaque. Ignore that where it hides nothing, or identical files would
             # give different layers.
             is_opaque = bool(directories) and not is_hiding and _is_opaque(inner)
@@ -112,8 +112,8 @@ class _Walk:
 def _lookup(below: Sequence[str], name: str) -> tuple[os.stat_result | None, list[str]]:
     """Return the status of a name in the merged layers, and the directories that are merged under it."""
     first, directories = None, []
-    for folder in below:
-        path = f"{folder}/{name}"
+    for directory in below:
+        path = f"{directory}/{name}"
         try:
             status = os.lstat(path)
         except FileNotFoundError:
@@ -129,7 +129,7 @@ def _lookup(below: Sequence[str], name: str) -> tuple[os.stat_result | None, lis
 
 
 def _visible_names(below: Sequence[str]) -> Iterator[str]:
-    return (name for name in {n for folder in below for n in os.listdir(folder)} if _lookup(below, name)[0])
+    return (name for name in {n for directory in below for n in os.listdir(directory)} if _lookup(below, name)[0])
 
 
 def _is_whiteout(status: os.stat_result) -> bool:

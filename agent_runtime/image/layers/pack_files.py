@@ -53,10 +53,10 @@ class _Packer:
         if stat.S_ISDIR(status.st_mode) and status.st_dev not in self._empty:
             yield from self._content(item, name, depth)
 
-    def _content(self, folder: int, name: str, depth: int) -> Iterator[bytes]:
-        for each in _names(folder):
+    def _content(self, directory: int, name: str, depth: int) -> Iterator[bytes]:
+        for each in _names(directory):
             try:
-                child = os.open(each, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
+                child = os.open(each, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
             except FileNotFoundError:
                 continue  # it was removed meanwhile
             try:
@@ -65,8 +65,8 @@ class _Packer:
                 os.close(child)
 
 
-def _names(folder: int) -> list[str]:
-    readable = os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=folder)
+def _names(directory: int) -> list[str]:
+    readable = os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=directory)
     try:
         return sorted(os.listdir(readable))
     finally:

@@ -53,9 +53,9 @@ def packed(
         _drop_attributes(top, os.listxattr(top), is_opaque=False)
     first_names: dict[tuple[int, int], str] = {}
     for change in changes:
-        folder, slash, name = change.path.rpartition("/")
+        directory, slash, name = change.path.rpartition("/")
         if change.kind is ChangeKind.DELETED:
-            yield _whiteout_entry(f"{folder}{slash}{WHITEOUT}{name}")
+            yield _whiteout_entry(f"{directory}{slash}{WHITEOUT}{name}")
         elif change.kind in (ChangeKind.ADDED, ChangeKind.CHANGED):
             if name.startswith(WHITEOUT):
                 raise FailedPrecondition(

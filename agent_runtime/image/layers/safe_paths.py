@@ -87,18 +87,18 @@ class DirectoryCursor:
     def locate(self, parts: list[str]) -> EntryLocation:
         """Return an entry's location, valid until the next call. Raises BadLayer."""
         assert parts, "the directory itself has no parent that may be touched"
-        folder = parts[:-1]
-        if self._last is None or self._last[0] != folder:
-            self._go_to(folder)
+        directory = parts[:-1]
+        if self._last is None or self._last[0] != directory:
+            self._go_to(directory)
         assert self._last is not None
         walk = self._last[1]
         return EntryLocation(walk.current, parts[-1], (*walk.path, parts[-1]))
 
-    def _go_to(self, folder: list[str]) -> None:
+    def _go_to(self, directory: list[str]) -> None:
         walk = _Walk(self._root) if self._last is None else self._last[1]
-        self._last = folder, walk
+        self._last = directory, walk
         try:
-            walk.go(walk.rewind_to_common_parent(folder), create=True)
+            walk.go(walk.rewind_to_common_parent(directory), create=True)
         except BaseException:
             self.reset()
             raise

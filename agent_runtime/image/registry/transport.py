@@ -150,10 +150,10 @@ class HttpTransport:
             proxy = proxy_for(str(url), self._environment) or ""
             return system_tls_context() if proxy.lower().startswith("https:") else True
         is_verified = not self._is_insecure(url)
-        for folder in self._certificates:
+        for directory in self._certificates:
             for name in (f"{url.host}:{url.port}", url.host or ""):
-                if (folder / name).is_dir():
-                    return _context(folder / name, is_verified=is_verified)
+                if (directory / name).is_dir():
+                    return _context(directory / name, is_verified=is_verified)
         return system_tls_context() if is_verified else False
 
 
@@ -168,18 +168,18 @@ async def _response_timeout(seconds: float) -> AsyncIterator[asyncio.Timeout]:
         raise
 
 
-def _context(folder: Path, *, is_verified: bool) -> ssl.SSLContext:
+def _context(directory: Path, *, is_verified: bool) -> ssl.SSLContext:
     """Trust `*.crt` in addition to the system's CAs, and use each `NAME.cert` with `NAME.key` as a client
     certificate.
     """
     context = client_tls_context()
     if not is_verified:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    file = folder
+    file = directory
     try:
-        for file in sorted(folder.glob("*.crt")):
+        for file in sorted(directory.glob("*.crt")):
             context.load_verify_locations(file)
-        for file in sorted(folder.glob("*.cert")):
+        for file in sorted(directory.glob("*.cert")):
             context.load_cert_chain(file, file.with_suffix(".key"))
     except OSError as error:  # `ssl.SSLError` is one
         raise FailedPrecondition(

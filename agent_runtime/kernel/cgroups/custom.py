@@ -47,10 +47,10 @@ def create_separate(cgroups: Cgroups, name: str, parent: str, limits: Limits, de
         cgroups.create(name, limits)
         _make_optional(cgroups, name)
     if "devices" in cgroups.layout.v1:
-        folder = cgroups.layout.v1["devices"] / parent / name
+        directory = cgroups.layout.v1["devices"] / parent / name
         allowed = v1_allow_devices(("a",) if devices is None else devices)
         for setting in allowed if devices is None else (*DEVICES_ALLOWED_ONLY, *allowed):
-            small_files.write_kernel_file(folder / setting.file, setting.value.encode())
+            small_files.write_kernel_file(directory / setting.file, setting.value.encode())
     elif devices is not None and cgroups.layout.unified and not in_user_namespace():
         rules = (*device_filter.DEFAULT_RULES, *map(device_filter.parse_allow_rule, devices))
         device_filter.attach(cgroups.layout.unified / parent / name, rules)
@@ -74,11 +74,11 @@ def tune(cgroups: Cgroups, name: str, v1: Iterable[Setting], v2: Iterable[Settin
 
 
 def _make_ready(cgroups: Cgroups, name: str, root: Path, setting: Setting) -> None:
-    folder = root / cgroups.path_of(name)
+    directory = root / cgroups.path_of(name)
     if setting.file == "cpu.rt_runtime_us":
-        _grant_real_time(cgroups, root, folder, int(setting.value))
+        _grant_real_time(cgroups, root, directory, int(setting.value))
     elif setting.controller == "cpuset" and root == cgroups.layout.unified:
-        cgroups.enable_controllers(str(folder.parent.relative_to(root)), ("cpuset",))
+        cgroups.enable_controllers(str(directory.parent.relative_to(root)), ("cpuset",))
     elif root in cgroups.optional.values() and name not in cgroups.paths.known:
         # A running container that has not needed these hierarchies so far.
         with cgroups.paths.lock:
@@ -96,13 +96,13 @@ def _make_ready(cgroups: Cgroups, name: str, root: Path, setting: Setting) -> No
 def _make_optional(cgroups: Cgroups, name: str) -> None:
     path = Path(cgroups.path_of(name))
     for controller, root in cgroups.optional.items():
-        for folder in reversed((path, *path.parents[:-1])):
-            (root / folder).mkdir(exist_ok=True)
+        for directory in reversed((path, *path.parents[:-1])):
+            (root / directory).mkdir(exist_ok=True)
             if controller == "cpuset":
-                inherit_cpus(root / folder)
+                inherit_cpus(root / directory)
 
 
-def _grant_real_time(cgroups: Cgroups, root: Path, folder: Path, runtime_us: int) -> None:
+def _grant_real_time(cgroups: Cgroups, root: Path, directory: Path, runtime_us: int) -> None:
     """A cgroup's real-time budget cannot exceed its parent's, so raise our parent's as needed. A foreign parent is left
     alone.
     """
@@ -110,14 +110,14 @@ def _grant_real_time(cgroups: Cgroups, root: Path, folder: Path, runtime_us: int
     def number(of: Path, what: str) -> int:
         return int((of / f"cpu.rt_{what}_us").read_text())
 
-    parent = folder.parent
+    parent = directory.parent
     if parent not in (root / cgroups.separate_parent, root / cgroups.parent):
         return
     with cgroups.paths.lock:
-        share = runtime_us / number(folder, "period")
+        share = runtime_us / number(directory, "period")
         for other in parent.iterdir():
             with suppress(FileNotFoundError):  # it has ended
-                if other.is_dir() and other != folder:
+                if other.is_dir() and other != directory:
                     share += number(other, "runtime") / number(other, "period")
         needed = max(math.ceil(share * number(parent, "period")), number(parent, "runtime"))
         small_files.write_kernel_file(parent / "cpu.rt_runtime_us", str(needed).encode())

@@ -28,7 +28,7 @@ def find_parent(configured: str, layout: Layout, delegation_file: Path) -> Cgrou
     if layout.unified and not (layout.unified / given).is_dir():
         given = ""
     existing = [top / configured for top in layout.hierarchies if (top / configured).is_dir()]
-    occupied = any(entry.is_dir() for folder in existing for entry in folder.iterdir())
+    occupied = any(entry.is_dir() for directory in existing for entry in directory.iterdir())
     return choose_parent(configured, given, is_occupied=occupied)
 
 

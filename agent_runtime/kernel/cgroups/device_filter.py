@@ -102,20 +102,20 @@ def _verdict(*, allow: bool) -> list[bytes]:
 def attach(cgroup: Path, rules: Sequence[Rule]) -> None:
     """Attach the rules to a cgroup v2 directory, replacing its current ones. Raises OSError."""
     program = _load(assemble(rules))
-    folder = os.open(cgroup, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    directory = os.open(cgroup, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        before = _attached(folder)
+        before = _attached(directory)
         if len(before) == 1:
             old = _bpf(_PROG_GET_FD_BY_ID, struct.pack("=III", before[0], 0, 0))
             try:
                 flags = _ALLOW_MULTI | _REPLACE
-                _bpf(_PROG_ATTACH, struct.pack("=IIIII", folder, program, _CGROUP_DEVICE, flags, old))
+                _bpf(_PROG_ATTACH, struct.pack("=IIIII", directory, program, _CGROUP_DEVICE, flags, old))
             finally:
                 os.close(old)
         else:
-            _bpf(_PROG_ATTACH, struct.pack("=IIIII", folder, program, _CGROUP_DEVICE, _ALLOW_MULTI, 0))
+            _bpf(_PROG_ATTACH, struct.pack("=IIIII", directory, program, _CGROUP_DEVICE, _ALLOW_MULTI, 0))
     finally:
-        os.close(folder)
+        os.close(directory)
         os.close(program)
 
 
@@ -128,11 +128,11 @@ def _load(code: bytes) -> int:
     return _bpf(_PROG_LOAD, attributes)
 
 
-def _attached(folder: int) -> list[int]:
+def _attached(directory: int) -> list[int]:
     """Return the ids of the device programs attached directly to a cgroup."""
     ids = ctypes.create_string_buffer(4 * _MAX_PROGRAMS)
     query = ctypes.create_string_buffer(
-        struct.pack("=IIIIQII", folder, _CGROUP_DEVICE, 0, 0, ctypes.addressof(ids), _MAX_PROGRAMS, 0)
+        struct.pack("=IIIIQII", directory, _CGROUP_DEVICE, 0, 0, ctypes.addressof(ids), _MAX_PROGRAMS, 0)
     )
     syscall("bpf", _PROG_QUERY, ctypes.addressof(query), 32)
     (count,) = struct.unpack_from("=I", query, 24)

@@ -51,29 +51,29 @@ class CgroupPaths:
     """The cgroup paths, relative to a hierarchy's root, of containers that cannot be below the common parent cgroup.
 
     The common parent allows only the default devices, which saves writing device rules at each start. A container with
-    extra devices or a custom parent is elsewhere. A symlink with its name in `folder` records the path for the next
-    daemon; without a `folder` the paths are only held in memory.
+    extra devices or a custom parent is elsewhere. A symlink with its name in `directory` records the path for the next
+    daemon; without a `directory` the paths are only held in memory.
     """
 
-    def __init__(self, folder: Path | None = None) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path | None = None) -> None:
+        self._directory = directory
         self.known: dict[str, str] = {}
         self.lock = threading.Lock()
         """Held while shared parent directories are created or removed."""
-        if folder is not None and folder.is_dir():
-            self.known.update({link.name: os.readlink(link) for link in folder.iterdir()})
+        if directory is not None and directory.is_dir():
+            self.known.update({link.name: os.readlink(link) for link in directory.iterdir()})
 
     def put(self, name: str, path: str) -> None:
         """Record a path, before the cgroup is created. Raises OSError."""
         self.forget(name)
-        if self._folder is not None:
-            self._folder.mkdir(parents=True, exist_ok=True)
-            (self._folder / name).symlink_to(path)
+        if self._directory is not None:
+            self._directory.mkdir(parents=True, exist_ok=True)
+            (self._directory / name).symlink_to(path)
         self.known[name] = path
 
     def forget(self, name: str) -> None:
-        if self.known.pop(name, None) is not None and self._folder is not None:
-            (self._folder / name).unlink(missing_ok=True)
+        if self.known.pop(name, None) is not None and self._directory is not None:
+            (self._directory / name).unlink(missing_ok=True)
 
 
 @dataclass(frozen=True)
@@ -128,8 +128,8 @@ class Cgroups:
         for top in self.layout.hierarchies:
             (top / self.parent).mkdir(parents=True, exist_ok=True)
         if self.layout.cpuset:
-            for folder in reversed((Path(self.parent), *Path(self.parent).parents[:-1])):
-                inherit_cpus(self.layout.cpuset / folder)
+            for directory in reversed((Path(self.parent), *Path(self.parent).parents[:-1])):
+                inherit_cpus(self.layout.cpuset / directory)
         if self.layout.unified:
             self.enable_controllers(self.parent)
         if "devices" in self.layout.v1:
@@ -137,13 +137,13 @@ class Cgroups:
         elif self.layout.unified and not in_user_namespace():  # no device can be created in a user namespace
             _filter_devices(self.layout.unified / self.parent)
 
-    def _restrict_devices(self, folder: Path) -> None:
+    def _restrict_devices(self, directory: Path) -> None:
         """Restrict the parent to the default devices. Children inherit the rules, so they need not be
         written for each.
         """
         try:
             for setting in DEVICES_ALLOWED_ONLY:
-                small_files.write_kernel_file(folder / setting.file, setting.value.encode())
+                small_files.write_kernel_file(directory / setting.file, setting.value.encode())
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise
@@ -172,24 +172,24 @@ class Cgroups:
         available = (top / "cgroup.controllers").read_text().split()
         wanted += [name for name in V2_OBSERVED if name in available]
         given = self.given if Path(parent).is_relative_to(self.given) else ""
-        folder = top / given
+        directory = top / given
         for part in (*Path(parent).relative_to(given).parts, None):
-            control = folder / "cgroup.subtree_control"
+            control = directory / "cgroup.subtree_control"
             enabled = control.read_text().split()
             for name in wanted:
                 if name not in enabled:
-                    _enable_controller(folder, name, is_top=folder == top)
+                    _enable_controller(directory, name, is_top=directory == top)
             if part is not None:
-                folder /= part
+                directory /= part
 
     def create(self, name: str, limits: Limits) -> None:
         """Create the container's cgroup with its limits, replacing an empty leftover. Raises OSError."""
-        folders, encoded = SyscallBatch(), self.from_parent(name).encode()
+        directories, encoded = SyscallBatch(), self.from_parent(name).encode()
         made = [
-            folders.call("mkdirat", n.AT_FDCWD, parent + encoded, 0o755, tolerated=errno.EEXIST)
+            directories.call("mkdirat", n.AT_FDCWD, parent + encoded, 0o755, tolerated=errno.EEXIST)
             for parent in self._parents
         ]
-        results = folders.make()
+        results = directories.make()
         are_new = not any(results[each] for each in made)
         files = SyscallBatch()
         for parent, file, words, is_optional in self._files_of(limits, are_new):
@@ -248,7 +248,7 @@ class Cgroups:
         """Return whether this setting was written for a v1 hierarchy that is absent (or lives in v2 now)."""
         return setting in v1_settings(Limits()) and setting.controller not in V2_CONTROLLERS
 
-    def _folders(self, name: str) -> list[Path]:
+    def _directories(self, name: str) -> list[Path]:
         return [top / self.path_of(name) for top in self._tops_of(name)]
 
     def _tops_of(self, name: str) -> tuple[Path, ...]:
@@ -278,9 +278,9 @@ class Cgroups:
     def processes(self, name: str) -> set[int]:
         """Return the pids in the container's cgroup, as our pid namespace sees them."""
         pids: set[int] = set()
-        for folder in self._folders(name):
+        for directory in self._directories(name):
             try:
-                pids.update(int(line) for line in small_files.read(folder / "cgroup.procs").split())
+                pids.update(int(line) for line in small_files.read(directory / "cgroup.procs").split())
             except OSError as error:
                 if error.errno not in (errno.ENOENT, errno.ENODEV):
                     raise
@@ -314,11 +314,11 @@ class Cgroups:
         """Return an eventfd that cgroup v1 signals when the container runs out of memory or its cgroup is removed. The
         caller must close it. Raises OSError, or FileNotFoundError if the cgroup is gone.
         """
-        folder = self.oom_file(name).parent
+        directory = self.oom_file(name).parent
         notified = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         try:
             with _removed_is_not_found(), self.oom_file(name).open() as control:
-                (folder / "cgroup.event_control").write_text(f"{notified} {control.fileno()}")
+                (directory / "cgroup.event_control").write_text(f"{notified} {control.fileno()}")
         except BaseException:
             os.close(notified)
             raise
@@ -368,8 +368,8 @@ class Cgroups:
 
         Blocks briefly; raises OSError.
         """
-        for folder in self._folders(name):
-            _remove_folder(folder, time.monotonic() + _REMOVE_SECONDS)
+        for directory in self._directories(name):
+            _remove_directory(directory, time.monotonic() + _REMOVE_SECONDS)
         if name in self.paths.known:
             self._remove_separate_parents(name)
 
@@ -377,14 +377,16 @@ class Cgroups:
         """Remove our parent directories that existed only for this container. A parent given by absolute path stays."""
         with self.paths.lock:
             ours = [
-                folder for folder in Path(self.path_of(name)).parents if folder.is_relative_to(self.separate_parent)
+                directory
+                for directory in Path(self.path_of(name)).parents
+                if directory.is_relative_to(self.separate_parent)
             ]
-            empty = [top / folder for top in self._tops_of(name) for folder in ours]
+            empty = [top / directory for top in self._tops_of(name) for directory in ours]
             if self.layout.blkio is not None:
                 empty.append(self.layout.blkio / self.parent)
-            for folder in empty:
+            for directory in empty:
                 try:
-                    folder.rmdir()
+                    directory.rmdir()
                 except OSError as error:
                     if error.errno not in (errno.ENOENT, errno.EBUSY, errno.ENOTEMPTY):
                         raise
@@ -396,11 +398,11 @@ class Cgroups:
         """
         if name in self.paths.known:
             return False
-        folders, encoded = SyscallBatch(), name.encode()
+        directories, encoded = SyscallBatch(), name.encode()
         for parent in self._parents:
-            folders.call("unlinkat", n.AT_FDCWD, parent + encoded, n.AT_REMOVEDIR, tolerated=errno.ENOENT)
+            directories.call("unlinkat", n.AT_FDCWD, parent + encoded, n.AT_REMOVEDIR, tolerated=errno.ENOENT)
         try:
-            folders.make()
+            directories.make()
         except OSError as error:
             if error.errno != errno.EBUSY:
                 raise
@@ -416,21 +418,21 @@ class Cgroups:
         return names
 
 
-def _enable_controller(folder: Path, controller: str, *, is_top: bool) -> None:
+def _enable_controller(directory: Path, controller: str, *, is_top: bool) -> None:
     """Enable a controller for the children of a v2 cgroup. Raises OSError."""
     try:
-        (folder / "cgroup.subtree_control").write_text(f"+{controller}")
+        (directory / "cgroup.subtree_control").write_text(f"+{controller}")
     except OSError as error:
         if error.errno != errno.EBUSY or not is_top:
             raise
         # Our root cgroup is that of a container that we run in, and a cgroup with processes cannot enable controllers.
         # Move the processes to a leaf, as Docker-in-Docker images do.
-        leaf = folder / "init"
+        leaf = directory / "init"
         leaf.mkdir(exist_ok=True)
-        for pid in (folder / "cgroup.procs").read_text().split():
+        for pid in (directory / "cgroup.procs").read_text().split():
             with suppress(ProcessLookupError):
                 (leaf / "cgroup.procs").write_text(pid)
-        (folder / "cgroup.subtree_control").write_text(f"+{controller}")
+        (directory / "cgroup.subtree_control").write_text(f"+{controller}")
 
 
 def _filter_devices(parent: Path) -> None:
@@ -455,42 +457,42 @@ def _removed_is_not_found() -> Iterator[None]:
         raise
 
 
-def _remove_folder(folder: Path, deadline: float) -> None:
+def _remove_directory(directory: Path, deadline: float) -> None:
     pause = _FIRST_PAUSE_SECONDS
     while True:
         try:
-            os.rmdir(folder)
+            os.rmdir(directory)
             return
         except FileNotFoundError:
             return
         except OSError as error:
             if error.errno != errno.EBUSY or time.monotonic() > deadline:
                 raise
-        with os.scandir(folder) as entries:
+        with os.scandir(directory) as entries:
             below = [Path(entry.path) for entry in entries if entry.is_dir()]
         for each in below:
-            _remove_folder(each, deadline)
+            _remove_directory(each, deadline)
         # A v1 hierarchy has no event for "the last dying task has left".
         time.sleep(pause)
         pause = min(pause * 2, 0.05)
 
 
-def _freeze_v2(folder: Path, *, frozen: bool) -> None:
+def _freeze_v2(directory: Path, *, frozen: bool) -> None:
     deadline = time.monotonic() + _FREEZE_SECONDS
-    with (folder / "cgroup.events").open("rb") as events:
+    with (directory / "cgroup.events").open("rb") as events:
         poll = select.poll()
         poll.register(events, select.POLLPRI)
-        (folder / "cgroup.freeze").write_text("1" if frozen else "0")
+        (directory / "cgroup.freeze").write_text("1" if frozen else "0")
         while counter(events.read(), b"frozen") != frozen:
             if not poll.poll(max(0.0, deadline - time.monotonic()) * 1000):
                 raise TimeoutError(f"the processes did not freeze within {_FREEZE_SECONDS:.0f} s")
             events.seek(0)
 
 
-def _freeze_v1(folder: Path, *, frozen: bool) -> None:
+def _freeze_v1(directory: Path, *, frozen: bool) -> None:
     deadline = time.monotonic() + _FREEZE_SECONDS
     wanted, pause = "FROZEN" if frozen else "THAWED", _FIRST_PAUSE_SECONDS
-    state = folder / "freezer.state"
+    state = directory / "freezer.state"
     state.write_text(wanted)
     # A v1 hierarchy has no event for this either.
     while state.read_text().strip() != wanted:

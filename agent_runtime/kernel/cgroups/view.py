@@ -18,19 +18,19 @@ _SHOWN = ("memory", "cpu", "cpuacct", "pids")
 
 @dataclass(frozen=True)
 class CgroupView:
-    """`mount_points` is our directory of mount points. By mount point name, `folders` has the parent of the containers'
-    cgroups, and `shared` the cgroups that are the same for all containers.
+    """`mount_points` is our directory of mount points. By mount point name, `directories` has the parent of the
+    containers' cgroups, and `shared` the cgroups that are the same for all containers.
     """
 
     mount_points: Path
-    folders: Mapping[str, Path]
+    directories: Mapping[str, Path]
     shared: Mapping[str, Path]
 
     def source(self, place: str, container_id: str) -> str:
         """Return the directory that a container sees at the mount point `name`; "" is the directory of mount points."""
         if not place:
             return str(self.mount_points)
-        return str(self.shared[place]) if place in self.shared else f"{self.folders[place]}/{container_id}"
+        return str(self.shared[place]) if place in self.shared else f"{self.directories[place]}/{container_id}"
 
 
 def make_view(layout: Layout, parent: str, mount_points: Path) -> CgroupView | None:
@@ -41,17 +41,17 @@ def make_view(layout: Layout, parent: str, mount_points: Path) -> CgroupView | N
     shared = {} if layout.cpuset is None else {layout.cpuset.name: layout.cpuset / parent}
     if layout.unified is not None and len(tops) < len(_SHOWN):
         tops["unified"] = layout.unified  # which has the limits that are missing there
-    folders = {top.name: top / parent for top in tops.values()}
-    for name in (*folders, *shared):
+    directories = {top.name: top / parent for top in tops.values()}
+    for name in (*directories, *shared):
         (mount_points / name).mkdir(parents=True, exist_ok=True)
     for controller, top in tops.items():
         if controller != top.name and not (mount_points / controller).is_symlink():
             (mount_points / controller).symlink_to(top.name)  # cpu -> cpu,cpuacct
-    return CgroupView(mount_points, folders, shared)
+    return CgroupView(mount_points, directories, shared)
 
 
-def inherit_cpus(folder: Path) -> None:
+def inherit_cpus(directory: Path) -> None:
     """Give a new v1 cpuset its parent's CPUs and memory nodes; no process can join an empty one."""
     for name in ("cpuset.cpus", "cpuset.mems"):
-        if not (folder / name).read_text().strip():
-            (folder / name).write_text((folder.parent / name).read_text().strip())
+        if not (directory / name).read_text().strip():
+            (directory / name).write_text((directory.parent / name).read_text().strip())

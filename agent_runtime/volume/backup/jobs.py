@@ -45,7 +45,7 @@ class _Source(NamedTuple):
     """A volume that is being backed up. Only a cluster volume has a `pool_directory`."""
 
     name: str
-    folder: Path
+    directory: Path
     restic: Restic
     keep: dict[str, int]
     pool_directory: VolumeDirectory | None
@@ -56,10 +56,10 @@ class _Source(NamedTuple):
 
     async def save_in_one_pass(self) -> BackupMessage:
         backup_pass = BackupPass.SINGLE if self.pool_directory is None else BackupPass.INCREMENTAL
-        return await self.restic.create_and_save_draft(self.folder, layout.SAVED_NAMES, backup_pass)
+        return await self.restic.create_and_save_draft(self.directory, layout.SAVED_NAMES, backup_pass)
 
     async def save_draft(self, backup_pass: BackupPass, parent_id: str = "") -> BackupMessage:
-        return await self.restic.save_draft(self.folder, layout.SAVED_NAMES, backup_pass, parent_id)
+        return await self.restic.save_draft(self.directory, layout.SAVED_NAMES, backup_pass, parent_id)
 
 
 class VolumeBackups:
@@ -91,7 +91,7 @@ class VolumeBackups:
             for source in sources:
                 if source.pool_directory is not None:
                     action = f"back up volume {source.name}"
-                    await self._pool.on_disk(action, mark_recent_files, source.folder / DATA, began_at)
+                    await self._pool.on_disk(action, mark_recent_files, source.directory / DATA, began_at)
             drafts |= await _save_drafts(_Source.save_in_one_pass, [s for s in sources if s.name not in drafts])
             results = await _map_concurrently(
                 lambda source: _complete(job, source, drafts[source.name], pause_seconds), sources
@@ -121,16 +121,16 @@ class VolumeBackups:
         retention = volume.retention or volume.keep
         restic, keep = self._restic(job, volume), parse_keep(retention) if retention else {}
         if not volume.HasField("pool"):
-            folder = await asyncio.to_thread(layout.local_folder, self._volumes, volume.name)
-            return _Source(volume.name, folder, restic, keep, None)
+            path = await asyncio.to_thread(layout.local_directory, self._volumes, volume.name)
+            return _Source(volume.name, path, restic, keep, None)
         directory = await self._pool.volume(volume)
-        folder = await cleanup.enter_async_context(self._pool.scratch())
-        await self._pool.on_disk(f"back up volume {volume.name}", layout.write_cluster_record, folder, volume.name)
-        return _Source(volume.name, folder, restic, keep, directory)
+        path = await cleanup.enter_async_context(self._pool.scratch())
+        await self._pool.on_disk(f"back up volume {volume.name}", layout.write_cluster_record, path, volume.name)
+        return _Source(volume.name, path, restic, keep, directory)
 
     async def _capture(self, sources: Sequence[_Source], *, is_live: bool) -> tuple[dict[str, BackupMessage], float]:
         """Do the part that needs a freeze. Return the drafts saved during it, by volume name, and its duration."""
-        snapshots = {source.pool_directory: source.folder / DATA for source in sources if source.pool_directory}
+        snapshots = {source.pool_directory: source.directory / DATA for source in sources if source.pool_directory}
         local = [] if is_live else [source for source in sources if source.pool_directory is None]
         await _map_concurrently(_Source.warm_up, local)
         # The pool's locks come before the freeze, as in every other job.
@@ -174,7 +174,9 @@ async def _save_drafts(
 async def _complete(
     job: pb.VolumeJob, source: _Source, draft: BackupMessage, pause_seconds: float
 ) -> pb.JobVolumeResult:
-    allocated_bytes = await run_to_completion(partial(layout.estimate_allocated_bytes, source.folder), takes_long=True)
+    allocated_bytes = await run_to_completion(
+        partial(layout.estimate_allocated_bytes, source.directory), takes_long=True
+    )
     is_live = job.is_live and source.pool_directory is None
     backup, snapshots = await source.restic.complete(
         draft,

@@ -22,8 +22,8 @@ _RECORD: Final = "volume.json"
 SAVED_NAMES: Final = (DATA, _RECORD)
 
 
-def local_folder(volumes: Volumes, name: str) -> Path:
-    """Return a `local` volume's folder, or raise if a backup of it would not contain the volume's data."""
+def local_directory(volumes: Volumes, name: str) -> Path:
+    """Return a `local` volume's directory, or raise if a backup of it would not contain the volume's data."""
     check_volume_name(name)
     with disk_errors(f"read volume {name}", volumes.root):
         volume, data = volumes.find(name), volumes.directory(name)
@@ -45,14 +45,14 @@ def local_folder(volumes: Volumes, name: str) -> Path:
     return data.parent
 
 
-def write_cluster_record(folder: Path, name: str) -> None:
+def write_cluster_record(directory: Path, name: str) -> None:
     """A cluster volume's labels and age are in the managers' store, and so in the cluster's backup."""
-    write_volume(folder, Volume(name, 0.0, {}))
+    write_volume(directory, Volume(name, 0.0, {}))
 
 
-def estimate_allocated_bytes(folder: Path) -> int:
+def estimate_allocated_bytes(directory: Path) -> int:
     """Estimate the disk space of a volume whose containers are running, so files may vanish meanwhile."""
-    total, pending = 0, [str(folder)]
+    total, pending = 0, [str(directory)]
     while pending:
         with suppress(OSError), os.scandir(pending.pop()) as entries:
             for entry in entries:
@@ -76,10 +76,10 @@ def move_restored_data(restored: Path, destination: Path, backup_id: str) -> Non
     data.rename(destination)
 
 
-def restore_labels(restored: Path, folder: Path) -> None:
+def restore_labels(restored: Path, directory: Path) -> None:
     try:
         saved = msgspec.json.decode((restored / _RECORD).read_bytes(), type=Volume)
     except msgspec.DecodeError:
         return  # a power failure had emptied the record, as in `Volumes.find`
     # Only the labels are taken: a repository must not be able to make the node mount something.
-    write_volume(folder, Volume("", saved.created_at, saved.labels))
+    write_volume(directory, Volume("", saved.created_at, saved.labels))

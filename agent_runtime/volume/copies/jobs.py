@@ -14,7 +14,7 @@ from pyswarm.agent_runtime.container.launch import Launcher
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies, check_id, disk_errors
 from pyswarm.agent_runtime.volume.copies.switch import Seal, VolumeSwitch, missing_copy
-from pyswarm.agent_runtime.volume.copies.transfer import receive_copy, send_folder
+from pyswarm.agent_runtime.volume.copies.transfer import receive_copy, send_directory
 from pyswarm.agent_runtime.volume.exclusion import ContainerExclusion
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.keyed_locks import KeyedLocks
@@ -60,7 +60,7 @@ class CopyJobs:
         check_volume_name(name)
         check_id(operation_id, "operation")
         await self._check_sealed(name, operation_id)
-        async with aclosing(send_folder(self._volumes.root / name, name)) as chunks:
+        async with aclosing(send_directory(self._volumes.root / name, name)) as chunks:
             async for chunk in chunks:
                 if chunk.HasField("digest"):
                     await self._check_sealed(name, operation_id)
@@ -128,7 +128,7 @@ class CopyJobs:
         async with self._copies.lock(volume.source_copy_id):
             if not await asyncio.to_thread(source.exists):
                 raise missing_copy(volume.source_copy_id)
-            async with aclosing(send_folder(source, volume.name, copy_id=volume.copy_id)) as chunks:
+            async with aclosing(send_directory(source, volume.name, copy_id=volume.copy_id)) as chunks:
                 return await receive_copy(self._copies, chunks)
 
     async def _result_with_replaced(self, name: str, copy_id: str) -> pb.JobVolumeResult:

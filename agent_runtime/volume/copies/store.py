@@ -90,11 +90,11 @@ class VolumeCopies:
                 self._check_space(required_bytes)
                 temporary = Path(tempfile.mkdtemp(prefix=".", dir=self.root))
                 try:
-                    folder, scratch = temporary / "copy", temporary / "scratch"
+                    directory, scratch = temporary / "copy", temporary / "scratch"
                     volume = Volume("", self._now(), dict(labels or {}))
-                    await run_to_completion(partial(_lay_out, folder, scratch, volume, backup_id))
-                    yield Staging(folder / DATA, scratch)
-                    await run_to_completion(partial(_publish, folder, path), takes_long=True)
+                    await run_to_completion(partial(_lay_out, directory, scratch, volume, backup_id))
+                    yield Staging(directory / DATA, scratch)
+                    await run_to_completion(partial(_publish, directory, path), takes_long=True)
                 finally:
                     await run_to_completion(partial(_erase, temporary), takes_long=True)
 
@@ -162,36 +162,36 @@ def disk_errors(action: str, directory: Path) -> Iterator[None]:
         ) from error
 
 
-def _describe(folder: Path) -> StoredCopy | None:
-    if not is_directory(folder):
+def _describe(directory: Path) -> StoredCopy | None:
+    if not is_directory(directory):
         return None
-    sync_directory(folder.parent)  # the previous daemon may have died right after the rename
-    backup = folder / _BACKUP
-    return StoredCopy(tree_bytes(str(folder / DATA)), backup.read_text() if path_exists(backup) else "")
+    sync_directory(directory.parent)  # the previous daemon may have died right after the rename
+    backup = directory / _BACKUP
+    return StoredCopy(tree_bytes(str(directory / DATA)), backup.read_text() if path_exists(backup) else "")
 
 
-def _lay_out(folder: Path, scratch: Path, volume: Volume, backup_id: str) -> None:
+def _lay_out(directory: Path, scratch: Path, volume: Volume, backup_id: str) -> None:
     # The copy's files must not inherit an ACL or a group from the data root.
-    for name in set(_ACLS).intersection(os.listxattr(folder.parent)):
-        os.removexattr(folder.parent, name)
-    folder.parent.chmod(0o700)
+    for name in set(_ACLS).intersection(os.listxattr(directory.parent)):
+        os.removexattr(directory.parent, name)
+    directory.parent.chmod(0o700)
     scratch.mkdir(mode=0o700)
-    folder.mkdir(mode=0o711)
-    (folder / DATA).mkdir()
-    (folder / DATA).chmod(0o755)
-    write_volume(folder, volume)
+    directory.mkdir(mode=0o711)
+    (directory / DATA).mkdir()
+    (directory / DATA).chmod(0o755)
+    write_volume(directory, volume)
     if backup_id:
-        (folder / _BACKUP).write_text(backup_id)
+        (directory / _BACKUP).write_text(backup_id)
 
 
-def _publish(folder: Path, path: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def _publish(directory: Path, path: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         syncfs(descriptor)
     finally:
         os.close(descriptor)
     if not path_exists(path):
-        folder.rename(path)
+        directory.rename(path)
     sync_directory(path.parent)
 
 

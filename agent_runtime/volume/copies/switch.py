@@ -50,19 +50,19 @@ class VolumeSwitch:
     def seal(self, name: str, seal: Seal) -> None:
         """Replace any earlier seal: a volume has only one operation at a time, so the earlier one has ended."""
         self.check_sealable(name)
-        folder = self._volumes.root / name
+        directory = self._volumes.root / name
         with suppress(FileExistsError):  # it only exists once a container has mounted the volume
-            (folder / DATA).mkdir()
-            (folder / DATA).chmod(0o755)
-        atomic_write(folder / SEAL, " ".join(seal), sync=Sync.FULL)
+            (directory / DATA).mkdir()
+            (directory / DATA).chmod(0o755)
+        atomic_write(directory / SEAL, " ".join(seal), sync=Sync.FULL)
 
     def unseal(self, name: str, operation_id: str) -> None:
         """Remove a seal, unless it is another operation's."""
-        folder = self._volumes.root / name
+        directory = self._volumes.root / name
         if self.seal_of(name).operation_id == operation_id:
-            (folder / SEAL).unlink()
+            (directory / SEAL).unlink()
         with suppress(FileNotFoundError):
-            sync_directory(folder)
+            sync_directory(directory)
 
     def copy_to_activate(self, name: str, copy_id: str, replaced_copy_id: str) -> Path | None:
         """Return the directory that `activate` would make the volume, or None if it has done so. Raises SwarmError."""
@@ -131,8 +131,8 @@ class VolumeSwitch:
 
     def _was_activated(self, name: str, copy_id: str) -> bool:
         """The volume may have been replaced or retired since."""
-        folders = (self._volumes.root / name, *list_matching(self._copies.root, "[!._]*"))
-        return any(_read(folder / _ACTIVATED) == copy_id for folder in folders)
+        directories = (self._volumes.root / name, *list_matching(self._copies.root, "[!._]*"))
+        return any(_read(directory / _ACTIVATED) == copy_id for directory in directories)
 
     def _retired_mark(self, copy_id: str) -> Path:
         return self._copies.root / "_retired" / copy_id
@@ -156,15 +156,15 @@ def missing_copy(copy_id: str) -> NotFound:
     )
 
 
-def _make_volume(folder: Path, name: str, copy_id: str, previous: Volume | None) -> None:
+def _make_volume(directory: Path, name: str, copy_id: str, previous: Volume | None) -> None:
     """Give a copy its volume name. A restored copy has no labels, and inherits those of the volume it replaces."""
-    volume = read_volume(folder)
+    volume = read_volume(directory)
     if volume is None:
         raise missing_copy(copy_id)
     labels = volume.labels or (previous.labels if previous else {})
-    write_volume(folder, replace(volume, name=name, labels=labels), sync=Sync.CONTENT)
-    (folder / SEAL).unlink(missing_ok=True)
-    atomic_write(folder / _ACTIVATED, copy_id, sync=Sync.FULL)
+    write_volume(directory, replace(volume, name=name, labels=labels), sync=Sync.CONTENT)
+    (directory / SEAL).unlink(missing_ok=True)
+    atomic_write(directory / _ACTIVATED, copy_id, sync=Sync.FULL)
 
 
 def _read(path: Path) -> str:

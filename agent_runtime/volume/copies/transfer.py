@@ -23,11 +23,11 @@ from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 T = TypeVar("T")
 
 
-async def send_folder(folder: Path, name: str, *, copy_id: str = "") -> AsyncGenerator[pb.VolumeChunk, None]:
+async def send_directory(directory: Path, name: str, *, copy_id: str = "") -> AsyncGenerator[pb.VolumeChunk, None]:
     """Yield the header, the archive and the digest of a volume's or a copy's directory, which must not change."""
-    data = folder / DATA
+    data = directory / DATA
     with disk_errors(f"read volume {name}", data):
-        volume = await asyncio.to_thread(read_volume, folder)
+        volume = await asyncio.to_thread(read_volume, directory)
         async with _in_thread(allocated_bytes, data) as size_bytes:
             header = pb.VolumeHeader(name=name, size_bytes=await size_bytes, copy_id=copy_id)
         header.labels.update(volume.labels if volume else {})

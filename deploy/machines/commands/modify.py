@@ -153,8 +153,8 @@ def down(name: str | None, yes: bool, dry_run: bool, forget: bool) -> None:
     if not yes and shared.prompt("Type its name to confirm:") != name:
         raise DeployError("the name does not match, so nothing was changed", remedy="")
     if deployment is None:
-        with records.locked(folder := records.folder_of(name), expected=record):
-            records.forget(folder)
+        with records.locked(directory := records.directory_of(name), expected=record):
+            records.forget(directory)
         click.echo(f"{name} is forgotten")
     else:
         _destroy(deployment)
@@ -163,11 +163,11 @@ def down(name: str | None, yes: bool, dry_run: bool, forget: bool) -> None:
 
 def _destroy(deployment: Deployment) -> None:
     """Delete everything, and remove the record only when the provider reports no leftovers."""
-    with records.locked(deployment.folder, expected=deployment.record):
+    with records.locked(deployment.directory, expected=deployment.record):
         deployment.provider.destroy()
         if left := deployment.provider.leftovers():
             raise DeployError(
                 "\n  ".join([f"these resources of {deployment.name} remain:", *left]),
                 remedy="Run the same command again. To clean up manually instead: `pyswarm deploy down --forget`.",
             )
-        records.forget(deployment.folder)
+        records.forget(deployment.directory)

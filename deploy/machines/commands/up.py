@@ -103,7 +103,7 @@ def _key(option: Option) -> str:
 
 def _up(provider: str, spec: ProviderSpec, given: Mapping[str, Any]) -> None:
     started, name = time.monotonic(), given["name"]
-    before = records.read(records.folder_of(name))
+    before = records.read(records.directory_of(name))
     if before is not None and before.provider != provider:
         raise DeployError(f"{name} is a deployment of the provider {before.provider}", remedy="Choose another --name.")
     options = _options(spec, given, before)

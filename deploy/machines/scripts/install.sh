@@ -20,7 +20,7 @@ deb() {
   # A new machine has no package lists yet, and one without internet access can skip recommended packages.
   apt_install || { apt-get update -qq; apt_install; } || apt_install --no-install-recommends
 }
-# The .deb recommends apparmor. As there, a machine that cannot get it still becomes a node.
+# The .deb recommends apparmor. As with the .deb, a machine that cannot install it still becomes a node.
 install_apparmor() {
   grep -qsx Y /sys/module/apparmor/parameters/enabled && ! command -v apparmor_parser && command -v apt-get || return 0
   set -- env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-remove -o DPkg::Lock::Timeout=300 apparmor

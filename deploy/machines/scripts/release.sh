@@ -1,4 +1,4 @@
-# OWNER: take the machine out of its cluster, and remove what that deployment has put there.
+# OWNER: remove the machine from its cluster, and delete what that deployment installed.
 [ "$(cat "$marks/owner" 2> /dev/null)" = "$1" ] || exit 0
 exec 9< "$marks"
 flock 9

@@ -37,7 +37,7 @@ class ClaimedHosts:
 class SshProvider:
     def __init__(self, context: ProviderContext) -> None:
         self._context = context
-        self._file = context.folder / "machines.json"
+        self._file = context.directory / "machines.json"
         self._claimed = records.read_file(self._file, ClaimedHosts) or ClaimedHosts()
         self._checked: dict[Host, MachineInfo] = {}
         self._left: list[str] = []
@@ -84,7 +84,7 @@ class SshProvider:
         return node_address(shell.destination, output[2] if len(output) > 2 else "")
 
     def _cluster_id(self) -> str:
-        record = records.read(self._context.folder)
+        record = records.read(self._context.directory)
         return record.cluster_id if record else ""
 
     def price(self, desired: DesiredCluster) -> Price:

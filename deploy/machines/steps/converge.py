@@ -53,10 +53,10 @@ def converge(
     is_lossy = to_remove or any(isinstance(warning, DataLossWarning) for warning in warnings)
     if is_lossy or (price.items and not _is_unchanged(deployment.record, before)):
         deployment.interaction.confirm("Continue?")
-    with records.locked(deployment.folder, expected=before):
+    with records.locked(deployment.directory, expected=before):
         if desired.artefact:
             copy = artefacts.stored_copy(
-                desired.artefact, deployment.folder, downloads_locally=not deployment.spec.is_self_bootstrapping
+                desired.artefact, deployment.directory, downloads_locally=not deployment.spec.is_self_bootstrapping
             )
             desired, interim = replace(desired, artefact=copy), replace(interim, artefact=copy)
         deployment.save(deployment.record.with_desired(desired))

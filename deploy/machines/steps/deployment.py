@@ -42,14 +42,14 @@ class Deployment:
         self.interaction = interaction
         self.report = interaction.report
         self.name = record.desired.name
-        self.folder = records.folder_of(self.name)
+        self.directory = records.directory_of(self.name)
         self.spec = load_spec(record.provider)
         self.provider = open_provider(
-            record.provider, ProviderContext(self.name, record.options, self.folder, interaction.report)
+            record.provider, ProviderContext(self.name, record.options, self.directory, interaction.report)
         )
 
     def save(self, record: DeploymentRecord) -> None:
-        records.write(self.folder, record)
+        records.write(self.directory, record)
         self.record = record
 
     def record_cluster_id(self, cluster_id: str) -> None:

@@ -63,10 +63,10 @@ def upgrade(
     if behind and artefact:
         report("Make a backup first: once all managers use a new storage format, you cannot downgrade.")
         deployment.interaction.confirm(f"Install {artefact.name} on {len(behind)} of {len(members)} machines?")
-    with records.locked(deployment.folder, expected=before):
+    with records.locked(deployment.directory, expected=before):
         if artefact:
             artefact = artefacts.stored_copy(
-                artefact, deployment.folder, downloads_locally=not deployment.spec.is_self_bootstrapping
+                artefact, deployment.directory, downloads_locally=not deployment.spec.is_self_bootstrapping
             )
         deployment.save(before.with_desired(replace(desired, artefact=artefact)))
         unlock_key = "" if cluster_state.query_error else _unlock_key(cluster)
@@ -83,7 +83,7 @@ def upgrade(
             deployment, cluster, [each for each in members if not is_manager(each)], behind, workers_at_once
         )
         if artefact:
-            artefacts.prune_packages(artefact, deployment.folder)
+            artefacts.prune_packages(artefact, deployment.directory)
     return cluster.state()
 
 

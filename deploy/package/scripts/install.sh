@@ -1,4 +1,4 @@
-# Install the folder that this script is in as /opt/pyswarm, or upgrade it. Containers keep running.
+# Install the directory of this script as /opt/pyswarm, or upgrade it. Containers keep running.
 
 here=$(dirname "$(realpath "$0")")
 [ $# -eq 0 ] || fail "$0 takes no arguments."

@@ -1,4 +1,4 @@
-# Make the virtual environment in $home the machine's node. `link.py` has prepared the folder $linked.
+# Make the virtual environment in $home the machine's node. `link.py` has prepared the directory $linked.
 
 if [ -L /usr/local/bin/pyswarmd ]; then time=again; else time=first; fi
 mkdir -p /usr/local/bin /etc/systemd/system

@@ -6,7 +6,7 @@ state=/var/lib/pyswarm
 config=/etc/pyswarm/config.toml
 backups=/var/backups/pyswarm
 units='pyswarmd.service pyswarm-containers.service pyswarm-cgroup.service pyswarm-metrics.service'
-# These scripts are for the machine's own node, whichever one the caller's shell is set to.
+# These scripts always act on the machine's own node, whatever the caller's environment selects.
 unset PYSWARM_ROOT PYSWARM_HOST PYSWARM_CREDENTIALS PYTHONPATH PYTHONHOME
 export PYSWARM_CONTEXT=default
 
@@ -78,7 +78,7 @@ stop_everything() {
 
 # Call this after the unit files are deleted: until then, two of the units refuse to be stopped.
 unload_units() {
-  # Before the reload: systemd goes on listing a unit that a link asks for.
+  # Before the reload: systemd keeps listing a unit as long as a link refers to it.
   rm -f /etc/systemd/system/*.wants/pyswarmd.service /etc/systemd/system/*.wants/pyswarm-metrics.service
   if systemd_runs; then
     systemctl daemon-reload
@@ -96,7 +96,7 @@ mounts_below() { findmnt --raw --noheadings --output TARGET | while read -r at; 
   case $at in "$1"/*) printf '%s\n' "$at" ;; esac
 done; }
 
-# A mount below a folder holds user data, or another machine's. Never delete through it.
+# A mount below a directory holds user data, or another machine's. Never delete through it.
 is_unmounted() {
   mounts_below "$1" | sort -r | while read -r at; do umount --lazy "$at" || true; done
   [ -z "$(mounts_below "$1")" ] || { log "$1 stays, as something is mounted below it. See: findmnt"; return 1; }
@@ -119,7 +119,7 @@ purge_data_root() {
   rmdir "$1" 2> /dev/null || true
 }
 
-# Delete what the node has stored: keys, the cluster's state, images, containers, logs. Volumes and their copies stay.
+# Delete what the node has stored: keys, the cluster's state, images, containers, logs. Volumes and their copies are kept.
 purge() {
   if [ -d "$state" ]; then
     stored=$(realpath "$state")

@@ -6,7 +6,7 @@ from pyswarm.agent_runtime.bundle import cgroup_files
 from pyswarm.agent_runtime.bundle.spec_linux import CpuLimit, MemoryLimit, PidsLimit, Resources
 from pyswarm.agent_runtime.bundle.validate import InvalidConfig
 from pyswarm.agent_runtime.kernel.systemd import NO_LIMIT
-from pyswarm.agent_runtime.oci.scope import Scope, folder_of, properties, scope_of
+from pyswarm.agent_runtime.oci.scope import Scope, directory_of, properties, scope_of
 
 
 @pytest.mark.parametrize(
@@ -33,7 +33,7 @@ def test_an_invalid_scope_path_is_refused(wanted: str) -> None:
     [("system.slice", "system.slice"), ("a-b-c.slice", "a.slice/a-b.slice/a-b-c.slice"), ("-.slice", "")],
 )
 def test_a_slice_is_nested_according_to_its_name(name: str, folder: str) -> None:
-    assert folder_of(name) == folder
+    assert directory_of(name) == folder
 
 
 def test_the_scopes_properties_match_the_written_limits() -> None:

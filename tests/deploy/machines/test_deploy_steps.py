@@ -251,7 +251,7 @@ def test_a_command_that_is_interrupted_after_any_step_resumes(
 
 def test_two_commands_do_not_change_one_deployment_at_once(user: User):
     world = user.has()
-    with records.locked(records.folder_of("pyswarm"), expected=records.existing(None)):
+    with records.locked(records.directory_of("pyswarm"), expected=records.existing(None)):
         assert "another command is changing" in user.run("scale --workers 3 --yes", status=1)
         user.run("status")
     assert world.done == []
@@ -277,7 +277,7 @@ def test_a_cost_estimate_changes_nothing(user: User):
 
 def test_a_damaged_record_is_reported_with_its_file_name(user: User):
     user.has()
-    (records.folder_of("pyswarm") / "deployment.json").write_text("{")
+    (records.directory_of("pyswarm") / "deployment.json").write_text("{")
     assert "deployment.json is damaged" in user.run("status", status=1)
 
 
@@ -325,7 +325,7 @@ def test_options_that_an_earlier_version_did_not_store_cause_no_prompt(user: Use
     stored = {
         name: values for name, values in record.options.values.items() if name not in ("load-balancer", "registry")
     }
-    records.write(records.folder_of(record.desired.name), replace(record, options=Options(stored)))
+    records.write(records.directory_of(record.desired.name), replace(record, options=Options(stored)))
     user.run("up fake")
 
 

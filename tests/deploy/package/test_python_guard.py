@@ -15,7 +15,7 @@ def installation(home: Path, python_version: str) -> Path:
     (home / "uninstall").touch()
     (home / "bin/python3").symlink_to("/bin/true")
     write_guard(home, installed_as=home, home=home, python_version=python_version)
-    write_launcher(home / "bin/env", program=Path("/usr/bin/env"), home=home, guard_folder=home)
+    write_launcher(home / "bin/env", program=Path("/usr/bin/env"), home=home, guard_directory=home)
     return home
 
 

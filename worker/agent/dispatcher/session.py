@@ -233,10 +233,10 @@ class Sessions:
         """Make the current session the last, because the node is leaving. A new one would assign its tasks again."""
         self._is_leaving = True
 
-    async def send_leave(self, *, for_good: bool) -> None:
+    async def send_leave(self, *, is_permanent: bool) -> None:
         """Notify the managers that this node is leaving. Raises SwarmError if they are unreachable."""
         stub = dispatcher_pb2_grpc.DispatcherStub(self._pool.channel())
-        await stub.Leave(pb.LeaveRequest(session_id=self._session_id, for_good=for_good), timeout=RPC_SECONDS)
+        await stub.Leave(pb.LeaveRequest(session_id=self._session_id, for_good=is_permanent), timeout=RPC_SECONDS)
 
     async def withdraw(self) -> None:
         """Return once other nodes send no new connections to this node's tasks. Raises SwarmError if the managers

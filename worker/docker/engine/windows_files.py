@@ -46,23 +46,23 @@ class WindowsFiles(PayloadStore):
             return ()
         return await self.run_file_operation(spec, partial(self._write, self._directory / task_id, spec, values))
 
-    def _write(self, folder: Path, spec: ContainerSpec, values: Mapping[str, str]) -> tuple[Mount, ...]:
+    def _write(self, task_path: Path, spec: ContainerSpec, values: Mapping[str, str]) -> tuple[Mount, ...]:
         secrets, configs = plan_files(spec)
-        for directory in (self._directory, folder):
+        for directory in (self._directory, task_path):
             directory.mkdir(parents=True, exist_ok=True)
             self._make_private(directory)
-        if configs and not (folder / _ARCHIVE).exists():
+        if configs and not (task_path / _ARCHIVE).exists():
             contents = {path: self.render(spec, values, config) for path, config in configs.items()}
-            atomic_write(folder / _ARCHIVE, _archive(contents), sync=Sync.CONTENT)
+            atomic_write(task_path / _ARCHIVE, _archive(contents), sync=Sync.CONTENT)
         if not secrets:
             return ()
-        (folder / "secrets").mkdir(exist_ok=True)
+        (task_path / "secrets").mkdir(exist_ok=True)
         for name, secret in secrets.items():
             # An existing file is whole, also after a power failure: it was synced and then renamed into its place.
-            if not (path := folder / "secrets" / name).exists():
-                atomic_write(folder / "secret.new", self.render(spec, values, secret), sync=Sync.CONTENT)
-                (folder / "secret.new").replace(path)
-        return (Mount(type=MountType.BIND, source=str(folder / "secrets"), target=SECRETS_TARGET, read_only=True),)
+            if not (path := task_path / "secrets" / name).exists():
+                atomic_write(task_path / "secret.new", self.render(spec, values, secret), sync=Sync.CONTENT)
+                (task_path / "secret.new").replace(path)
+        return (Mount(type=MountType.BIND, source=str(task_path / "secrets"), target=SECRETS_TARGET, read_only=True),)
 
     def archive(self, container_id: str) -> bytes:
         try:
@@ -80,8 +80,8 @@ class WindowsFiles(PayloadStore):
 
     def remove(self, task_id: str) -> None:
         """Raises OSError while a file is still open, so that the agent retries rather than leave a secret on disk."""
-        if (folder := self._directory / task_id).exists():
-            shutil.rmtree(folder)
+        if (directory := self._directory / task_id).exists():
+            shutil.rmtree(directory)
 
     async def remove_everything(self) -> None:
         self.keep_only({})

@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.kernel.syscalls import mount
 from pyswarm.agent_runtime.volume.copies import tar
 from pyswarm.agent_runtime.volume.copies.digest import tree_digest
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
-from pyswarm.agent_runtime.volume.copies.transfer import receive_copy, send_folder
+from pyswarm.agent_runtime.volume.copies.transfer import receive_copy, send_directory
 from pyswarm.agent_runtime.volume.volumes import Volumes, read_volume
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, ResourceExhausted, Unavailable
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
@@ -46,7 +46,7 @@ def copies_in(folder: Path) -> VolumeCopies:
 
 
 async def export(data: Path) -> list[pb.VolumeChunk]:
-    return [chunk async for chunk in send_folder(data.parent, "db", copy_id="c1")]
+    return [chunk async for chunk in send_directory(data.parent, "db", copy_id="c1")]
 
 
 async def stream(chunks: Iterable[pb.VolumeChunk]) -> AsyncIterator[pb.VolumeChunk]:
@@ -56,7 +56,7 @@ async def stream(chunks: Iterable[pb.VolumeChunk]) -> AsyncIterator[pb.VolumeChu
 
 async def test_every_kind_of_file_arrives_as_it_was(data: Path, copies: VolumeCopies) -> None:
     add_every_kind(data)
-    await receive_copy(copies, send_folder(data.parent, "db", copy_id="c1"))
+    await receive_copy(copies, send_directory(data.parent, "db", copy_id="c1"))
     copy = copies.path("c1") / "_data"
     assert metadata(copy) == metadata(data)
     assert (copy / "file").read_bytes() == (data / "file").read_bytes()
