@@ -181,7 +181,7 @@ class Control:
         return buildkit.InfoResponse(buildkitVersion=_BUILDKIT_VERSION)
 
     async def _list_workers(self, *_: object) -> buildkit.ListWorkersResponse:
-        """Without a snapshotter label, buildx expects images in the engine's store, and pushes them itself."""
+        """Without a snapshotter label, buildx expects images in the daemon's store, and pushes them itself."""
         machine = os.uname()
         platform = buildkit.Platform(OS="linux", Architecture=_ARCHITECTURES.get(machine.machine, machine.machine))
         worker = buildkit.WorkerRecord(ID="pyswarm", platforms=[platform], BuildkitVersion=_BUILDKIT_VERSION)

@@ -1,4 +1,4 @@
-"""A BuildKit client's session, on which the engine makes the calls. File transfer: filesync.py and filesend.py."""
+"""A BuildKit client's session, on which this server makes the calls. File transfer: filesync.py and filesend.py."""
 
 import asyncio
 import base64

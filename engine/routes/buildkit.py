@@ -1,4 +1,4 @@
-"""BuildKit's two connections: `POST /grpc`, where the client calls the engine, and `POST /session` for the reverse."""
+"""BuildKit's two connections: `POST /grpc`, where the client calls this server, and `POST /session` for the reverse."""
 
 from contextlib import aclosing
 from functools import partial
