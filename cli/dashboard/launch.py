@@ -59,7 +59,7 @@ def ssh_forward(environment: Mapping[str, str], port: int) -> str:
 
 
 def has_desktop(environment: Mapping[str, str]) -> bool:
-    """Without one, `webbrowser` would start a text browser in this terminal."""
+    """Without a graphical desktop, `webbrowser` would start a text browser in this terminal."""
     if environment.get("SSH_CONNECTION"):
         return False
     return not IS_LINUX or any(environment.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))

@@ -55,7 +55,7 @@ def _retry_seconds(error: SwarmError, earlier_refusals: int) -> float:
 
 
 class Mirror:
-    """`committed` is notified when the cluster has changed, and `on_change` is called when any attribute has."""
+    """`committed` is notified when the cluster has changed, and `on_change` is called when any attribute changes."""
 
     def __init__(
         self, client: ControlClient, identify: Callable[[], Awaitable[Viewer]], on_change: Callable[[], None]

@@ -19,7 +19,7 @@ Point = tuple[float, float]
 _WINDOWS_MINUTES: Final = (6, 20, 40, 60)
 """The time axis is the shortest of these that holds the history, which restarts with each leader."""
 _GAP_STEPS: Final = 1.75
-"""Samples that are further apart than so many steps are not connected: one between them is missing."""
+"""Samples that are further apart than this many steps are not connected: one between them is missing."""
 _HIGH_RATIO: Final = 0.9
 _FORMATS: Final[dict[Unit, Callable[[float], str]]] = {
     "cores": lambda value: f"{figures.cores(value)} cores",

@@ -23,7 +23,7 @@ _COLUMNS: Final = (
 )
 _ACTIONS: Final = {"create": "Created", "update": "Updated", "remove": "Removed"}
 _HEADLINES: Final = {"state": "", "updatestate": "Update ", "runstate": "Run ", "availability": "Set to "}
-"""The attributes whose new value names an event, by priority, each with the words that precede the value."""
+"""The attributes whose new value is an event's title, by priority, each with the title's prefix."""
 _TONES: Final[Mapping[str, Tone]] = {
     **dict.fromkeys(("failed", "rejected", "down"), "bad"),
     **dict.fromkeys(("paused", "rollback-paused", "rollback-started", "unknown", "disconnected", "orphaned"), "warn"),

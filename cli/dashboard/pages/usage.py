@@ -45,7 +45,7 @@ class NodeGauges(Struct, frozen=True):
 
 
 def latest(result: Result[Usage]) -> Usage:
-    """Return the figures, or none if they could not be refreshed: old ones must not pass for current."""
+    """Return the figures, or none if they could not be refreshed: stale figures must not look current."""
     return Usage() if result.error or result.value is None else result.value
 
 
@@ -104,7 +104,7 @@ def gauge_legend() -> h.Node:
 
 
 def tile(label: str, value: h.Node, note: h.Node = None, body: h.Node = None, *, url: str = "") -> h.Node:
-    """Return a card that leads with one figure."""
+    """Return a card with one large figure."""
     element = h.a(".card.tile", href=url) if url else h.section(".card.tile")
     return element[h.h2[label], h.p(".figure")[h.strong[value], " ", h.span(".muted")[note]], body]
 
