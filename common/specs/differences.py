@@ -4,6 +4,7 @@ Values of environment variables, probe headers and secret log options are left o
 """
 
 from collections.abc import Iterator, Mapping
+from enum import Enum
 from typing import Any
 
 import msgspec
@@ -110,4 +111,6 @@ def _format_value(value: Any) -> str:
     if isinstance(value, msgspec.Struct):
         given = {k: v for k, v in msgspec.to_builtins(value).items() if v not in (None, "", 0, False, [], {})}
         return " ".join(f"{key}={item}" for key, item in given.items()) or "default"
-    return str(value).lower() if isinstance(value, bool) else getattr(value, "name", str(value)).lower()
+    if isinstance(value, Enum):
+        return value.name.lower()
+    return str(value).lower() if isinstance(value, bool) else str(value)

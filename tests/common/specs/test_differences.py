@@ -13,3 +13,8 @@ def test_a_changed_splunk_token_is_named_but_not_shown() -> None:
         "task_template.log_driver.options: splunk-token changed",
         "task_template.log_driver.options: tag changed: one -> two",
     )
+
+
+def test_text_keeps_its_case() -> None:
+    old, new = (ServiceSpec(labels={"tier": value}) for value in ("DB", "db"))
+    assert differences(old, new) == ("labels: tier changed: DB -> db",)
