@@ -6,7 +6,7 @@ that call. LLBBridge/Return ends the job.
 
 import os
 import secrets
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 from functools import partial
 from typing import Any, Final
@@ -15,11 +15,12 @@ import grpc
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
+from pyswarm.engine.buildkit import grpc_bridge
 from pyswarm.engine.buildkit.cache import filter_records, usage_record
 from pyswarm.engine.buildkit.handlers import server_stream_handler, tunnel_handler, unary_handler
 from pyswarm.engine.buildkit.job import Job
 from pyswarm.engine.buildkit.rendezvous import Rendezvous
-from pyswarm.engine.buildkit.session import serve_session
+from pyswarm.engine.buildkit.session import ID_HEADER, KEY_CHARACTERS_MAX, Session
 from pyswarm.engine.buildkit.solve_request import definition_of, is_remote_context
 from pyswarm.engine.buildkit.solver import SolveFailed, Solver
 from pyswarm.engine.concurrency import run_alongside
@@ -45,6 +46,15 @@ _LLB_CAPS: Final = (
 )  # fmt: skip
 _ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386"}
 _BUILDKIT_VERSION: Final = buildkit.BuildkitVersion(package="pyswarm", version=VERSION)
+
+
+async def serve_session(node: Node, headers: Mapping[str, str], pipe: grpc_bridge.Pipe) -> None:
+    """Register the session named in `headers` for builds, until its connection ends. Raises SwarmError."""
+    name = headers.get(ID_HEADER, "")
+    key = headers.get("x-docker-expose-session-sharedkey") or name
+    async with grpc_bridge.open_bridged_channel(node.paths.run) as (channel, local_socket):
+        with node.buildkit.sessions.registered(name, Session(channel, key[-KEY_CHARACTERS_MAX:])):
+            await grpc_bridge.splice(pipe, local_socket)
 
 
 class Control:

@@ -1,7 +1,7 @@
 """Rendezvous between a client's connections: one registers a value and another waits for it, in either order."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
@@ -11,7 +11,6 @@ from pyswarm.proto.errors import AlreadyExists, InvalidArgument, NotFound
 if TYPE_CHECKING:
     from pyswarm.engine.buildkit.job import Job
     from pyswarm.engine.buildkit.session import Session
-    from pyswarm.engine.http.request import Request
 
 LOOKUP_TIMEOUT_SECONDS: Final = 15.0
 
@@ -62,4 +61,4 @@ class BuildKitState:
 
     sessions: Rendezvous["Session"] = field(default_factory=lambda: Rendezvous("session"))
     builds: Rendezvous["Job"] = field(default_factory=lambda: Rendezvous("build"))
-    uploads: Rendezvous["Request"] = field(default_factory=lambda: Rendezvous("upload"))
+    uploads: Rendezvous[Callable[[], AsyncIterator[bytes]]] = field(default_factory=lambda: Rendezvous("upload"))

@@ -2,7 +2,7 @@
 
 import asyncio
 import base64
-from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final, Generic, TypeVar
 
@@ -10,8 +10,6 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
-from pyswarm.engine.buildkit import grpc_bridge
-from pyswarm.engine.node import Node
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable
 from pyswarm.proto.v1 import buildkit_pb2 as buildkit
 from pyswarm.proto.v1 import runtime_pb2
@@ -21,7 +19,7 @@ IDLE_TIMEOUT_SECONDS: Final = 600.0
 SECRET_BYTES_MAX: Final = 500 * 1024
 ID_HEADER: Final = "x-docker-expose-session-uuid"
 
-_KEY_CHARACTERS_MAX: Final = 400
+KEY_CHARACTERS_MAX: Final = 400
 _NOT_PROVIDED: Final = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
 
 M = TypeVar("M", bound=Message)
@@ -158,12 +156,3 @@ class Session:
         ) as stream:
             while (chunk := await stream.read()) is not None:
                 yield chunk.data
-
-
-async def serve_session(node: Node, headers: Mapping[str, str], pipe: grpc_bridge.Pipe) -> None:
-    """Register the session named in `headers` for builds, until its connection ends. Raises SwarmError."""
-    name = headers.get(ID_HEADER, "")
-    key = headers.get("x-docker-expose-session-sharedkey") or name
-    async with grpc_bridge.open_bridged_channel(node.paths.run) as (channel, local_socket):
-        with node.buildkit.sessions.registered(name, Session(channel, key[-_KEY_CHARACTERS_MAX:])):
-            await grpc_bridge.splice(pipe, local_socket)

@@ -4,8 +4,8 @@ from contextlib import aclosing
 from functools import partial
 
 from pyswarm.engine.buildkit import grpc_bridge
-from pyswarm.engine.buildkit.control import Control
-from pyswarm.engine.buildkit.session import ID_HEADER, serve_session
+from pyswarm.engine.buildkit.control import Control, serve_session
+from pyswarm.engine.buildkit.session import ID_HEADER
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Hijacked, Response
 from pyswarm.engine.http.router import Routes

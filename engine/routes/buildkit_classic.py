@@ -136,13 +136,13 @@ async def _options(request: Request) -> dict[str, str]:
 async def _register_upload(request: Request, name: str) -> Response:
     """The context arrives in a separate request, since clients read no response until they have sent the whole body."""
     state = request.node.buildkit
-    with state.uploads.registered(name, request):
+    with state.uploads.registered(name, request.chunks):
         await (await state.builds.find(name)).is_over.wait()
     return empty(200)
 
 
 async def _archive(request: Request) -> AsyncGenerator[bytes, None]:
-    if request.text("remote") == _UPLOAD:
-        request = await request.node.buildkit.uploads.find(request.text("buildid"))
-    async for chunk in request.chunks():
+    is_separate = request.text("remote") == _UPLOAD
+    chunks = await request.node.buildkit.uploads.find(request.text("buildid")) if is_separate else request.chunks
+    async for chunk in chunks():
         yield chunk
