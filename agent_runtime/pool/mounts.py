@@ -108,7 +108,7 @@ class PoolMounts:
         for directory, record in records.items():
             if record.sealed_by:
                 raise FailedPrecondition(
-                    f"volume {name} cannot be mounted while it is being moved to another node",
+                    f"volume {name} is sealed (locked) while it is being moved to another node",
                     remedy=f"Wait for the move, or cancel it: `pyswarm volume cancel {name}`.",
                 )
             if record.active_copy_id:

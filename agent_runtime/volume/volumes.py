@@ -132,7 +132,7 @@ class Volumes:
         seal = f"{self.root}/{name}/{SEAL}"
         if os.access(seal, os.F_OK):
             raise FailedPrecondition(
-                f"volume {name} cannot be mounted while it is being moved to another node",
+                f"volume {name} is sealed (locked) while it is being moved to another node",
                 remedy=f"Wait for the move, or cancel it: `pyswarm volume cancel {name}`. If this node has left the "
                 f"cluster, delete {seal}.",
             )

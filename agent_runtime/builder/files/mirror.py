@@ -39,7 +39,7 @@ class _Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 async def sync_context(directory: Path, session: BuildSession, context: str, only: Sequence[str]) -> int:
-    """Sync `directory/files` with the client's copy and return the bytes transferred. Raises OSError, SwarmError."""
+    """Sync `directory/files` with the client's files and return the bytes transferred. Raises OSError, SwarmError."""
     async with session.open_request(files=pb.ListFilesRequest(context=context, only=only)) as request:
         entries = await _receive_listing(request)
         links = (os.fsdecode(each.path) for each in entries if stat.S_ISLNK(each.mode))
