@@ -14,7 +14,7 @@ from typing import Any, Final
 from pyswarm.common.daemon.free_memory import trim_heap
 
 _STREAMING_THRESHOLDS: Final = {"MALLOC_TRIM_THRESHOLD_": (-1, 16 << 20), "MALLOC_MMAP_THRESHOLD_": (-3, 4 << 20)}
-"""By the environment variable that set it at startup: the mallopt(3) parameter, and its value while streaming."""
+"""Maps each startup environment variable to its mallopt(3) parameter and its value while streaming."""
 
 _users: Final[set[object]] = set()
 

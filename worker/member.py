@@ -211,7 +211,7 @@ class NativeMember:
                     await asyncio.sleep(0.5)
 
     async def _apply_role(self, state: RoleState) -> bool:
-        """Have pyswarmd start the manager, which obtains its certificate, or stop it and remove the certificate."""
+        """Ask pyswarmd to start the manager, which obtains its certificate, or stop it and remove the certificate."""
         request = {"op": "role", "role": state.role.name.lower(), "promotions": state.promotions}
         response = await notify_supervisor(self._paths.supervisor_socket, request)
         return response is not None and response["ok"]

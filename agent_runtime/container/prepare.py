@@ -105,7 +105,7 @@ class Preparer:
     view: CgroupView | None = None
     caps: ContainerCaps | None = None
     build_step_extras: dict[str, BuildStepExtras] = field(default_factory=dict, init=False, compare=False)
-    """By container ID. The layers of build steps never recur, so nothing is cached for them."""
+    """Keyed by container ID. The layers of build steps never recur, so nothing is cached for them."""
     _users: dict[_UserCacheKey, users.ResolvedUser] = field(default_factory=dict, init=False, compare=False)
 
     @cached_property

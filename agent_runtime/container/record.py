@@ -133,7 +133,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
 
     @property
     def last_run(self) -> PreviousRun | None:
-        """For a container that is not running: the `former` run that its next run will record."""
+        """Return the `former` record that the next run will store. The container must not be running."""
         if self.outcome is None or (self.former is not None and self.process is None):
             return self.former
         return PreviousRun(self.started_at, self.outcome)

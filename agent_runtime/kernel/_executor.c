@@ -102,7 +102,7 @@ static long call(long number, long a, long b, long c, long d, long e, long f)
     return result;
 }
 
-/* Clone; the child calls `run(job)` on its own stack and never comes back. */
+/* Clone; the child calls `run(job)` on its own stack and never returns. */
 static long clone_and_run(struct job *job, void (*run)(struct job *))
 {
     long result;
@@ -251,8 +251,8 @@ static struct range pages(uintptr_t start, uintptr_t end)
     return (struct range){start & ~(page - 1), (end + page - 1) & ~(page - 1)};
 }
 
-/* What a child needs of a copy of our memory besides its job: this file, and around the thread's pointer what the
- * compiler and the kernel (rseq) look at. */
+/* The memory that a child with a copy of ours needs besides its job: this file's code, and the area around the thread
+ * pointer that the compiler and the kernel (rseq) use. */
 static struct range own_file(void)
 {
     return pages((uintptr_t)__ehdr_start, (uintptr_t)_end);
@@ -284,9 +284,9 @@ static void note_kept(struct job *job)
     sort(job->kept, KEPT);
 }
 
-/* Leave the table of descriptors that we share with the rest of the process for one without those of others: a child
- * would get a copy of each, and to close a thousand of them takes it a millisecond. A kernel that has no such call lets
- * the child do that. */
+/* Unshare the descriptor table from the rest of the process, dropping other containers' descriptors. A child
+ * would get a copy of each, and closing a thousand takes it a millisecond. On a kernel without this call,
+ * the child closes them. */
 static void leave_others(const struct job *job)
 {
     for (uint32_t at = 0; at < job->descriptors; at++)
@@ -342,7 +342,7 @@ static int clone_by_thread(struct job *job)
     return __atomic_load_n(&job->state, __ATOMIC_ACQUIRE) == FAILED ? job->error : 0;
 }
 
-/* Clone with a copy of our memory. No thread could be made while our children are to be born in another pid namespace.
+/* Clone with a copy of our memory. No thread can be created while our children's pid namespace is another one.
  * Return 0 or an errno. */
 static int clone_by_ourselves(struct job *job)
 {
@@ -354,7 +354,7 @@ static int clone_by_ourselves(struct job *job)
     return 0;
 }
 
-/* Check every number of the program that is used as an index, and make places in its data addresses. */
+/* Bounds-check every index in the program, and convert offsets in its data to addresses. */
 static int relocate(struct job *job, const struct header *head, const struct pointer *pointer, char *data)
 {
     for (uint32_t at = 0; at < head->pointers; at++) {
@@ -513,12 +513,12 @@ static PyObject *executor_keep_from_children(PyObject *module, PyObject *nothing
     char line[512];
     uintptr_t start, end;
     while (fgets(line, sizeof line, maps) != NULL) {
-        /* A longer line goes on with a path, which does not begin with two numbers. */
+        /* A longer line continues with a path, which does not begin with two numbers. */
         if (sscanf(line, "%" SCNxPTR "-%" SCNxPTR " ", &start, &end) != 2)
             continue;
         for (int number = 0; number < 2; number++) {
             uintptr_t before = kept[number].start < end ? kept[number].start : end;
-            /* Refused for what the kernel itself maps, which costs little. */
+            /* This fails for the kernel's own mappings, which are cheap to copy. */
             if (before > start)
                 madvise((void *)start, before - start, MADV_DONTFORK);
             if (kept[number].end > start)

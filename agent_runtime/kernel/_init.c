@@ -83,7 +83,7 @@ static const char *reason(long error)
 
 /* --- in the child */
 
-/* Return PATH's value, or where Docker looks without one. */
+/* Return PATH's value, or Docker's default if it is unset. */
 static const char *search_path(char **environment)
 {
     for (; *environment; environment++) {
@@ -94,16 +94,16 @@ static const char *search_path(char **environment)
     return "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 }
 
-/* Write `folder` (`folder_bytes` of it; none means the working directory), a slash and `name`; 0 if it is too long. */
-static int join(char *path, const char *folder, size_t folder_bytes, const char *name)
+/* Join the first `directory_bytes` of `directory` (none: the working directory) and `name`; 0 if too long. */
+static int join(char *path, const char *directory, size_t directory_bytes, const char *name)
 {
     size_t at = 0, name_bytes = length(name);
-    if (folder_bytes + name_bytes + 3 > LONGEST_PATH)
+    if (directory_bytes + name_bytes + 3 > LONGEST_PATH)
         return 0;
-    if (folder_bytes == 0)
+    if (directory_bytes == 0)
         path[at++] = '.';
-    for (size_t from = 0; from < folder_bytes; from++)
-        path[at++] = folder[from];
+    for (size_t from = 0; from < directory_bytes; from++)
+        path[at++] = directory[from];
     path[at++] = '/';
     for (size_t from = 0; from <= name_bytes; from++)
         path[at++] = name[from];
@@ -124,20 +124,20 @@ static long execute(char **words, char **environment)
         return call(__NR_execve, (long)words[0], (long)words, (long)environment, 0);
     long error = -ENOENT;
     char path[LONGEST_PATH];
-    for (const char *folder = search_path(environment);;) {
+    for (const char *directory = search_path(environment);;) {
         size_t bytes = 0;
-        while (folder[bytes] && folder[bytes] != ':')
+        while (directory[bytes] && directory[bytes] != ':')
             bytes++;
-        if (join(path, folder, bytes, words[0])) {
+        if (join(path, directory, bytes, words[0])) {
             long result = call(__NR_execve, (long)path, (long)words, (long)environment, 0);
             if (result != -ENOENT && result != -ENOTDIR)
                 error = result;
             if (error != -ENOENT && error != -EACCES)
                 return error;
         }
-        if (!folder[bytes])
+        if (!directory[bytes])
             return error;
-        folder += bytes + 1;
+        directory += bytes + 1;
     }
 }
 
@@ -146,7 +146,7 @@ static void become_program(char **words, char **environment)
     unsigned long none = 0;
     int group = (int)call(__NR_getpid, 0, 0, 0, 0);
     call(__NR_setpgid, 0, 0, 0, 0);
-    /* Without a terminal this fails, and there is nothing to hand over. SIGTTOU is blocked yet: it does not stop us. */
+    /* Without a terminal this fails, and there is nothing to hand over. SIGTTOU is still blocked, so it cannot stop us. */
     call(__NR_ioctl, 0, TIOCSPGRP, (long)&group, 0);
     call(__NR_rt_sigprocmask, SIG_SETMASK, (long)&none, 0, sizeof none);
     long error = execute(words, environment);
@@ -160,7 +160,7 @@ static void become_program(char **words, char **environment)
 
 /* --- in pid 1 */
 
-/* Collect every process that has ended; end with the program. */
+/* Reap every process that has exited, and exit when the program does. */
 static void reap(long program)
 {
     int status;

@@ -99,7 +99,7 @@ static PyObject *unlocked_remove_tree(PyObject *module, PyObject *path)
     Py_RETURN_NONE;
 }
 
-/* An argument from here on stands for the result of an earlier call. */
+/* Argument values from this one up refer to the result of an earlier call. */
 #define FIRST_RESULT (1L << 62)
 #define ARGUMENTS 6
 
@@ -109,7 +109,7 @@ struct call {
     long result;                   /* -errno if it failed */
 };
 
-/* Read (number, least, tolerated, argument...). Strings stay those of the tuple. Return 0 with an exception set. */
+/* Read (number, least, tolerated, argument...). Strings are borrowed from the tuple. Return 0 with an exception set. */
 static int read_call(PyObject *from, struct call *call)
 {
     if (!PyTuple_Check(from) || PyTuple_GET_SIZE(from) < 3 || PyTuple_GET_SIZE(from) > 3 + ARGUMENTS) {

@@ -19,7 +19,7 @@ def run_program(
         try:
             has_ended = _ends_within(pid, timeout_seconds)
         finally:
-            os.kill(pid, signal.SIGKILL)  # has no effect once it has ended, and the pid is ours until it is reaped
+            os.kill(pid, signal.SIGKILL)  # a no-op once it has exited; the pid cannot be reused before it is reaped
             status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
         if not has_ended:
             return f"it did not end within {timeout_seconds:g} s"

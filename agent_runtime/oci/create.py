@@ -226,7 +226,7 @@ class _Creator:
         report = os.open(self.root.report(self.options.id), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         self.stack.callback(os.close, report)
         opened.by_name["report"] = os.open(self.root.report(self.options.id), os.O_WRONLY | os.O_CLOEXEC)
-        # O_RDWR: the writer comes and goes, and the child would take an EOF for the signal to start.
+        # O_RDWR: writers come and go, and the child would mistake an EOF for the signal to start.
         opened.add("go", os.open(self.root.go(self.options.id), os.O_RDWR | os.O_CLOEXEC))
         ours, childs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.stack.callback(ours.close)

@@ -99,5 +99,5 @@ def _read(directory: Path | None, name: str) -> bytes:
 
 
 def _number(directory: Path | None, name: str) -> int:
-    """Return a file's number; 0 stands for "max" too, as in runc."""
+    """Return a file's number. As in runc, "max" is reported as 0."""
     return number(_read(directory, name))

@@ -100,7 +100,7 @@ class Volumes:
 
     def copies_root(self) -> Path:
         """Return the directory of `copies/store.py`. Renames do not cross mounts, so it is inside the volumes'
-        directory if that is a disk of its own, under a name that no volume can have.
+        directory if that is a separate mount, under a name that no volume can have.
         """
         if self.root.is_symlink() or self.root.is_mount():
             return self.root / "_copies"
@@ -220,7 +220,7 @@ class Volumes:
         self._after_creation(name, "")
 
     def move_out(self, name: str, directory: Path) -> None:
-        """Make a volume the copy `directory`, which must not exist."""
+        """Turn a volume into the copy `directory`, which must not exist."""
         with self._lock:
             (self.root / name).rename(directory)
         self._on_event("destroy", name, "")

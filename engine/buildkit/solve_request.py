@@ -54,7 +54,7 @@ class SolveOptions:
     request: pb.BuildRequest
     dockerfile: Source | None
     directories: Mapping[str, Source]
-    """By context name; "" is the main context."""
+    """Keyed by context name; "" is the main context."""
     upload: str
     """The path from which to pull the main context, if it is an archive."""
     exports: Mapping[int, str]

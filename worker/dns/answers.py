@@ -42,7 +42,7 @@ class _Match(NamedTuple):
 
 
 def decide(client: Client, name: bytes, kind: int) -> Answer | None:
-    """Return the answer, None when the name is not ours."""
+    """Return the answer, or None if the name is not local."""
     match = _resolve(client, name)
     if match is None:
         if name.endswith((_REVERSE4, _REVERSE6)):

@@ -20,7 +20,7 @@ from pyswarm.worker.dns.zone import normalize_name
 log = get_logger(__name__)
 
 SERVERS_MAX = 3
-"""As many as a resolver uses, according to resolv.conf(5)."""
+"""The resolver's limit, according to resolv.conf(5)."""
 RETRANSMIT_SECONDS = 1.0
 _DATAGRAM_BYTES = wire.DATAGRAM_BYTES + 1
 """Enough to detect a reply that is longer than any client accepts."""

@@ -31,7 +31,7 @@ class BackendFilter:
         self._filtered = views
         self._unreachable: frozenset[PeerPath] = frozenset()
         self._backends: dict[str, dict[str, _Backends]] = {}
-        """By network and service; empty while all nodes are reachable."""
+        """Keyed by network and service; empty while all nodes are reachable."""
 
     def apply(self, views: Views, changes: Changes, unreachable: frozenset[PeerPath]) -> tuple[Views, Changes]:
         """Return the filtered views, and how they differ from those that the previous call returned.

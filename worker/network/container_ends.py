@@ -34,9 +34,9 @@ class ContainerEnd(NamedTuple):
 
 
 class ContainerEnds:
-    """For the veth pairs whose outer ends are in the calling thread's namespace, which is also that of `rtnl`.
+    """Manages the veth pairs whose outer ends are in the namespace of the calling thread and of `rtnl`.
 
-    A pair is known by the name of its outer end. Methods block: call them from one thread.
+    A pair is identified by the name of its outer end. Methods block: call them from one thread.
     """
 
     def __init__(self, rtnl: RtnetlinkSocket) -> None:

@@ -24,7 +24,7 @@ class ViewFile:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._bytes_until_compaction = 0
-        """What may still be appended; 0 for a file that another process began, or that lacks a line."""
+        """How much may still be appended; 0 for a file that another process began, or that lacks a line."""
 
     def read(self) -> Views:
         """Return the views up to the first damaged line: later lines depend on it."""

@@ -118,7 +118,7 @@ class Containers:
             with suppress(SwarmError):
                 await self._controller.run_due_steps(entry, may_start=False)
             raise
-        # So that its health is already `starting` when the caller inspects it. An exit is not awaited.
+        # Reconcile now, so that its health is `starting` when the caller inspects it. An exit is not awaited.
         if entry.observed.runs and (entry.latest_event is None or entry.latest_event.runs):
             await self._controller.run_due_steps(entry, may_start=False)
         return True

@@ -50,7 +50,7 @@ class Journal:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self._written: dict[str, tuple[StandaloneSpec, int]] = {}
-        """By id: the spec in the file, and the number of lines."""
+        """Maps each id to the spec in its file and the number of lines."""
 
     def load(self) -> list[ContainerRecord]:
         """Return every container, sorted by id. An unreadable file is logged and left in place."""

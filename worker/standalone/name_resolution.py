@@ -37,7 +37,7 @@ class NameResolution:
         self._sources: dict[str, tuple[Sandbox | None, StandaloneSpec]] = {}
         """What `at_start` computed a container's names from. Without links, they depend on nothing else."""
         self._link_targets: dict[str, dict[str, str]] = {}
-        """By the id of a container with links: the id that each name stood for, since a target may be renamed."""
+        """For each container with links, the id that each name resolved to, since a target may be renamed."""
 
     def at_start(self, entry: Entry, joined: JoinResult) -> pb.UpdateContainerNetworkRequest:
         """Return the names and DNS servers of a container that has just joined its networks."""

@@ -43,7 +43,7 @@ class SharedNamespaces:
 
     @asynccontextmanager
     async def reused(self, owner_id: str) -> AsyncIterator[None]:
-        """Make a container that joins its networks within this context do so in its kept namespace, if it has one."""
+        """Within this context, a container that joins its networks reuses its kept namespace, if it has one."""
         if owner_id not in self._kept:
             yield
             return

@@ -151,7 +151,7 @@ def accumulate(evidence: Evidence, sample: Sample, probe: Probe) -> Evidence:
 
 
 def with_baseline(evidence: Evidence, sample: Sample) -> Evidence:
-    """Take the counters from `sample`, for when the last sample had none: they are not read from a healthy process."""
+    """Use the counters of `sample` as the baseline. The last sample had none, since healthy ones skip them."""
     return replace(evidence, last=replace(sample, at=evidence.last.at, heartbeat=evidence.last.heartbeat))
 
 

@@ -109,7 +109,7 @@ class NodeDaemons:
             await self.engine.reload()
 
     async def request_agent_leave(self, seconds: float) -> bool:
-        """Have the agent leave, remove its tasks and exit; return whether it confirmed in time."""
+        """Ask the agent to leave, remove its tasks and exit. Return whether it confirmed in time."""
         self.has_left.clear()
         await self.agent.stop(signal.SIGUSR1, seconds=seconds)
         return self.has_left.is_set()

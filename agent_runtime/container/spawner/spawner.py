@@ -32,8 +32,8 @@ _FIRST_SLOT_OUTPUT = slice(1, 3)
 """The slots of stdout and stderr, which the spawner keeps open."""
 _FIRST_DAEMON_SECONDS = 60.0
 _FIRST_KEPT = 512
-"""Descriptors held for containers are numbered from here, above all that one start can need. A new child can then
-cheaply avoid inheriting those of the other containers.
+"""Descriptors held for containers start at this number, above any that one start needs. A new child can then cheaply
+avoid inheriting those of the other containers.
 """
 
 

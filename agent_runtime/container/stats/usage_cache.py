@@ -23,7 +23,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 IDLE_REFRESH_COUNT = 32
 """How many idle containers are reread on each call. On a node with no more than this, no reading is ever stale."""
 _CONTAINERS_PER_THREAD = 256
-"""One more reader thread is used for every so many containers, up to the number of CPUs."""
+"""The number of containers per reader thread. There are at most as many threads as CPUs."""
 
 
 @dataclass(frozen=True)

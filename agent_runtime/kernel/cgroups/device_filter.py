@@ -70,7 +70,7 @@ def assemble(rules: Sequence[Rule]) -> bytes:
 def _rule(rule: Rule) -> list[bytes]:
     """Return instructions that return the verdict if the rule matches, and otherwise fall through."""
     verdict = _verdict(allow=rule.allow)
-    tests: list[tuple[int, int, int]] = []  # (jump, register, value): go on with the next rule
+    tests: list[tuple[int, int, int]] = []  # (jump, register, value): continue with the next rule
     if rule.type != "a":
         tests.append((_JUMP_IF_OTHER, _TYPE, _TYPES[rule.type]))
     if rule.major is not None:

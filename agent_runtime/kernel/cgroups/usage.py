@@ -46,7 +46,7 @@ class Usage:
     read: int
     written: int
     pressure: dict[str, Pressure]
-    """By resource (cpu, memory, io), for those that this kernel reports."""
+    """Keyed by resource (cpu, memory, io); only those that this kernel reports."""
 
 
 @dataclass(frozen=True)

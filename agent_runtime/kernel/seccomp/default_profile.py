@@ -53,7 +53,7 @@ sched_rr_get_interval_time64 semtimedop_time64 send sendfile64 setfsgid32 setfsu
 setresgid32 setresuid32 setreuid32 setuid32 sigprocmask sigreturn stat64 statfs64 timer_gettime64 timer_settime64
 timerfd_gettime64 timerfd_settime64 truncate64 ugetrlimit utimensat_time64 waitpid
 """)
-"""Likewise, for the calls that only 32-bit programs have."""
+"""Always allowed too, but only 32-bit programs have these calls."""
 
 NATIVE = {
     "x86_64": ["arch_prctl", "modify_ldt"],

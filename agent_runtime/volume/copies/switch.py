@@ -84,7 +84,7 @@ class VolumeSwitch:
         return source
 
     def activate(self, name: str, copy_id: str, replaced_copy_id: str) -> None:
-        """Make a copy the volume `name`. The volume that has the name, if any, becomes the copy `replaced_copy_id`."""
+        """Turn a copy into the volume `name`. An existing volume of that name becomes the copy `replaced_copy_id`."""
         if (source := self.copy_to_activate(name, copy_id, replaced_copy_id)) is not None:
             previous = self._volumes.find(name)
             _make_volume(source, name, copy_id, previous)

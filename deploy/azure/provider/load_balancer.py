@@ -1,4 +1,4 @@
-"""What the template cannot do for the load balancer: change existing machines, and delete it.
+"""Add existing machines to the load balancer, and delete it. The template can do neither.
 
 A flexible scale set applies its model only to new machines, and an incremental deployment deletes nothing.
 """

@@ -65,7 +65,7 @@ class AssignmentUpdate(Struct, frozen=True):
     tasks: tuple[Accepted, ...] = ()
     unread: Mapping[str, str] = {}
     needs: Mapping[str, Mapping[str, object]] = {}
-    """By kind and id."""
+    """The dependencies, keyed by kind and id."""
     withdrawn: tuple[tuple[str, str], ...] = ()
     """Kind and id, in removal order: dependencies come after their tasks."""
     networks: NetworkUpdate = NetworkUpdate()

@@ -19,7 +19,7 @@ class HeldAssignments:
     def __init__(self) -> None:
         self._digests: dict[str, int] = {}
         self._tasks: dict[str, bool] = {}
-        """By id: whether the task had already ended when it was last sent."""
+        """Maps each task id to whether the task had already ended when it was last sent."""
 
     def __bool__(self) -> bool:
         return bool(self._digests)

@@ -64,7 +64,7 @@ def drain_delay_seconds(accepted: Accepted) -> float:
 
 
 def expected_ports(accepted: Accepted, exposed: Collection[int], *, routed: Collection[int] = ()) -> frozenset[int]:
-    """Return the TCP ports on one of which a load-balanced task is expected to listen.
+    """Return the TCP ports that a load-balanced task may listen on; at least one is expected.
 
     These are the targets of its routes; else those of its published and mapped ports; else the ports that its image
     exposes, unless the service overrides the command.

@@ -61,7 +61,7 @@ def next_step(
     if state < TaskState.ACCEPTED:
         return Step.ACCEPT
     if state < TaskState.READY or (state is TaskState.READY and container is None):
-        # Also after a restart in the middle: preparing is idempotent.
+        # This also applies after an agent restart during preparation, which is idempotent.
         return Step.PREPARE
     if state in (TaskState.READY, TaskState.STARTING):
         if has_ended:

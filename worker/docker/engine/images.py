@@ -37,7 +37,7 @@ class EngineImages:
         self._client = client
         self._node_login = node_login
         self._inspected: dict[str, pb.Image] = {}
-        """By id. Listings lack the health check, and an image's config never changes."""
+        """Keyed by image id. Listings lack the health check, and an image's config never changes."""
 
     async def pull(self, reference: str, login: Login) -> AsyncIterator[pb.PullProgress]:
         """An image that is named by digest or id and is already present needs no registry."""

@@ -61,7 +61,7 @@ class IngressRelay:
         self._connection_count = 0
         self._is_at_limit = False
         self._deadlines: dict[str, set[asyncio.Timeout]] = {}
-        """Those of the open connections, by task id."""
+        """The deadlines of the open connections, by task id."""
 
     async def run(self) -> None:
         """Relay until cancelled."""

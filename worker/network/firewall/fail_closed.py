@@ -64,7 +64,7 @@ class FailClosedFilter:
 
 
 def detach(connection: RtnetlinkSocket, ifindex: int) -> None:
-    """Remove the filter if it is there. Without a clsact qdisc the kernel answers EINVAL."""
+    """Remove the filter if it exists. Without a clsact qdisc the kernel answers EINVAL."""
     connection.execute([(_RTM_DELTFILTER, 0, _filter(ifindex))], accept=(*GONE, errno.EINVAL))
 
 

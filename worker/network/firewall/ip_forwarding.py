@@ -35,7 +35,7 @@ def enabled_by(previous: EnabledBy | None, *, is_enabled: bool, is_needed: Calla
 
 
 class ForwardingTracker:
-    """For the network namespace of the calling thread."""
+    """Tracks the network namespace of the calling thread."""
 
     def __init__(self, file: Path, *, is_needed: Callable[[Family], bool]) -> None:
         self._file = file

@@ -36,7 +36,7 @@ _NFPROTO = {IPV4: "ipv4", IPV6: "ipv6"}
 
 
 class Policy(NamedTuple):
-    """What the chains depend on. `mark` is a mask; `no_transit` has the families for which the node is no router."""
+    """The inputs of the chains. `mark` is a mask; `no_transit` lists the families that the node must not route."""
 
     subnets: frozenset[IPv4Network]
     mark: int
@@ -45,7 +45,7 @@ class Policy(NamedTuple):
 
 
 class Members(NamedTuple):
-    """What the sets hold: the ports of `interface_bound`."""
+    """The contents of the sets: the ports from `interface_bound`."""
 
     bound_ports: frozenset[BoundPort] = frozenset()
 

@@ -72,7 +72,7 @@ class Links:
         _set_ipv4_sysctls()
 
     def ensure_ipv6(self) -> None:
-        """Make the bridge the gateway for IPv6 as well; may be repeated. Raises FailedPrecondition without IPv6."""
+        """Make the bridge the IPv6 gateway too. Idempotent. Raises FailedPrecondition without IPv6."""
         _set_ipv6_sysctls()
         index = socket.if_nametoindex(BRIDGE)
         self._rtnl.execute(

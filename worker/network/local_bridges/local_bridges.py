@@ -52,7 +52,7 @@ class LocalBridges:
         self._bridges: dict[str, BridgeDevice] = {}
         self._veths = BridgeVeths(self._rtnl, self._retired, self._bridges)
         self._ports: dict[str, dict[str, BridgePort]] = {}
-        """By container id and network id."""
+        """Keyed by container id and network id."""
         self._port_counts: Counter[str] = Counter()
 
     def start(self, sandboxes: Collection[Sandbox]) -> None:

@@ -23,7 +23,7 @@ class Slots:
 
     def __init__(self, own_number: int) -> None:
         self.engine_addresses: dict[int, str] = {}
-        """By number, the nodes that use Docker Engine: their slots hold their own address, not a path address."""
+        """The addresses of Docker Engine nodes by number. Their slots hold these instead of path addresses."""
         self._own = own_number
         self._holders: dict[Port, list[int]] = {}
         self._held: dict[tuple[Port, int], set[int]] = {}

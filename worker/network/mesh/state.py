@@ -76,7 +76,7 @@ class MeshState:
         self._reached: frozenset[int] | None = None
         """The peers that have answered through the tunnel; None if they are not probed."""
         self._holders: dict[tuple[str, int], set[int]] = {}
-        """By protocol and port, the nodes with a share."""
+        """The nodes with a share, keyed by protocol and port."""
         self._unreachable: frozenset[int] = frozenset()
         self._reachable_holders: dict[Port, set[int]] = {}
         """The other nodes that have tasks for a port and are not unreachable; never an empty set."""

@@ -42,7 +42,7 @@ class EncryptionDevice(Protocol):
 
 
 class RemotePath:
-    """For the networks that are not encrypted."""
+    """The path for unencrypted networks."""
 
     _is_encrypted = False
 
@@ -118,7 +118,7 @@ class RemotePath:
 
 
 class EncryptedRemotePath(RemotePath):
-    """For the networks that are encrypted."""
+    """The path for encrypted networks."""
 
     _is_encrypted = True
 

@@ -10,7 +10,7 @@ from pyswarm.worker.network.standalone.sandbox import LinkOptions
 
 
 def apply_link_options(namespace: Path, link: str, options: LinkOptions) -> None:
-    """Blocks, and may be repeated. Raises InvalidArgument for a sysctl that the kernel refuses."""
+    """Blocking and idempotent. Raises InvalidArgument for a sysctl that the kernel rejects."""
     if options != LinkOptions():
         namespaces.visit(namespace, lambda: _apply(link, options))
 

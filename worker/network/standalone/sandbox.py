@@ -19,7 +19,7 @@ from pyswarm.worker.network.views import Views
 
 
 class BridgeOptions(Struct, frozen=True, omit_defaults=True):
-    """What a local network has beyond `NetworkSettings`. Without `has_icc`, its containers cannot reach each other."""
+    """A local network's options beyond `NetworkSettings`. Without `has_icc`, its containers are isolated."""
 
     name: str = ""
     gateway6: str = ""
@@ -175,7 +175,7 @@ def join_update(sandboxes: Iterable[Sandbox], views: Views) -> NetworkUpdate:
 
 
 def leave_update(attachments: Iterable[SandboxAttachment], views: Views) -> NetworkUpdate:
-    """Return the update that removes one container's attachments from the views. A network goes with its last one."""
+    """Return the update that removes one container's attachments from the views, and any unused network."""
     left = [
         (attachment, len(view.endpoints))
         for attachment in attachments

@@ -39,7 +39,7 @@ def checked(port: PortBinding) -> PortBinding:
 
 
 def requested_ports(spec: StandaloneSpec, exposed: Iterable[str]) -> list[PortBinding]:
-    """Return what is to be published: with `publish_all` also what is `exposed` ("80/tcp", "80-90")."""
+    """Return the ports to publish. With `publish_all`, this includes the `exposed` ones ("80/tcp", "80-90")."""
     ports = list(dict.fromkeys(map(checked, spec.ports)))
     named = {(port.protocol, port.target_port) for port in ports}
     others = {each for text in (*spec.exposed_ports, *exposed) for each in exposed_in(text)} if spec.publish_all else ()
