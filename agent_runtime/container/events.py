@@ -4,7 +4,7 @@ Container events have Docker's names: create, start, oom, die, kill, stop, pause
 exec_die, attach, detach, rename, resize, `health_status: healthy` and `health_status: unhealthy`. Volume, image and
 network events go only to subscribers that ask for all kinds. What happened while no daemon ran is emitted when the next
 one detects it. A slow subscriber is disconnected with an error; to follow container state without gaps, use
-`watchers.py`.
+`inventory.py`.
 """
 
 import asyncio

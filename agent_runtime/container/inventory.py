@@ -3,15 +3,15 @@
 `lifecycle.py` decides what a state change means. Persistent state is in `state_directory.py`.
 """
 
+import asyncio
 import os
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 
 from pyswarm.agent_runtime.container.changes import HasExited, ResetForRestart, StateChange, Unpaused
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.events import Events
 from pyswarm.agent_runtime.container.lifecycle import Action, Request, Transition, action_for, apply_change
 from pyswarm.agent_runtime.container.record import ContainerRecord
-from pyswarm.agent_runtime.container.watchers import Watchers
 from pyswarm.common.clock import Clock
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -122,3 +122,52 @@ class Inventory:
 
 def not_found(container_id: str) -> NotFound:
     return NotFound(f"no such container: {container_id}", remedy="List the containers to check the name or ID.")
+
+
+class Watchers:
+    """Watch streams of container state: the current state of all containers, then every change.
+
+    A subscriber's queue holds at most one message per container. A slow subscriber misses intermediate states but never
+    the latest, and memory stays bounded.
+    """
+
+    def __init__(self) -> None:
+        self._pending: set[_Subscription] = set()
+
+    def publish(self, record: ContainerRecord, *, removed: bool = False) -> None:
+        """Notify subscribers that a container has changed or was removed."""
+        if self._pending:
+            container = record.to_message(removed=removed)
+            for subscription in self._pending:
+                subscription.put(container)
+
+    async def subscribe(self, present: Callable[[], Iterable[pb.Container]]) -> AsyncIterator[pb.Container]:
+        """Yield what `present` returns, then every later change, without a gap."""
+        subscription = _Subscription()
+        for container in present():
+            subscription.put(container)
+        self._pending.add(subscription)
+        try:
+            while True:
+                await subscription.changed.wait()
+                for container in subscription.take():
+                    yield container
+        finally:
+            self._pending.discard(subscription)
+
+
+class _Subscription:
+    def __init__(self) -> None:
+        self.changed = asyncio.Event()
+        self._latest: dict[str, pb.Container] = {}
+
+    def put(self, container: pb.Container) -> None:
+        self._latest.pop(container.id, None)  # in the order of the latest change
+        self._latest[container.id] = container
+        self.changed.set()
+
+    def take(self) -> list[pb.Container]:
+        taken = list(self._latest.values())
+        self._latest.clear()
+        self.changed.clear()
+        return taken

@@ -1,4 +1,4 @@
-"""Apply a container's `Confinement` and `Tuning` on this node: devices, cgroup, seccomp filter. Blocking.
+"""Apply a container's `Confinement` and `Tuning` on this node: devices, cgroup, seccomp, namespaces. Blocking.
 
 Imported only when a container has either; `prepare.py` does what is the same for all containers.
 """
@@ -8,6 +8,7 @@ import posixpath
 import stat
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property, lru_cache
 from pathlib import Path
 
@@ -19,13 +20,13 @@ from pyswarm.agent_runtime.bundle.build import HostInfo, limits_of
 from pyswarm.agent_runtime.bundle.docker_seccomp import seccomp_of
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec
 from pyswarm.agent_runtime.container import devices as node_devices
-from pyswarm.agent_runtime.container import shared_namespaces
+from pyswarm.agent_runtime.container.record import check_id
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
+from pyswarm.agent_runtime.kernel import mounts, rootfs_files, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel import rootfs_files
 from pyswarm.agent_runtime.kernel.cgroups import custom
 from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
-from pyswarm.agent_runtime.kernel.process import kernel_version
+from pyswarm.agent_runtime.kernel.process import kernel_version, open_pidfd
 from pyswarm.agent_runtime.kernel.seccomp.oci_config import compile_config
 from pyswarm.agent_runtime.protection.container_caps import ContainerCaps
 from pyswarm.common.rules import kernel_support
@@ -39,6 +40,8 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
 _compiling = threading.Lock()
+
+_CLONE_FS = 0x200
 
 
 class PrivilegeSetup:
@@ -125,13 +128,13 @@ class PrivilegeSetup:
     def open_shared(self, spec: Spec, keep: Callable[[int], int]) -> dict[str, int]:
         """Open the namespaces and mounts shared with other containers, keyed by their `Handover` names."""
         opened = {
-            f"namespace {each.type}": keep(shared_namespaces.first_process(self._state, each.path, each.type))
+            f"namespace {each.type}": keep(first_process(self._state, each.path, each.type))
             for each in spec.linux.namespaces
             if each.path.startswith(OF_CONTAINER)
         }
         for at, mount in enumerate(spec.mounts):
             if mount.source.startswith(OF_CONTAINER):
-                opened[f"mounts[{at}]"] = keep(shared_namespaces.shared_memory(opened["namespace ipc"]))
+                opened[f"mounts[{at}]"] = keep(shared_memory(opened["namespace ipc"]))
         return opened
 
     def own_cgroups(self, container_id: str) -> dict[str, Path]:
@@ -165,3 +168,41 @@ def _block_device(path: str) -> tuple[int, int]:
     if why:
         raise FailedPrecondition(f"cannot limit the I/O of {path}: {why}", remedy="Name a disk of this node.")
     return os.major(status.st_rdev), os.minor(status.st_rdev)
+
+
+def first_process(state: StateDirectory, mode: str, kind: str) -> int:
+    """Return a pidfd of the container that `mode` names, whose `kind` of namespace is to be joined. Raises
+    FailedPrecondition, in Docker's words."""
+    other = mode.removeprefix(OF_CONTAINER)
+    check_id(other)
+    record = state.process_record(other)
+    pidfd = None if record is None or state.exit_record(other) else open_pidfd(record.process)
+    if pidfd is None:
+        raise FailedPrecondition(
+            f"cannot join {kind.upper()} namespace of a non running container: {other}",
+            remedy="Start that container first.",
+        )
+    try:
+        config = pb.ContainerConfig.FromString((state.path(other) / "config.pb").read_bytes())
+        if kind == "ipc" and config.confinement.ipc_namespace in ("", "private", "none"):
+            raise FailedPrecondition(
+                f"cannot join IPC of container {other}: non-shareable IPC",
+                remedy="Create that container with `--ipc shareable`.",
+            )
+    except BaseException:
+        os.close(pidfd)
+        raise
+    return pidfd
+
+
+def shared_memory(pidfd: int) -> int:
+    """Return a detached copy of a container's /dev/shm. Raises OSError."""
+
+    def copy() -> int:
+        # A mount can only be cloned from inside its namespace. This thread enters it permanently, and then exits.
+        syscalls.unshare(_CLONE_FS)
+        syscalls.syscall("setns", pidfd, n.CLONE_NEWNS)
+        return mounts.clone_tree(Path("/dev/shm"), recursive=False)
+
+    with ThreadPoolExecutor(1) as one:
+        return one.submit(copy).result()

@@ -5,11 +5,12 @@ no input, before any output.
 """
 
 import asyncio
+import re
 import ssl
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from pyswarm.common.daemon.engine_sockets import CLIENT_UNIT, SERVER_UNIT, EngineSettings
 from pyswarm.common.log import get_logger
@@ -17,7 +18,6 @@ from pyswarm.common.node.node_record import read_node_record
 from pyswarm.common.pki.roles import OU_OF_ROLE, USER_OU
 from pyswarm.common.rpc.tls import ROOT_CA
 from pyswarm.engine.http.errors import ClientDisconnected
-from pyswarm.engine.http.revoked import RevokedFile
 from pyswarm.engine.http.wire import CHUNK_BYTES, UserCertificate, Wire
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.paths import NodePaths
@@ -33,6 +33,8 @@ REVOKED: Final = "docker-api/revoked"
 
 _PLAIN_HTTP: Final = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 _HANDSHAKE_RECORD: Final = 22
+
+_LINE = re.compile(r"(only )?serial=([0-9a-fA-F]{1,64})")
 
 
 class TlsWire(Wire):
@@ -241,3 +243,48 @@ def _host_and_port(peer: Any) -> str:
 def _state_of(file: Path) -> tuple[int, int]:
     file_stat = file.stat()
     return file_stat.st_ino, file_stat.st_ctime_ns
+
+
+class RevocationList(NamedTuple):
+    serials: frozenset[int] = frozenset()
+    only: frozenset[int] = frozenset()
+    """An allowlist: if it is not empty, all other certificates are revoked."""
+
+    def includes(self, serial: int) -> bool:
+        return serial in self.serials or (bool(self.only) and serial not in self.only)
+
+
+def parse_revoked(text: str) -> RevocationList:
+    """Raises InvalidArgument on a bad line: skipping it could admit a client that was meant to be revoked."""
+    serials, only = set[int](), set[int]()
+    for number, line in enumerate(text.splitlines(), 1):
+        if entry := " ".join(line.partition("#")[0].split()):
+            if (match := _LINE.fullmatch(entry)) is None:
+                raise InvalidArgument(
+                    f"line {number}: invalid certificate serial number",
+                    remedy="Use the output of `openssl x509 -noout -serial -in cert.pem`, optionally after `only`.",
+                )
+            (only if match[1] else serials).add(int(match[2], 16))
+    return RevocationList(frozenset(serials), frozenset(only))
+
+
+class RevokedFile:
+    """The list of revoked client certificates: a file that the administrator writes, reloaded when it changes.
+
+    A line is `serial=4F1C…`, as OpenSSL prints it, or `only serial=77D2…`. A comment begins with `#`.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._read: tuple[tuple[int, int, int], RevocationList] | None = None
+
+    def current(self) -> RevocationList:
+        """Without the file nothing is revoked. Raises OSError, InvalidArgument."""
+        try:
+            file_stat = self.path.stat()
+        except FileNotFoundError:
+            return RevocationList()
+        state = (file_stat.st_ino, file_stat.st_ctime_ns, file_stat.st_size)
+        if self._read is None or self._read[0] != state:
+            self._read = state, parse_revoked(self.path.read_text(errors="replace"))
+        return self._read[1]

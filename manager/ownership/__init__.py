@@ -5,7 +5,6 @@ and apply their own rules to the result. A secret, config or network belongs to 
 
     references.py       what each stored object refers to, and how much it needs it
     dependents.py       the reverse: who depends on an object
-    cluster_volumes.py  the same for one cluster volume, by slot and node
     volume_names.py     compares the names of volumes, which may have placeholders
     volume_owners.py    which stack owns a volume, and the records that remember it
 """

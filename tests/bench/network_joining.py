@@ -23,7 +23,7 @@ from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.proto.model.network_views import LocalNodeInfo, NetworkSettings, NetworkViewUpdate
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.dns import activation
+from pyswarm.worker.dns import controller
 from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.networks import Networks
@@ -38,7 +38,7 @@ NETWORK = NetworkSettings("bench", "10.0.0.0/20", "10.0.0.1")
 def joining_ms() -> tuple[float, float]:
     """Return the medians for a container on a network, and for one on none."""
     # There is no pyswarmd here to start the DNS server, which happens only once.
-    supervisor = patch.object(activation, "notify_supervisor", return_value={"ok": True})
+    supervisor = patch.object(controller, "notify_supervisor", return_value={"ok": True})
     with tempfile.TemporaryDirectory() as directory, supervisor:
         machine = Machine(Path(directory) / "machine")
         try:

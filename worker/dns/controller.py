@@ -5,17 +5,18 @@ no network for a while. The overlay provides the route to it and the namespace t
 """
 
 import asyncio
+import socket
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import TypeVar
 
+from pyswarm.common.daemon.supervisor_client import notify_supervisor
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS, NO_DNS_DEFAULTS, DnsDefaults, is_on_loopback
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.dns import entries, rules
-from pyswarm.worker.dns.activation import ServerActivation
 from pyswarm.worker.dns.names_file import Writer, admitted_in
 from pyswarm.worker.dns.records import Admitted, Dismissed, Record
 from pyswarm.worker.network.health import RepairFailures
@@ -35,6 +36,13 @@ each of a series of jobs would otherwise wait for that.
 REPAIR_SECONDS = 4.0
 
 _RATE_LIMIT_TABLE = Table("ip", rules.TABLE)
+
+START_SECONDS = 15.0
+"""Longer than it takes to restart pyswarmd."""
+RETRY_SECONDS = 0.25
+WITHDRAW_SECONDS = 2.0
+
+_CHECK_REQUEST = {"op": "names"}
 
 
 class DnsController:
@@ -227,3 +235,53 @@ def _checked(address: str) -> str:
 def _can_be_redirected(server: str) -> bool:
     """A loopback server belongs to the container, and our server is reachable only over IPv4."""
     return ":" not in server and not is_on_loopback(server)
+
+
+class ServerActivation:
+    """Makes pyswarmd check the names file, by which it decides whether to start or stop `pyswarm-names`."""
+
+    def __init__(self, paths: NodePaths) -> None:
+        self._paths = paths
+        self._served = 0
+        """The inode of the overlay namespace in which the server listens."""
+        self._lock = asyncio.Lock()
+
+    async def ensure_started(self) -> None:
+        """Return once queries are queued for the server or answered. Raises Unavailable."""
+        namespace = self._paths.overlay_namespace.stat().st_ino
+        if self._served == namespace:
+            return
+        try:
+            async with asyncio.timeout(START_SECONDS), self._lock:
+                while self._served != namespace:
+                    if await self._is_started():
+                        self._served = namespace
+                    else:
+                        await asyncio.sleep(RETRY_SECONDS)
+        except TimeoutError as error:
+            raise Unavailable(
+                "failed to start the containers' DNS server: pyswarmd does not respond",
+                remedy="Start it: `systemctl start pyswarmd`.",
+            ) from error
+
+    async def withdraw(self) -> None:
+        """If pyswarmd misses the request, it checks by itself when it starts."""
+        async with self._lock:
+            self._served = 0
+            await notify_supervisor(self._paths.supervisor_socket, _CHECK_REQUEST, seconds=WITHDRAW_SECONDS)
+
+    async def _is_started(self) -> bool:
+        response = await notify_supervisor(self._paths.supervisor_socket, _CHECK_REQUEST)
+        if response is None:
+            return self._is_server_listening()
+        if not response["ok"]:
+            raise Unavailable(
+                f"failed to start the containers' DNS server: {response.get('message')}",
+                remedy=f"See {self._paths.logs}/, and restart pyswarmd; containers keep running.",
+            )
+        return True
+
+    def _is_server_listening(self) -> bool:
+        with socket.socket(socket.AF_UNIX) as caller:
+            caller.setblocking(False)
+            return caller.connect_ex(str(self._paths.names_socket)) == 0

@@ -1,16 +1,20 @@
-"""Sources of one build's files: contexts of any kind, HTTP and git. All stay available until the build ends."""
+"""Sources of one build's files: contexts of any kind, HTTP and git. All stay available until the build ends.
 
+An image's last tar context stays unpacked, since it is often sent again. The functions that unpack archives block.
+"""
+
+import hashlib
 import os
 import stat
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from pyswarm.agent_runtime.builder.directories import BuildDirectories, fill
-from pyswarm.agent_runtime.builder.files.archives import sha256_of, unpack, unpack_once
+from pyswarm.agent_runtime.builder.files.copying import is_archive
 from pyswarm.agent_runtime.builder.files.download import download, spool
 from pyswarm.agent_runtime.builder.files.git import AGENT, NOBODY, Git
 from pyswarm.agent_runtime.builder.files.mirror import sync_context
@@ -18,12 +22,16 @@ from pyswarm.agent_runtime.builder.files.trees import (
     DIRECTORY,
     IN_ROOT,
     Tree,
+    chown_to_root,
     closing_descriptor,
     link_tree,
 )
 from pyswarm.agent_runtime.builder.plan import git_login
 from pyswarm.agent_runtime.builder.session import BuildSession, ClientRequest
 from pyswarm.agent_runtime.builder.ssh_agent import forwarded_agent
+from pyswarm.agent_runtime.image.layers.extract import extract
+from pyswarm.agent_runtime.image.layers.layer_store import decompressed
+from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
 from pyswarm.agent_runtime.image.registry.pull import KeyedLocks
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links
@@ -32,6 +40,7 @@ from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.dockerfile.lines import BYTES_MAX
 from pyswarm.common.dockerfile.patterns import ignore_patterns
 from pyswarm.common.dockerfile.urls import file_name_of, is_web_address, repository_of, without_login
+from pyswarm.common.procfs import machine_identity
 from pyswarm.common.values.human import size
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import build_pb2 as pb
@@ -233,3 +242,42 @@ def _read(directory: Path, path: str) -> bytes | None:
             return None
         with open(f"/proc/self/fd/{descriptor}", "rb") as file:
             return file.read(BYTES_MAX + 1)
+
+
+def sha256_of(file: Path) -> str:
+    with file.open("rb") as reading:
+        return f"sha256:{hashlib.file_digest(reading, 'sha256').hexdigest()}"
+
+
+def unpack_once(file: Path, cache: Path, staging: Path, fallback_name: str) -> str:
+    """Like `unpack`, into `cache/files`, unless that is up to date. Return the context's identity. `staging` is an
+    empty directory.
+    """
+    identity, marker = f"{sha256_of(file)} {fallback_name}", cache / "unpacked"
+    # These files are not fsynced.
+    marked = os.fsencode(f"{machine_identity()} {identity}")
+    if not marker.exists() or marker.read_bytes() != marked:
+        unpack(file, staging, fallback_name)
+        marker.unlink(missing_ok=True)
+        with suppress(FileNotFoundError):
+            (cache / "files").rename(f"{staging}.old")
+        staging.rename(cache / "files")
+        marker.write_bytes(marked)
+    return identity
+
+
+def unpack(file: Path, directory: Path, fallback_name: str) -> None:
+    """A file that is not an archive is placed in the directory as `fallback_name`. Raises InvalidArgument, OSError."""
+    with file.open("rb") as archive, closing_descriptor(os.open(directory, DIRECTORY)) as root:
+        if not is_archive(archive):
+            os.link(file, directory / fallback_name)
+            return
+        try:
+            with decompressed(archive) as source:
+                extract(source, root, into="")
+        except BadLayer as error:
+            raise InvalidArgument(
+                f"failed to unpack the build context: {error.message}", remedy="Recreate the archive."
+            ) from error
+    file.unlink()
+    chown_to_root(directory)

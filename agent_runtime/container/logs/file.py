@@ -8,13 +8,17 @@ entry may be missing then, and the next daemon recreates it.
 import asyncio
 import os
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
-from pyswarm.agent_runtime.container.logs import line_accounting
 from pyswarm.agent_runtime.container.logs.compression import SUFFIX, UNFINISHED, LogCompressor
-from pyswarm.agent_runtime.container.logs.format import ENTRY, STREAMS, LogChunk, decode
+from pyswarm.agent_runtime.container.logs.format import ENTRY, STREAMS, LogChunk, decode, newlines
+from pyswarm.agent_runtime.kernel import syscalls
 
 MAX_CHUNK_BYTES = 1024 * 1024
+
+_PEEK_BYTES = 64 * 1024
+_SAMPLE_BYTES = 1024 * 1024
 
 
 class ContainerLog:
@@ -22,7 +26,7 @@ class ContainerLog:
 
     `close` ends all followers; the log can still be read. `packing` owns the task that compresses full files; without
     it they stay uncompressed. With `line_overhead_bytes`, files are also rotated by Docker's measure of their size
-    (`line_accounting.py`).
+    (`accounted_bytes`).
     """
 
     def __init__(
@@ -51,7 +55,7 @@ class ContainerLog:
         Raises BlockingIOError if the pipe is empty, and OSError if the write fails, for example on a full disk. The
         unwritten data then stays in the pipe.
         """
-        upcoming = line_accounting.peek(pipe) if self._line_overhead_bytes else b""
+        upcoming = peek(pipe) if self._line_overhead_bytes else b""
         file, capacity = self._current_file()
         if upcoming:
             capacity = self._fitting_length(upcoming[:capacity])
@@ -78,13 +82,11 @@ class ContainerLog:
         if not self._line_overhead_bytes:
             return len(data)
         remaining = self._largest_file_bytes - self._accounted_bytes
-        return line_accounting.fitting_length(
-            data, remaining_bytes=remaining, line_overhead_bytes=self._line_overhead_bytes
-        )
+        return fitting_length(data, remaining_bytes=remaining, line_overhead_bytes=self._line_overhead_bytes)
 
     def _account(self, written: bytes) -> None:
         if self._line_overhead_bytes and written:
-            self._accounted_bytes += line_accounting.accounted_bytes(written, self._line_overhead_bytes)
+            self._accounted_bytes += accounted_bytes(written, self._line_overhead_bytes)
             self._is_at_line_end = written.endswith(b"\n")
 
     def _current_file(self) -> tuple["_LogFile", int]:
@@ -168,7 +170,7 @@ class _LogFile:
         self._without_entry[stream] = 0
 
     def accounted_bytes(self, line_overhead_bytes: int) -> int:
-        return sum(line_accounting.accounted_file_bytes(each, line_overhead_bytes) for each in self._data.values())
+        return sum(accounted_file_bytes(each, line_overhead_bytes) for each in self._data.values())
 
     def repair_index(self) -> bool:
         """Add entries for bytes that have none. Return whether all bytes that have an entry exist."""
@@ -250,3 +252,43 @@ def _remove(directory: Path, number: int) -> None:
     written = (f"{stream}{suffix}" for stream in STREAMS for suffix in ("", SUFFIX, UNFINISHED))
     for kind in (*written, "index"):  # delete the index last: files without one would never be removed
         path_of(directory, number, kind).unlink(missing_ok=True)
+
+
+def accounted_bytes(data: bytes, line_overhead_bytes: int) -> int:
+    """Count a log file's size as Docker does, so that the same `max-size` keeps the same lines.
+
+    Docker stores each line with its stream and timestamp, and that counts towards `max-size`. pyswarm stores only the
+    output, so it adds a fixed overhead per line. As in Docker, the line that reaches the limit is the file's last.
+    """
+    return len(data) + newlines(data) * line_overhead_bytes
+
+
+def fitting_length(data: bytes, *, remaining_bytes: int, line_overhead_bytes: int) -> int:
+    """Return the length of `data` up to the end of the line that uses up `remaining_bytes`; all of it if none does."""
+    if accounted_bytes(data, line_overhead_bytes) < remaining_bytes:
+        return len(data)
+    end, lines = 0, 0
+    while end := data.find(b"\n", end) + 1:
+        lines += 1
+        if end + lines * line_overhead_bytes >= remaining_bytes:
+            return end
+    return len(data)
+
+
+def accounted_file_bytes(descriptor: int, line_overhead_bytes: int) -> int:
+    """Return the accounted size of a stream's file. A large file is estimated from its end, to avoid reading it."""
+    size = os.fstat(descriptor).st_size
+    sample = os.pread(descriptor, _SAMPLE_BYTES, max(0, size - _SAMPLE_BYTES))
+    return accounted_bytes(sample, line_overhead_bytes) * size // len(sample) if sample else 0
+
+
+def peek(pipe: int) -> bytes:
+    """Return the first bytes in a pipe, and leave them there. Raises BlockingIOError if it is empty."""
+    read_end, write_end = _scratch_pipe()
+    return os.read(read_end, syscalls.tee(pipe, write_end, _PEEK_BYTES))
+
+
+@cache
+def _scratch_pipe() -> tuple[int, int]:
+    """Return a pipe that all logs share: it is empty between calls of `peek`."""
+    return os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)

@@ -4,20 +4,21 @@ restic reads a `local` volume while its containers are frozen, and a cluster vol
 """
 
 import asyncio
+import os
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from contextlib import AsyncExitStack, nullcontext
+from contextlib import AsyncExitStack, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
+from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.layout import VolumeDirectory
 from pyswarm.agent_runtime.pool.pool import Pool
 from pyswarm.agent_runtime.pool.snapshots import Frozen, Snapshotter
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume import DATA
 from pyswarm.agent_runtime.volume.backup import layout
-from pyswarm.agent_runtime.volume.backup.change_times import mark_recent_files
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
 from pyswarm.agent_runtime.volume.freeze import Freeze
 from pyswarm.agent_runtime.volume.volumes import Volumes
@@ -39,6 +40,9 @@ R = TypeVar("R")
 
 _PROCESSES_MAX: Final = 2
 """Per job. Each restic process spends half a second on its key, and holds its repository's index in memory."""
+
+WRITE_SECONDS_MAX: Final = 60.0
+"""How long before a snapshot a write may have begun and still be incomplete in it."""
 
 
 class _Source(NamedTuple):
@@ -225,3 +229,28 @@ def _volume_result(
     return pb.JobVolumeResult(
         name=name, backup_id=backup_id, size_bytes=size_bytes, backups=listed, reports_protection=protected is not None
     )
+
+
+def mark_recent_files(snapshot: Path, taken_after: float) -> None:
+    """Give recently changed files a new ctime in the snapshot only, so that the next backup reads them again.
+
+    A snapshot flushes and write-protects mapped pages, so any write that begins after it sets the file's ctime. That
+    leaves writes that were in progress, or that fall into the same clock tick: Git calls such files racily clean.
+    """
+    btrfs.set_limit(snapshot, 0)  # it inherited the volume's limit, which may be exhausted
+    btrfs.set_read_only(snapshot, False)
+    pending = [str(snapshot)]
+    while pending:
+        with os.scandir(pending.pop()) as entries:
+            for entry in entries:
+                if entry.is_dir(follow_symlinks=False):
+                    pending.append(entry.path)
+                elif entry.is_file(follow_symlinks=False) and entry.stat().st_ctime > taken_after - WRITE_SECONDS_MAX:
+                    _renew_change_time(entry.path, entry.stat())
+
+
+def _renew_change_time(path: str, status: os.stat_result) -> None:
+    # Only immutable and append-only files refuse this. Their content cannot change unless their size does.
+    with suppress(PermissionError):
+        while os.lstat(path).st_ctime_ns == status.st_ctime_ns:
+            os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))

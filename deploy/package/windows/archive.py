@@ -9,8 +9,10 @@ pyswarm-agent/
     python/                  python.exe, the standard library, and Lib/site-packages with pyswarm and its libraries
 """
 
+import ast
 import sys
 from collections.abc import Iterator
+from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path, PurePosixPath
 from zipfile import ZIP_DEFLATED, ZipFile
@@ -18,7 +20,6 @@ from zipfile import ZIP_DEFLATED, ZipFile
 from pyswarm.deploy.package.locked import select_requirements
 from pyswarm.deploy.package.programs import BuildFailed
 from pyswarm.deploy.package.windows.downloads import PYTHON_VERSION, CondaPackage, fetch_python, fetch_wheels
-from pyswarm.deploy.package.windows.modules import import_closure
 from pyswarm.proto.version import VERSION
 
 SOURCES = Path(__file__).resolve().parents[3]
@@ -42,6 +43,8 @@ _ONLY_TO_BUILD = (".c", ".cc", ".cpp", ".h", ".pxd", ".pxi", ".pyi", ".pyx")
 
 ArchiveFile = tuple[str, bytes]
 """A path below the archive's top directory, and the file's content."""
+
+_PACKAGE = "pyswarm"
 
 
 def write_archive(out: Path, sources: Path = SOURCES) -> Path:
@@ -104,6 +107,57 @@ def _top_level_modules(files: dict[str, bytes]) -> set[str]:
 
 def _matches(name: str, patterns: tuple[str, ...]) -> bool:
     return any(fnmatchcase(name, pattern) for pattern in patterns)
+
+
+@dataclass(frozen=True)
+class ImportClosure:
+    files: frozenset[Path]
+    """Relative to the source tree."""
+    external: frozenset[str]
+    """The top-level names of the other modules that are imported when those files are loaded."""
+
+
+def import_closure(sources: Path, module: str) -> ImportClosure:
+    """Return everything `module` may import, including inside functions, except imports for type checking only."""
+    files: set[Path] = set()
+    external: set[str] = set()
+    pending = [module]
+    while pending:
+        name = pending.pop()
+        file = _file_of(sources, name)
+        if file is None or file in files:
+            continue
+        files.add(file)
+        pending.append(name.rpartition(".")[0])
+        tree = ast.parse((sources / file).read_bytes())
+        pending += _imported_names(tree)
+        unconditional = [statement for statement in tree.body if isinstance(statement, ast.Import | ast.ImportFrom)]
+        external |= {name.partition(".")[0] for statement in unconditional for name in _imported_names(statement)}
+    return ImportClosure(frozenset(files), frozenset(external - {_PACKAGE}))
+
+
+def _file_of(sources: Path, module: str) -> Path | None:
+    package, *parts = module.split(".")
+    if package != _PACKAGE or not parts:
+        return None
+    candidates = (Path(*parts, "__init__.py"), Path(*parts).with_suffix(".py"))
+    return next((file for file in candidates if (sources / file).is_file()), None)
+
+
+def _imported_names(node: ast.AST) -> Iterator[str]:
+    match node:
+        case ast.Import(names=aliases):
+            yield from (alias.name for alias in aliases)
+        case ast.ImportFrom(module=str(module), names=aliases):
+            yield module
+            yield from (f"{module}.{alias.name}" for alias in aliases)
+        case ast.If(test=ast.Name("TYPE_CHECKING") | ast.Attribute(attr="TYPE_CHECKING"), orelse=statements):
+            for statement in statements:
+                yield from _imported_names(statement)
+        case _:
+            for child in ast.iter_child_nodes(node):
+                if not isinstance(child, ast.expr):
+                    yield from _imported_names(child)
 
 
 if __name__ == "__main__":

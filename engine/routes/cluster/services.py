@@ -1,7 +1,7 @@
 """`/services`: list, inspect, create, update, remove."""
 
-from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from typing import Final, TypeVar
 
@@ -31,6 +31,7 @@ from pyswarm.engine.docker_json.responses import service_response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, empty, json_response
 from pyswarm.engine.http.router import Routes
+from pyswarm.engine.node import Node
 from pyswarm.engine.routes.cluster.managers import (
     check_version,
     docker_not_found,
@@ -39,12 +40,11 @@ from pyswarm.engine.routes.cluster.managers import (
     manager,
     requested_version,
 )
-from pyswarm.engine.routes.port_conflicts import docker_port_conflict
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument, Reason, SwarmError
 from pyswarm.proto.model.objects import Network, Service
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
-from pyswarm.proto.model.states import UpdateState
+from pyswarm.proto.model.states import PublishMode, UpdateState
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import needs_pb2, needs_pb2_grpc, runtime_pb2, types_pb2
 
@@ -241,3 +241,35 @@ def _login(request: Request) -> runtime_pb2.RegistryLogin:
 
 def _networks(listed: pb.ListServicesResponse) -> dict[str, Network]:
     return {network.id: from_message(network, Network) for network in listed.networks}
+
+
+@asynccontextmanager
+async def docker_port_conflict(node: Node, spec: ServiceSpec, service_id: str = "") -> AsyncIterator[None]:
+    """Wrap the write of `spec`. The managers' error lacks the other service's id and publish mode."""
+    try:
+        yield
+    except AlreadyExists as error:
+        if error.reason == Reason.NAME_TAKEN:
+            raise
+        others = (from_message(each, Service) for each in (await list_services(node)).services if each.id != service_id)
+        if (conflict := port_conflict(spec, others)) is None:
+            raise
+        raise InvalidArgument(f"rpc error: code = InvalidArgument desc = {conflict}", remedy=error.remedy) from error
+
+
+def port_conflict(spec: ServiceSpec, others: Iterable[Service]) -> str | None:
+    """Describe the first port of `spec` that is taken. Two ports in host mode may share a number."""
+    wanted = [port for port in spec.endpoint_spec.ports if port.published_port]
+    for service in others:
+        for held in (*service.spec.endpoint_spec.ports, *service.ports):
+            is_ingress = held.publish_mode is PublishMode.INGRESS
+            if any(
+                (port.published_port, port.protocol) == (held.published_port, held.protocol)
+                and (is_ingress or port.publish_mode is PublishMode.INGRESS)
+                for port in wanted
+            ):
+                return (
+                    f"port '{held.published_port}' is already in use by service '{service.spec.name}' ({service.id}) "
+                    f"as {'an ingress' if is_ingress else 'a host-published'} port"
+                )
+    return None

@@ -6,7 +6,9 @@ from typing import Any, Final
 
 from pyswarm.common.specs.cluster_volumes import SET_OPTIONS
 from pyswarm.common.values.volume_name import check_volume_name
-from pyswarm.manager.ownership.cluster_volumes import users_of_cluster_volume
+from pyswarm.manager.ownership.dependents import Dependents
+from pyswarm.manager.ownership.references import Need
+from pyswarm.manager.ownership.volume_names import VolumeUse
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.kinds import KIND_OF
@@ -35,10 +37,10 @@ from pyswarm.manager.volumes.cluster.state import (
 from pyswarm.manager.volumes.copies import name_of_node
 from pyswarm.manager.volumes.data_sources import SourceKind, data_sources, newer_sources, recovery_steps
 from pyswarm.manager.volumes.records import starting
-from pyswarm.manager.volumes.sets import nodes_with_volume
+from pyswarm.manager.volumes.sets import nodes_with_volume, services_using, tasks_using
 from pyswarm.manager.volumes.transitions import plan_takeover
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
-from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.objects import Object, Service, Task
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeSnapshot
 
 _LABEL: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:-]{0,63}")
@@ -226,3 +228,15 @@ def _check_driver(volume: ManagedVolume, feature: str) -> None:
             f"volume {volume.name} has no {feature}, because its driver is `local`",
             remedy="Use `pyswarm volume backup` and `restore`, or convert it: change its driver to `cluster`.",
         )
+
+
+def users_of_cluster_volume(snapshot: Snapshot, volume: ManagedVolume) -> list[Object]:
+    """Return the services with a slot that mounts it, then its tasks unless its node is lost, then all others.
+
+    Unlike `Dependents.of_volume`, this knows the slots and the node.
+    """
+    names, node_id = [volume.name], volume.node_id
+    tasks = () if is_lost(snapshot.node(node_id)) else tasks_using(snapshot, names, node_id)
+    dependents = Dependents(snapshot).of_volume(VolumeUse(volume.name, "", read_only=False))
+    others = (each.holder for each, _ in dependents if each.need is Need.NOW and not isinstance(each.holder, Service))
+    return [*services_using(snapshot, names, node_id), *tasks, *others]

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from lib.private_mounts import private_mounts
 
+from pyswarm.agent_runtime.container.mounts.volume_setup import create_beneath
 from pyswarm.agent_runtime.kernel import syscalls
 from pyswarm.agent_runtime.volume import ownership
 from pyswarm.agent_runtime.volume.ownership import apply_group
-from pyswarm.agent_runtime.volume.subpaths import create_beneath
 
 pytestmark = pytest.mark.kernel
 

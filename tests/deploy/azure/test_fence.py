@@ -15,7 +15,7 @@ from lib.network.routed_node import LAN, NODE, RoutedNode, published, routed_nod
 from lib.timeouts import eventually
 
 from pyswarm.deploy.boot import service
-from pyswarm.worker.dns.activation import ServerActivation
+from pyswarm.worker.dns.controller import ServerActivation
 from pyswarm.worker.network import host_network
 from pyswarm.worker.network.firewall.firewall import CLOUD_TABLE
 from pyswarm.worker.network.firewall.rules import TABLE

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from pyswarm.deploy.package.windows.modules import import_closure
+from pyswarm.deploy.package.windows.archive import import_closure
 
 MAIN = """
 import aiohttp.web

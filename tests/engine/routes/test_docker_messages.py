@@ -10,7 +10,7 @@ from lib.docker_api.client import EngineClient, running_engine
 from lib.docker_api.fake_daemons import FakeNode
 
 from pyswarm.common.docker_api.shown_ids import shown_id
-from pyswarm.engine.routes.port_conflicts import port_conflict
+from pyswarm.engine.routes.cluster.services import port_conflict
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, PermissionDenied, Reason, Unavailable
 from pyswarm.proto.model.networks import NetworkSpec

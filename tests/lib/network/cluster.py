@@ -21,7 +21,7 @@ from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, Net
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.dns import controller
-from pyswarm.worker.dns.activation import ServerActivation
+from pyswarm.worker.dns.controller import ServerActivation
 from pyswarm.worker.network import host_network
 from pyswarm.worker.network.container_links import NetworkRequest
 from pyswarm.worker.network.datapath import guard, prober

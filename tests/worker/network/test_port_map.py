@@ -21,7 +21,7 @@ from pyswarm.proto.model.network_views import (
 )
 from pyswarm.proto.model.networks import DataPath, PortMapping
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.dns.activation import ServerActivation
+from pyswarm.worker.dns.controller import ServerActivation
 from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
 from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.networks import Networks

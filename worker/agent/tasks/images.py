@@ -1,6 +1,7 @@
 """Pull the images of this node's tasks; concurrent requests for an image share one pull."""
 
 import asyncio
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from weakref import WeakValueDictionary
 
@@ -9,11 +10,10 @@ from msgspec import Struct
 from pyswarm.common.log import get_logger
 from pyswarm.common.values.image_reference import parse_reference, without_digest
 from pyswarm.proto.errors import Internal, InvalidReference, NotFound, PermissionDenied, SwarmError
-from pyswarm.proto.model.logins import Login
+from pyswarm.proto.model.logins import ANONYMOUS, Login
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.coalescing import Coalescer
 from pyswarm.worker.agent.interfaces import ImagePeersPort
-from pyswarm.worker.agent.tasks.logins import AssignedLogins
 from pyswarm.worker.image_peers.assigned_images import SourcesUnreachable
 from pyswarm.worker.image_peers.pull_status import PullStatus
 from pyswarm.worker.runtime.port import RuntimePort
@@ -186,3 +186,32 @@ def _matches_reference(name: str, reference: str) -> bool:
     with suppress(InvalidReference):  # an image id
         spellings.add(str(parse_reference(reference)))
     return name in spellings or name.partition("@")[0] in spellings
+
+
+class AssignedLogins:
+    """The registry logins sent for this node's tasks, in memory only, by image reference as the specs spell it."""
+
+    def __init__(self) -> None:
+        self._logins: dict[str, tuple[Login, ...]] = {}
+        self.is_complete = asyncio.Event()
+        """Clear while the agent resumes tasks from its journal, which holds no logins, and no manager has answered."""
+        self.is_complete.set()
+
+    def to_try(self, reference: str) -> tuple[Login, ...]:
+        """Return the logins to try for an image, in order. The last one is empty, which selects the node's own."""
+        return (*self._logins.get(reference, ()), ANONYMOUS)
+
+    def take(self, logins: Mapping[str, tuple[Login, ...]]) -> None:
+        for reference in sorted(logins.keys() - self._logins.keys()):
+            log.info("received registry logins", image=reference)
+        self._logins.update(logins)
+
+    def keep_only(self, logins: Mapping[str, tuple[Login, ...]]) -> None:
+        self.forget(sorted(self._logins.keys() - logins.keys()))
+        self.take(logins)
+        self.is_complete.set()
+
+    def forget(self, ids: Iterable[str]) -> None:
+        for reference in ids:
+            if self._logins.pop(reference, None) is not None:
+                log.info("dropped registry logins", image=reference)

@@ -5,13 +5,14 @@ Subclasses know how the pairs of their kind of bridge are configured. Methods bl
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
+from contextlib import closing, suppress
 from pathlib import Path
-from typing import Generic, Protocol, TypeVar
+from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
-from pyswarm.worker.network.container_ends import ContainerEnd, ContainerEnds, has_net_admin
-from pyswarm.worker.network.host.namespace_pins import NamespacePins
+from pyswarm.worker.network.container_ends import ContainerEnd, ContainerEnds, has_net_admin, processes_in
+from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.periodic_repair import log_restored
 from pyswarm.worker.network.rtnetlink import LINK_GROUPS, Link, RtnetlinkSocket, Watch
 
@@ -107,3 +108,47 @@ class VethRepair(ABC, Generic[P]):
             self._container_ends.add(pair.name)
             log_restored([f"veth {pair.name}"], container=pair.container_id)
         return ""
+
+
+class _Pin(NamedTuple):
+    path: Path
+    inode: int
+    container_id: str
+
+
+class NamespacePins:
+    """Identifies a namespace by the host end of a veth pair into it. Checking an intact one costs one `stat`."""
+
+    def __init__(self, rtnl: RtnetlinkSocket) -> None:
+        self._rtnl = rtnl
+        self._pins: dict[str, _Pin] = {}
+
+    def add(self, link: str, namespace: Path, container_id: str) -> None:
+        self._pins[link] = _Pin(namespace, namespace.stat().st_ino, container_id)
+
+    def discard(self, link: str) -> None:
+        self._pins.pop(link, None)
+
+    def restore(self) -> list[str]:
+        """Return the links whose namespaces were destroyed because no process kept them alive."""
+        return [link for link, pin in self._pins.items() if not _is_intact(pin) and not self._pin_again(link, pin)]
+
+    def _pin_again(self, link: str, pin: _Pin) -> bool:
+        for process in processes_in(pin.inode):
+            with (
+                suppress(FileNotFoundError, ProcessLookupError),
+                closing(namespaces.NamespaceHandle(process / "ns/net")) as held,
+            ):
+                # The kernel reuses the inode number of a namespace that has ended, but then the pair has ended too.
+                if self._rtnl.state(link) is not None:
+                    held.pin(pin.path)
+                    log_restored([f"bind mount {pin.path}"], container=pin.container_id)
+                    return True
+        return False
+
+
+def _is_intact(pin: _Pin) -> bool:
+    try:
+        return pin.path.stat().st_ino == pin.inode
+    except FileNotFoundError:
+        return False

@@ -13,7 +13,7 @@ from lib.backup_node import REPOSITORY, BackupNode, backup_node
 from lib.pool import job_volume
 
 from pyswarm.agent_runtime.kernel import btrfs
-from pyswarm.agent_runtime.volume.backup import change_times
+from pyswarm.agent_runtime.volume.backup import jobs as backup_jobs
 from pyswarm.agent_runtime.volume.freeze import FreezeBroken
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.agent_runtime.volume.volumes import Volume
@@ -186,7 +186,7 @@ async def test_a_cluster_volumes_backup_skips_only_files_that_cannot_have_change
     (data / "photo").write_text("static")
     with (data / "rows").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
         await backed_up.backups.backup(job)
-        monkeypatch.setattr(change_times, "WRITE_SECONDS_MAX", 0)  # from here on, no file is recent
+        monkeypatch.setattr(backup_jobs, "WRITE_SECONDS_MAX", 0)  # from here on, no file is recent
         for letter in (b"O", b"L"):
             mapping.write(letter)
             await backed_up.backups.backup(job)

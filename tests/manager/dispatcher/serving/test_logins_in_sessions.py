@@ -14,7 +14,7 @@ from pyswarm.proto.model.logins import ANONYMOUS, StoredLogin
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.worker.agent.dispatcher.assignments import read_assignments
-from pyswarm.worker.agent.tasks.logins import AssignedLogins
+from pyswarm.worker.agent.tasks.images import AssignedLogins
 
 OWN, NEW, SHARED = (password_login("me", password) for password in ("own", "new", "shared"))
 CLUSTER = replace(a_cluster(), format=FORMAT)

@@ -14,9 +14,8 @@ from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import usage_pb2
 from pyswarm.worker.agent.usage import sampler as module
-from pyswarm.worker.agent.usage.machine import busy_ticks, read_machine
 from pyswarm.worker.agent.usage.rates import Reading, container_reading, extend_window, task_row
-from pyswarm.worker.agent.usage.sampler import UsageSampler
+from pyswarm.worker.agent.usage.sampler import UsageSampler, busy_ticks, read_machine
 
 
 def test_a_row_has_the_latest_rates_and_the_mean_of_30_seconds():

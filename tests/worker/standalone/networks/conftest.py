@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from lib.network.routed_node import RoutedNode, routed_node
 
-from pyswarm.worker.dns.activation import ServerActivation
+from pyswarm.worker.dns.controller import ServerActivation
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from pyswarm.proto.model.networks import DataPath, NetworkSpec, Subnet
 from pyswarm.proto.model.standalone import PortBinding, StandaloneEndpoint, StandaloneSpec
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.dns import answers, wire
-from pyswarm.worker.dns.activation import ServerActivation
+from pyswarm.worker.dns.controller import ServerActivation
 from pyswarm.worker.dns.names_file import Reader
 from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
 from pyswarm.worker.network.kernel import namespaces
