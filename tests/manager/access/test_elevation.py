@@ -1,4 +1,4 @@
-"""Every field of a spec is classified, and no way of writing a service lets an operator set an elevated one (U2)."""
+"""Every field of a spec is classified, and no way of writing a service lets an operator set an elevated one."""
 
 from collections.abc import Awaitable, Iterator
 from typing import Any, get_args, get_type_hints
