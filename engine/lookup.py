@@ -9,17 +9,13 @@ from typing import TYPE_CHECKING
 
 from pyswarm.common.clients.container_lookup import lookup_container
 from pyswarm.common.docker_api.shown_ids import shown_id
-from pyswarm.common.values.container_name import TASK_LABEL, is_standalone_config
+from pyswarm.common.values.container_name import is_standalone_config
 from pyswarm.engine.node import Node
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 if TYPE_CHECKING:
     from pyswarm.common.clients.task_lookup import TaskMatch
-
-
-def is_task(container: pb.Container) -> bool:
-    return TASK_LABEL in container.config.labels
 
 
 def is_standalone(container: pb.Container) -> bool:

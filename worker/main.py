@@ -21,6 +21,7 @@ from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.free_memory import trim_heap_when_idle
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
+from pyswarm.common.exception_groups import first_error
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.node_config.schema import NodeSettings
@@ -156,9 +157,7 @@ def main() -> None:
         # up.
         uvloop.run(_run(paths, settings), loop_factory=GrpcUvloop)
     except* SwarmError as group:
-        failure = group
-        while isinstance(failure, BaseExceptionGroup):
-            failure = failure.exceptions[0]
+        failure = first_error(group)
     if failure is not None:
         sys.exit(f"pyswarm-worker: {failure}")
 

@@ -96,8 +96,3 @@ def statfs_kind(descriptor: int) -> int:
 
 def pivot_root(new_root: str, put_old: str) -> None:
     syscall("pivot_root", new_root.encode(), put_old.encode())
-
-
-def close_range_on_exec(first: int) -> None:
-    """Mark every descriptor from `first` on to be closed by execve."""
-    syscall("close_range", first, 0xFFFFFFFF, n.CLOSE_RANGE_CLOEXEC)

@@ -26,7 +26,6 @@ class StoredVolume(Struct, frozen=True):
     target: str = ""
     options: Mapping[str, str] = {}
     driver: str = ""
-    is_anonymous: bool = False
 
 
 def stored_volume(message: pb.Volume) -> StoredVolume:
@@ -39,7 +38,6 @@ def stored_volume(message: pb.Volume) -> StoredVolume:
         message.target,
         dict(message.options),
         message.driver,
-        message.anonymous,
     )
 
 

@@ -17,6 +17,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.node.instance import DUPLICATE_REMEDY
 from pyswarm.common.rpc.identity import Caller, current_caller, host_of
 from pyswarm.common.rules.silent_nodes import is_silent
+from pyswarm.manager.ca.renewal import certified_node
 from pyswarm.manager.dispatcher.duplicates import (
     Machine,
     SessionClaim,
@@ -29,7 +30,7 @@ from pyswarm.manager.dispatcher.duplicates import (
 from pyswarm.manager.dispatcher.serving.node_writer import NodeWriter
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.proto.errors import NodeRemoved, NotFound, PermissionDenied, Unavailable
+from pyswarm.proto.errors import PermissionDenied, Unavailable
 from pyswarm.proto.model.conditions import DUPLICATE_IDENTITY, NodeCondition
 from pyswarm.proto.model.objects import Node
 
@@ -115,7 +116,7 @@ class IdentityGuard:
         last_heard, deadline, is_overdue = None, 0.0, False
         try:
             while waiting.get(claim.machine) is woken:
-                holder = self._holder(self._node(node_id))
+                holder = self._holder(certified_node(self._store.view, node_id))
                 if holder is not watched:
                     watched, counters = holder, (holder.heartbeats, holder.reports)
                 if (heard := (holder, holder.heartbeats, holder.reports)) != last_heard:
@@ -140,19 +141,13 @@ class IdentityGuard:
     def _decide(
         self, node_id: str, claim: SessionClaim, *, has_answered: bool = False, is_overdue: bool = False
     ) -> Verdict:
-        node = self._node(node_id)
+        node = certified_node(self._store.view, node_id)
         down_seconds = self._clock.now() - node.status.changed_at if is_lost(node) else 0.0
         # While the managers may be overloaded, a silent holder may still be alive. Its eviction releases the session.
         is_overdue = is_overdue and not is_silent(node)
         return decide_claim(
             claim, self._holder(node), has_answered=has_answered, is_overdue=is_overdue, down_seconds=down_seconds
         )
-
-    def _node(self, node_id: str) -> Node:
-        node = self._store.view.node(node_id)
-        if node is None:
-            raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
-        return node
 
     def _holder(self, node: Node) -> SessionHolder:
         """Until a node has had a session with this leader, its holder is the machine that the store describes."""
@@ -207,7 +202,7 @@ class IdentityGuard:
             )
 
     def _refusal(self, node_id: str) -> DuplicateIdentity:
-        node = self._node(node_id)
+        node = certified_node(self._store.view, node_id)
         original = self._holder(node).machine
         address = original.source or original.data_path_address or node.status.addr or "another address"
         return DuplicateIdentity(

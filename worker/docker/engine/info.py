@@ -26,18 +26,14 @@ class EngineInfo(Struct, frozen=True, kw_only=True):
     architecture: str = ""
     name: str = ""
     """The hostname of the Engine's machine."""
-    operating_system: str = ""
     os_version: str = ""
     kernel_version: str = ""
     cpus: int = 0
     memory_bytes: int = 0
     labels: dict[str, str] = {}
     cgroup_version: str = ""
-    root_directory: str = ""
     log_driver: str = ""
     """The default one."""
-    log_drivers: tuple[str, ...] = ()
-    volume_drivers: tuple[str, ...] = ()
     swarm_state: str = ""
     has_live_restore: bool = False
     is_rootless: bool = False
@@ -55,17 +51,13 @@ def parse_info(info: JsonObject) -> EngineInfo:
         os_type=info.text("OSType"),
         architecture=info.text("Architecture"),
         name=info.text("Name"),
-        operating_system=info.text("OperatingSystem"),
         os_version=info.text("OSVersion"),
         kernel_version=info.text("KernelVersion"),
         cpus=info.integer("NCPU"),
         memory_bytes=info.integer("MemTotal"),
         labels=dict(label.partition("=")[::2] for label in info.texts("Labels")),
         cgroup_version=info.text("CgroupVersion"),
-        root_directory=info.text("DockerRootDir"),
         log_driver=info.text("LoggingDriver"),
-        log_drivers=info.inner("Plugins").texts("Log"),
-        volume_drivers=info.inner("Plugins").texts("Volume"),
         swarm_state=info.inner("Swarm").text("LocalNodeState"),
         has_live_restore=info.flag("LiveRestoreEnabled"),
         is_rootless="rootless" in security,
