@@ -119,8 +119,7 @@ def _is_alias(alias: str) -> bool:
 def _invalid_alias(alias: str) -> Problem:
     return Problem(
         f"the alias {alias!r} is not a valid DNS name",
-        f"Use up to {ALIAS_CHARACTERS_MAX} letters, digits, dashes and underscores, with single dots between the "
-        f"parts.",
+        f"Use up to {ALIAS_CHARACTERS_MAX} letters, digits, dashes and underscores, separated by single dots.",
     )
 
 

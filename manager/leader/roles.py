@@ -45,8 +45,7 @@ def check_demotion(snapshot: Snapshot, node_id: str, reachable: Collection[str])
     alive = sum(1 for n in rest if n.manager_status is not None and n.manager_status.raft_id in reachable)
     if alive < len(rest) // 2 + 1:
         raise FailedPrecondition(
-            f"can't demote this manager: only {alive} of the {len(rest)} remaining managers are reachable, which is "
-            f"not a quorum",
+            f"can't demote this manager: only {alive} of the {len(rest)} remaining managers are reachable: no quorum",
             remedy="Bring the unreachable managers back, or demote those first.",
         )
 

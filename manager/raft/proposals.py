@@ -117,9 +117,7 @@ class Proposals:
                 if proposal.deadline <= now:
                     _fail(
                         proposal,
-                        lambda: Unavailable(
-                            "timed out waiting for the managers to take the write; nothing was changed"
-                        ),
+                        lambda: Unavailable("the write timed out in the queue; nothing was changed"),
                     )
             self.waiting = deque(proposal for proposal in self.waiting if not proposal.outcome.done())
 

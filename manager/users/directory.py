@@ -58,8 +58,7 @@ class StoredUsers:
             self._is_wanted.set()
         if age_seconds > LEASE_SECONDS:
             raise NoLeader(
-                "this manager refuses all users: it has lost contact with the leader, so it cannot check for revoked "
-                "keys",
+                "this manager refuses all users: it cannot reach the leader to check for revoked keys",
                 remedy="Use another manager. As root on a manager, `pyswarm raft status` shows which are unreachable.",
             )
         return self._store.view.find(User, user_id)

@@ -104,8 +104,7 @@ def move(snapshot: Snapshot, volume: ManagedVolume, *, to_node: str, now: float,
     for service in services_using(snapshot, names, volume.node_id):
         if service.spec.mode.is_per_node:
             raise FailedPrecondition(
-                f"volume {volume.name} cannot move: the global service {service.spec.name} has a separate volume on "
-                f"each node",
+                f"volume {volume.name} cannot move: the global service {service.spec.name} has one on each node",
                 remedy="To copy the data, back it up and restore it with --as NEW --to NODE.",
             )
     node_id = one_node(snapshot, to_node).id if to_node else choose_destination(snapshot, names, volume.node_id)

@@ -119,8 +119,7 @@ def protect(settings: Settings, target: str, name: str, id: str) -> None:
 
 @click.command(
     cls=Command,
-    help="Let a protected backup expire again. This also applies to the backups of other volumes that were made with "
-    "it.",
+    help="Let a protected backup expire again. This includes the other volumes' backups that were made with it.",
 )
 @_target_option
 @click.argument("name", metavar="VOLUME")
