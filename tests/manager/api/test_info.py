@@ -1,11 +1,11 @@
 """A manager's info warns of held evictions."""
 
 from lib.builders import FakeClock, a_cluster, a_node
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.servicer import ControlServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
