@@ -11,10 +11,7 @@ from pyswarm.proto.errors import FailedPrecondition
 
 
 def write_private_files(directory: Path, files: Mapping[str, str]) -> None:
-    """Write each text to the file of its name in a directory, which is created with mode 0700.
-
-    Raises FailedPrecondition.
-    """
+    """Write texts, keyed by file name, into a directory that is created with mode 0700. Raises FailedPrecondition."""
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         for name, text in files.items():

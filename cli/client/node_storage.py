@@ -27,10 +27,7 @@ class StorageReports(NamedTuple):
 async def query_nodes(
     channel: Any, node_ids: Sequence[str], *, totals: bool = False, volume_sizes: bool = False
 ) -> StorageReports:
-    """Query each node.
-
-    An error that is not specific to one node, such as a refusal or a lost quorum, is raised instead.
-    """
+    """Query each node. Errors that are not specific to a node, such as a refusal or a lost quorum, are raised."""
     stub, results = service_stub(channel, pb, "NodeStorage"), StorageReports({}, {})
 
     async def query_each(pending: Iterator[str]) -> None:

@@ -63,10 +63,7 @@ class VolumeLookup:
         raise self._not_found(name)
 
     async def remove(self, name: str, *, is_announced: bool) -> str:
-        """Return "" once it is removed.
-
-        A cluster volume with data is kept unless `is_announced`; then return the warning.
-        """
+        """Return "" once it is removed, or a warning for a cluster volume with data unless `is_announced`."""
         if not self._only_cluster:
             with suppress(NotFound):
                 async with connect_runtime(self._settings) as runtime:

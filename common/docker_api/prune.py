@@ -35,8 +35,7 @@ class VolumeSelection(NamedTuple):
 def select_containers(
     containers: Iterable[ContainerView], images: Images, filters: Filters, *, now: float
 ) -> list[ContainerView]:
-    """A container also has the labels of its image. A task's container that has not started yet is kept: it is about to
-    start.
+    """A container also has the labels of its image. A task's container that is about to start is kept.
 
     Init containers and sidecars stay until their main container has exited: the agent reads its progress from them.
     """

@@ -38,7 +38,6 @@ def repository_of(text: str) -> Repository | None:
 
 
 def file_name_of(address: str) -> str:
-    """Return the file name for a download from this URL."""
     path = address.partition("#")[0].partition("?")[0].partition("://")[2].partition("/")[2]
     name = clean_path(unquote(path).replace("\0", "")).rpartition("/")[2]
     return name or "__unnamed__"

@@ -31,7 +31,6 @@ class ParsedConfig:
 
 
 def read_text(content: bytes) -> ParsedConfig:
-    """Parse the file's content."""
     text = ""
     try:
         text = _decoded(content)

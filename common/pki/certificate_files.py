@@ -31,7 +31,6 @@ def write_certificates(directory: Path, *, root_pem: str, certificate_pem: str, 
 
 
 def replace_certificates(directory: Path, fresh: Path) -> None:
-    """Replace `directory` with `fresh`."""
     old = directory.with_name(directory.name + ".old")
 
     def set_aside() -> None:

@@ -136,10 +136,7 @@ class Restic:
         return await self.save_draft(directory, names, BackupPass.SINGLE)
 
     async def _probe_later(self) -> None:
-        """Raise if the store does not respond.
-
-        From its output, a stalled backup looks like one loading a large index.
-        """
+        """Raise if the store does not respond. A backup's output cannot show that: loading an index is silent too."""
         await asyncio.sleep(commands.PROBE_DELAY_SECONDS)
         await self._run(commands.READ_CONFIG)
 

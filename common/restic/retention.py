@@ -10,9 +10,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 DEFAULT_KEEP: Final = "daily=7,weekly=4,monthly=6"
 MINIMUM_AGE_SECONDS: Final = 48 * 3600
-"""Backups younger than this never expire.
-
-Otherwise the first backup after a mistake would replace the last one before it.
+"""Younger backups never expire. Otherwise the first backup after a mistake would replace the last good one.
 """
 
 _PERIOD_FORMATS: Final = {"hourly": "%F %H", "daily": "%F", "weekly": "%G %V", "monthly": "%Y %m", "yearly": "%Y"}

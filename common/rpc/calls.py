@@ -1,5 +1,4 @@
-"""A gRPC channel wrapper that raises every failed call as the server's `SwarmError`, and never cancels the caller
-silently.
+"""A gRPC channel wrapper that raises each failed call as a `SwarmError`, never as a silent cancellation.
 
 Unary calls, which are nearly all calls, bypass gRPC's interceptors. Those cost a task and about 40 µs of CPU per call,
 a tenth of the client's total.

@@ -1,7 +1,4 @@
-"""Turn a verified certificate into a `Caller`.
-
-Separate from the gate, which imports `cryptography` only when needed.
-"""
+"""Turn a verified certificate into a `Caller`. A separate module, so that the gate imports `cryptography` lazily."""
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm

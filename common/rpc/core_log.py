@@ -67,8 +67,7 @@ def install() -> None:
     source, sink = os.pipe()
     with contextlib.suppress(PermissionError):
         fcntl.fcntl(sink, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
-    # Drop lines when the pipe is full. Blocking the core could deadlock: its threads may hold locks that our reader
-    # needs.
+    # Drop lines when the pipe is full. Blocking could deadlock: the core may hold locks that our reader needs.
     os.set_blocking(sink, False)
     sys.stderr.flush()
     os.dup2(sink, 2)

@@ -42,7 +42,6 @@ async def in_timestamp_order(
 
 
 def _split_by_timestamp(message: LogMessage) -> Iterator[LogMessage]:
-    """Yield one message for each timestamp."""
     if len(message.pieces) <= 1:
         yield message
         return

@@ -75,7 +75,6 @@ def _read_unless_exchanged(directory: Path) -> Certificates | None:
 
 
 def certificates_of(source: Source) -> Certificates:
-    """Return a source's current certificates."""
     return read_certificates(source) if isinstance(source, Path) else source()
 
 

@@ -30,7 +30,6 @@ _OPTIONS_REMEDY = (
 
 
 def volume_problems(driver: str, options: Mapping[str, str]) -> Iterator[Problem]:
-    """Yield what is wrong with a volume's driver and options."""
     if driver not in ("", LOCAL):
         if not _WORD.fullmatch(driver):
             yield Problem(

@@ -33,7 +33,6 @@ _SECOND_US: Final = 1_000_000
 
 
 def confinement_problems(confinement: Confinement) -> Iterator[Problem]:
-    """Yield what is wrong with `confinement`."""
     for device in confinement.devices:
         for path in (device.source, device.target or device.source):
             yield from _path_problems("device", path)

@@ -110,10 +110,7 @@ class ServiceRules:
         return ""
 
     def _is_restricted(self, dependent: Dependent) -> bool:
-        """Whether a dependent is restricted for the operator, which also protects what it uses.
-
-        All guards call this.
-        """
+        """Whether the operator may not change a dependent, which also protects the objects that it uses."""
         holder, spec = dependent.holder, dependent.spec
         if not self._is_in_scope(dependent):
             return True

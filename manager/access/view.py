@@ -70,10 +70,7 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
 
 
 def _shows_revision(snapshot: Snapshot, scope: Scope, revision: Revision) -> bool:
-    """A removed service's label is gone while its tasks are still stopping.
-
-    Its name is not enough: it may be root's.
-    """
+    """A removed service has no label while its tasks stop. Its name is not enough: root may own it."""
     if (service := snapshot.service(revision.service_id)) is not None:
         return scope.owns(service)
     stack = spec_of_revision(snapshot, revision).labels.get(STACK_LABEL, "")

@@ -7,8 +7,7 @@ from pyswarm.manager.clock.agreement import TOLERANCE_SECONDS
 from pyswarm.proto.model.conditions import CLOCK_SKEW, NodeCondition
 
 SET_AFTER_SECONDS: Final = 1.5
-"""The condition is set when a clock has been beyond the tolerance for this long: clocks are never all set at the same
-instant.
+"""The condition is set after this long beyond the tolerance, because clocks are never all set at once.
 """
 
 CLEAR_SECONDS: Final = TOLERANCE_SECONDS / 2
@@ -16,8 +15,7 @@ CLEAR_AFTER_SECONDS: Final = 10.0
 """It is cleared when the clock has been within half of the tolerance for this long."""
 
 DISRUPTIVE_SECONDS: Final = 1200.0
-"""A clock that is off by more may fail TLS handshakes: the shortest certificates are renewed about this long before
-they expire.
+"""More skew may fail TLS handshakes: the shortest certificates are renewed about this long before they expire.
 """
 
 CLOCK_REMEDY: Final = (

@@ -36,9 +36,7 @@ Whatever starves it may starve them too, such as a host that their virtual machi
 """
 
 MANAGER_HOLD_SECONDS: Final = 15.0
-"""The minimum hold for a manager that is still in Raft contact.
-
-Its machine and its containers run; only its agent is silent.
+"""The minimum hold for a manager that is still in Raft contact: its containers run, and only its agent is silent.
 """
 
 LINGER_SECONDS: Final = 5.0
@@ -99,9 +97,7 @@ class EvictionQueue:
         self._hold_seconds = 0.0
         self._lingers_until = -math.inf
         self._stopped_at = -math.inf
-        """When evictions were last stopped.
-
-        Holds count from then, because the nodes may have been unable to get through before.
+        """When evictions were last stopped. Holds count from then: earlier heartbeats may not have got through.
         """
 
     def take(

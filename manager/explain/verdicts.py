@@ -117,7 +117,6 @@ def remedies(snapshot: Snapshot, revision: Revision, groups: Sequence[NodeGroup]
 def verdicts_on(
     info: NodeInfo, revision: Revision, affinity_filter: RevisionAffinityFilter | None
 ) -> tuple[Verdict, ...]:
-    """Return each filter's verdict on one node."""
     verdicts = [
         Verdict(_filter_name(reason, info, revision), "" if admits(info, revision) else _detail(reason, info, revision))
         for reason, admits in ALL

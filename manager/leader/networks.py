@@ -18,9 +18,7 @@ log = get_logger(__name__)
 RETRY_SECONDS = 0.5
 
 PAUSE_SECONDS = 0.1
-"""The interval between two passes.
-
-Each walks over the tasks of the networks being removed, which may end by the thousands.
+"""The interval between passes. Each scans the tasks of the networks being removed, which may be thousands.
 """
 
 

@@ -50,7 +50,6 @@ class ManagerCertificate:
         """Held during a renewal and a change of the bundle, so that neither undoes the other."""
 
     def certificates(self) -> Certificates:
-        """Return the current certificates."""
         current = self._keys.certificates
         assert current is not None, "a key file without them adopts the node's when it is opened"
         return current

@@ -86,10 +86,7 @@ class MetricsServicer(metrics_pb2_grpc.MetricsServicer):
         return self._counters.report(self._engine, relay_bytes=self._relay_bytes())
 
     async def _metrics_of(self, member: Member) -> pb.ManagerMetrics | None:
-        """Return None if the member returns no metrics.
-
-        Whether it is up is part of the Raft status, with the reason.
-        """
+        """Return None if the member returns no metrics. The Raft status shows whether it is up, and why not."""
         try:
             async with asyncio.timeout(REPORT_TIMEOUT_SECONDS), self._open_channel(member.api_addr) as channel:
                 stub = metrics_pb2_grpc.MetricsStub(channel)

@@ -20,9 +20,7 @@ from pyswarm.proto.model.volumes import BackupStatus, BackupTarget, ManagedVolum
 INTERVAL_SECONDS: Final = 24 * 3600.0
 RETRY_SECONDS: Final = 300.0
 VOLUME_DELAY_SECONDS: Final = 5.0
-"""The delay from a change of a volume's record to the backup.
-
-A restored cluster finds only volumes that it has records of.
+"""The delay from a volume record's change to the backup. A restored cluster finds only recorded volumes.
 """
 CHANGE_DELAY_SECONDS: Final = 300.0
 """The delay from any other material change to the backup, which then includes all changes made meanwhile."""

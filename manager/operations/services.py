@@ -316,7 +316,6 @@ class ReplicaCounts(Struct, frozen=True):
 
 
 def service_counts(snapshot: Snapshot, service: Service) -> ReplicaCounts:
-    """Count a service's tasks."""
     # A task on a lost node stays RUNNING in the store, because no agent can correct it.
     running = snapshot.running_of_service(service.id)
     mode = service.spec.mode

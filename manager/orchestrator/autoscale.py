@@ -39,8 +39,7 @@ STEP_REPLICAS: Final = 4
 """One step at most doubles the count, or adds this many if that is more."""
 
 _SETTLE_SECONDS: Final = MEAN_SECONDS + PERIOD_SECONDS / 2
-"""How long until the mean covers only the time after a change, allowing for tasks to start or stop and for samples to
-arrive.
+"""How long until the mean reflects only the new count, allowing for task startup, shutdown and sampling.
 """
 
 _UPDATE_STATES: Final = frozenset(

@@ -63,9 +63,7 @@ class Dependents:
                 yield dependent
 
     def of_any_version(self, kind: Referent, name: str) -> Iterator[Dependent]:
-        """Yield all dependents that need a version of the secret or config with this name, or would get one that is
-        created.
-        """
+        """Yield the dependents of any version of the secret or config with this name, including a future one."""
         versions = self._snapshot.secrets_named(name) if kind == "secret" else self._snapshot.configs_named(name)
         names = dict.fromkeys(map(name_key, (name, *(version.spec.name for version in versions))))
         references = self._scanned(kind, [version.id for version in versions], names)

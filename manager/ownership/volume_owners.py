@@ -164,10 +164,7 @@ def _inherits(mounter: _Mounter, record: VolumeOwner) -> bool:
 
 
 def _pruned(snapshot: Snapshot) -> Iterator[Delete]:
-    """First drop the records whose owner follows from the volume's name.
-
-    Pruning only well above the limit keeps the scans rare.
-    """
+    """First drop records whose owner follows from the name. Pruning only well above the limit keeps scans rare."""
     unused = [
         record
         for record in snapshot.all(VolumeOwner)

@@ -24,9 +24,7 @@ from pyswarm.proto.model.routes import PROXY_NAME, Proxy
 log = get_logger(__name__)
 
 RELOAD_SECONDS: Final = 2.0
-"""The minimum interval between proxy updates.
-
-Each starts a new HAProxy process, and old ones stay for their connections.
+"""Minimum time between proxy updates. Each starts an HAProxy process, and old ones stay for their connections.
 """
 
 PAUSE_SECONDS: Final = 0.25

@@ -74,12 +74,12 @@ class GenericResourcePool:
             heapq.heappush(self._in_order[unit.kind], unit.name)
 
     def _first(self, kind: str, count: int) -> list[str]:
-        """Return the first names that are free, at most so many."""
+        """Return the first free names, up to the requested count."""
         names, free = self._in_order[kind], self._named[kind]
         first: list[str] = []
         while names and len(first) < count:
             name = heapq.heappop(names)
-            # One that was taken and given back is in there twice.
+            # A name that was taken and released is in the heap twice.
             if name in free and (not first or first[-1] != name):
                 first.append(name)
         for name in first:

@@ -17,7 +17,6 @@ class ServiceSelector:
         self._labelled: dict[str, dict[str, frozenset[str]]] = {}
 
     def select(self, affinity: Affinity, snapshot: Snapshot) -> frozenset[str]:
-        """Return the ids of the services."""
         if not affinity.label:
             service = snapshot.service_by_name(affinity.value)
             return frozenset() if service is None else frozenset({service.id})

@@ -62,7 +62,7 @@ class Fanout:
             self._index_use_counts[selector.kind, selector.by] += 1
 
     def remove(self, subscription: Subscription) -> None:
-        """Forget a subscription; it may have been forgotten already."""
+        """Remove a subscription. Idempotent."""
         selectors = self._selectors.pop(subscription, frozenset())
         if _are_broad(selectors):
             _remove_from(self._broad, selectors, subscription)

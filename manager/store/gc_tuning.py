@@ -62,7 +62,6 @@ def set_up_collector() -> None:
 
 
 def collect_young() -> None:
-    """Collect the young generations."""
     gc.collect(0 if IS_INCREMENTAL else 1)
 
 

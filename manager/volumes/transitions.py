@@ -40,9 +40,7 @@ FINISHED_MAX: Final = 1000
 """How long, and how many, finished operations are kept so that clients can read the outcome."""
 
 TASK_POLL_SECONDS: Final = 0.1
-"""The polling interval while tasks stop.
-
-Polling one node's tasks costs less than following the changes of all tasks.
+"""The polling interval while tasks stop. Polling one node's tasks costs less than watching all tasks.
 """
 
 HANDOVER_POLL_SECONDS: Final = 0.02

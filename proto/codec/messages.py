@@ -233,7 +233,7 @@ def _encoder(record_class: type[Struct]) -> Callable[[Struct], dict[str, Any]]:
 
 
 def _field_encoder(annotation: Any) -> _Encoder | None:
-    """Return how a value becomes what the message's constructor takes; None when it is that already."""
+    """Return the converter from a value to the message constructor's argument; None if none is needed."""
     origin = get_origin(annotation)
     if origin is UnionType:
         return _field_encoder(_without_none(annotation))
@@ -274,7 +274,7 @@ def _flag_decoder(flagged: FlaggedValue, without_flag: _Decoder) -> _Decoder:
 
 
 def _field_decoder(info: FieldInfo) -> _Decoder | None:
-    """Return how a field is read from its message; None when the plain attribute is the value."""
+    """Return the function that reads a field from its message; None if the attribute needs no conversion."""
     name, annotation = info.name, info.type
     read = attrgetter(name)
     origin, args = get_origin(annotation), get_args(annotation)

@@ -142,7 +142,6 @@ def parse_sources(sources: Sources, inputs: Inputs, stack: str) -> StackFile:
 
 
 def is_translated(parsed: StackFile) -> bool:
-    """Whether a stack file has `TRANSLATED_HEADER`."""
     source = None if parsed.document is None else parsed.document.entries.get(_SOURCE_KEY)
     return isinstance(source, Scalar) and source.text == _KUBERNETES
 

@@ -1,5 +1,4 @@
-"""Parse a service's init containers and sidecars: `pre_start`, which is Compose's key, and `sidecars`, a pyswarm
-extension.
+"""Parse a service's init containers and sidecars: Compose's `pre_start`, and pyswarm's `sidecars`.
 
 A step of `pre_start` inherits as in Compose's schema: the service's environment, mounts and working
 directory, and without an image of its own, the service's image and user.

@@ -82,10 +82,7 @@ def secret_variables_of(container: Section, declared: DeclaredPayloads, warnings
 
 
 def with_files_read(container: Section, environment: Mapping[str, str], read_text: ReadText) -> Table:
-    """Replace a long-syntax `env_file`, which Docker's `stack deploy` refuses, with the variables that it defines.
-
-    Raises InvalidStackFile.
-    """
+    """Inline a long-syntax `env_file`, which Docker's `stack deploy` refuses. Raises InvalidStackFile."""
     table, location = container.table, container.location
     if not _has_long_spelling(table.entries.get("env_file")):
         return table

@@ -94,7 +94,6 @@ def update_body(flags: Flags) -> Json:
 
 
 def attached_streams(flags: Flags) -> frozenset[str]:
-    """Return the container's streams that `run` attaches to."""
     named = frozenset(name.lower() for name in flags["attach"])
     if unknown := sorted(named.difference(STREAMS)):
         raise InvalidArgument(f'invalid --attach stream "{unknown[0]}"', remedy="Use stdin, stdout or stderr.")

@@ -93,7 +93,6 @@ class _Target:
 
 
 def read_autoscalers(manifests: Manifests, workloads: Mapping[str, Workload]) -> dict[str, Autoscaler]:
-    """Return the autoscaler of each service that has one."""
     by_subject = {each.manifest.subject: each for each in workloads.values() if each.is_replicated}
     autoscalers: dict[str, Autoscaler] = {}
     for manifest in manifests.of_kind("HorizontalPodAutoscaler"):

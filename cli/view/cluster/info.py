@@ -114,7 +114,6 @@ def with_docker_fields(info: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def info_text(info: Mapping[str, Any]) -> str:
-    """Render the info as human-readable text."""
     state = str(info.get("LocalNodeState", "active"))
     cluster = {
         "NodeID": str(info.get("NodeID", "")),

@@ -16,7 +16,6 @@ def how_to_unlock(key: str) -> str:
 
 
 def initialized(node_id: str, worker_token: str, address: str) -> str:
-    """Return the instructions for adding nodes to a new cluster."""
     return (
         f"Swarm initialized: current node ({node_id}) is now a manager.\n\n"
         f"{how_to_join('worker', worker_token, endpoint(address))}\n\n"

@@ -66,7 +66,6 @@ def manager_status(node: Node) -> str:
 
 
 def node_pretty(node: Node) -> str:
-    """Render one node as human-readable text."""
     return render_fields(node_fields(node))
 
 

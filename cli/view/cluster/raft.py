@@ -77,7 +77,6 @@ def _election_seconds(report: pb.RaftMemberReport) -> list[float] | None:
 
 
 def raft_text(status: Mapping[str, Any]) -> str:
-    """Render the status as human-readable text."""
     lines = [f"Quorum: {quorum_text(status)}", f"Leader: {_leader_text(status)}", ""]
     lines.append(render_list(status["Members"], RAFT_COLUMNS))
     failures = [f"{_name(row)}: {row['Error']}" for row in status["Members"] if row["Error"]]

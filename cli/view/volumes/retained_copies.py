@@ -1,7 +1,6 @@
 """Report the copies that moves and restores have kept, for `doctor`, `volume ls` and `system df --nodes` (pure).
 
-Only the copy of a cluster volume's move expires. Any other may hold writes that exist nowhere else, so the user must
-delete it.
+Only the copy of a cluster volume's move expires. Others may hold unique writes, so only the user deletes them.
 """
 
 from collections.abc import Iterable

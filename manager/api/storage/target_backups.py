@@ -27,9 +27,7 @@ if TYPE_CHECKING:
     from pyswarm.manager.volumes.target_contents import TargetVolume
 
 CALLS_MAX: Final = 4
-"""Concurrent calls, counted separately for admins and for other users.
-
-Each runs restic, which holds a repository's index in memory.
+"""Concurrent calls by admins, and separately by others. Each runs restic, which holds an index in memory.
 """
 
 

@@ -250,8 +250,7 @@ class Dispatcher:
         self._pressure.count_message(now=self._clock.monotonic(), sessions=len(self._by_node))
 
     async def withdraw(self, node_id: str, session_id: str) -> None:
-        """Take a node's tasks out of load balancing; return once other nodes send them no new connections, or after a
-        timeout.
+        """Take a node's tasks out of load balancing; return once other nodes have applied that, or on timeout.
 
         Raises SessionOver, and any error of the write.
         """

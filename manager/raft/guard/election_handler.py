@@ -31,10 +31,7 @@ class ElectionHandler:
         return self._elections.election_seconds
 
     def decay_backoff(self) -> None:
-        """Let the election timeout decay.
-
-        A leader extends its quorum timeout by as much as its followers extend theirs.
-        """
+        """Let the election timeout decay. A leader extends its quorum timeout as its followers extend theirs."""
         backoff, context = self._elections.backoff, self._context
         if backoff.factor > 1.0:
             backoff.decay(context.now)

@@ -163,7 +163,6 @@ class Elections:
         return now - self._leader_alive_at < self._high * 2 + self.growth_seconds
 
     def begin_pre_vote(self, term: int, now: float) -> None:
-        """Start a pre-vote for `term`."""
         self._pre_vote_term = term
         self._requested_term, self._requested_at = term, now
         self._supporters = {self._own_id}
