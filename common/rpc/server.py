@@ -226,7 +226,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         return caller_of(certificates[0], peer), certificates[0]
 
     def _impersonated_user(self, metadata: Mapping[str, Any]) -> tuple[Caller, bytes]:
-        """Return the user whom root impersonates (`user_metadata`). An error refuses the call: it never runs as root."""
+        """Return the user whom root impersonates (`user_metadata`). On error, refuse: never run as root."""
         if self._users is None:
             raise PermissionDenied(
                 "this daemon is not a manager, so it cannot act for a user", remedy="Connect to a manager."
