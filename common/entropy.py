@@ -4,7 +4,7 @@ import random
 import secrets
 from typing import Protocol
 
-from pyswarm.common.values.base36 import ALPHABET, ID_LENGTH, encode_base36
+from pyswarm.common.values.base36 import ALPHABET, ID_LENGTH
 
 _DIGIT_OF_BYTE = (ALPHABET * 8).encode()[:256]
 _REJECTED_BYTES = bytes(range(256 - 256 % len(ALPHABET), 256))
@@ -35,22 +35,6 @@ class SystemEntropy:
 
     def uniform(self, low: float, high: float) -> float:
         return random.SystemRandom().uniform(low, high)
-
-
-class SeededEntropy:
-    """Repeatable, for tests and simulation; never for keys."""
-
-    def __init__(self, seed: int) -> None:
-        self._random = random.Random(seed)
-
-    def new_id(self) -> str:
-        return encode_base36(self._random.getrandbits(128), ID_LENGTH)
-
-    def bytes(self, count: int) -> bytes:
-        return self._random.randbytes(count)
-
-    def uniform(self, low: float, high: float) -> float:
-        return self._random.uniform(low, high)
 
 
 SYSTEM_ENTROPY: Entropy = SystemEntropy()

@@ -1,7 +1,7 @@
 """The consensus interface used by the rest of the manager: two small protocols and a few records.
 
 `Consensus` is implemented by `manager/raft/engine.py` (PySyncObj) and by the single-node fake in
-`manager/raft/fake.py`; both pass the same conformance suite. The replicated `StateMachine` is the store.
+`tests/lib/raft/single_node.py`; both pass the same conformance suite. The replicated `StateMachine` is the store.
 """
 
 from collections.abc import AsyncIterator, Iterable

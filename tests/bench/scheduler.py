@@ -30,13 +30,13 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 import scheduler_swarmkit as swarmkit
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.leader.scheduler_loop import SchedulerLoop
 from pyswarm.manager.memory import use_huge_pages
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.gc_tuning import set_up_collector

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Any
 
 from lib.builders import FakeClock, a_cluster, a_node, a_service_spec, with_overlay
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
@@ -12,7 +13,6 @@ from pyswarm.manager.api.caller import authorize_caller
 from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.ownership.volume_owners import record_owners
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store

@@ -4,13 +4,13 @@ from pathlib import Path
 from typing import Any
 
 from lib.builders import FakeClock
+from lib.entropy import SeededEntropy
+from lib.raft.single_node import SingleNodeConsensus
 
 from pyswarm.common.backup.backup_file import BackupMetadata, BackupWriter, new_key, parse_key
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.manager.member.bootstrap import bootstrap
 from pyswarm.manager.member.initial_objects import initial_objects_file, read_initial_objects
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

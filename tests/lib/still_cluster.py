@@ -14,6 +14,7 @@ from typing import Any
 from lib.access_api import in_stack
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from lib.fakes.control import serving
+from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -21,7 +22,6 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.overview import OverviewServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store

@@ -21,17 +21,17 @@ from lib.builders import a_cluster, a_service_spec
 from lib.cluster_sim.agent import BROKEN, UNWELL, AgentTask, SimAgent
 from lib.cluster_sim.invariants import InvariantBroken, InvariantChecker
 from lib.cluster_sim.network_invariants import NetworkChecker
+from lib.entropy import SeededEntropy
+from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.virtual_time import VirtualLoop
 from msgspec.structs import replace
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.heartbeat_timing import BLIP_SECONDS
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.leader.loop import lead
 from pyswarm.manager.operations.networks import create_network
 from pyswarm.manager.operations.services import create_service, update_service
 from pyswarm.manager.orchestrator.slots import slot_key
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot

@@ -13,6 +13,7 @@ from threading import Thread
 from typing import Any, TypeVar
 
 from lib.builders import a_cluster
+from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -23,7 +24,6 @@ from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.needs import NeedsServicer, PathQueries
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.leader.loop import lead
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.formats import FORMAT

@@ -5,13 +5,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from lib.pki.cluster_ca import ClusterCA
+from lib.raft.single_node import SingleNodeConsensus
 
 from pyswarm.common.clock import SYSTEM_CLOCK, Clock
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, add_secure_port, build_server
 from pyswarm.common.rpc.tls import bootstrap_credentials, server_credentials
 from pyswarm.manager.api.identity.ca import BootstrapServicer, CAServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

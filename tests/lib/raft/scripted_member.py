@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pysyncobj.syncobj as syncobj
 import pytest
+from lib.entropy import SeededEntropy
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.raft.disk.journal import Journal
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore, SnapshotWriter
 from pyswarm.manager.raft.guard.core import Core, RaftNode, core_configuration

@@ -8,15 +8,15 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iter
 from contextlib import asynccontextmanager
 from typing import Any
 
+from lib.entropy import SeededEntropy
 from lib.network.expected_views import ALL_KINDS
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.servicer import DispatcherServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

@@ -13,13 +13,13 @@ from contextvars import Context, copy_context
 from pathlib import Path
 from typing import Any, Protocol
 
+from lib.entropy import SeededEntropy
 from lib.sim.disk import MountedDisk, SimDisk
 from lib.sim.network import SimNetwork, SimTransport
 from lib.sim.oracle import InvariantBroken, Oracle
 from lib.sim.virtual_time import HOST, VirtualDiskThread
 from msgspec.structs import replace
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.disk.state import FIRST_INDEX, open_state
 from pyswarm.manager.raft.disk.throttle import Throttle

@@ -9,10 +9,10 @@ from collections.abc import Iterable
 from typing import Any
 
 import msgspec
+from lib.entropy import SeededEntropy
 from lib.nemesis.linearizability import Call, CompareAndSet, Read, Value, Write
 from lib.sim.host import Process
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.store import Store

@@ -6,17 +6,17 @@ from pathlib import Path
 import pytest
 from lib.backups import CLOCK, a_backup
 from lib.builders import a_cluster
+from lib.entropy import SeededEntropy
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.backup.backup_file import BackupReader, new_key, parse_key
 from pyswarm.common.backup.cluster_repository import ClusterRepository
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.api.storage.backup_targets import BackupTargetsServicer
 from pyswarm.manager.member.restore import restore
 from pyswarm.manager.operations import backup_targets as decide
 from pyswarm.manager.operations.payload_removal import remove_payload
 from pyswarm.manager.operations.secret_rotation import prune_payloads, rotate_payload
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot

@@ -5,10 +5,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_service_spec
+from lib.raft.single_node import SingleNodeConsensus
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.servicer import ControlServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 from lib.builders import a_cluster, a_network, a_node, a_revision, a_service, a_task, with_overlay
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -12,7 +13,6 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.access import rules
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.discovery import CALLS_PER_NODE_MAX, DiscoveryServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store

@@ -4,13 +4,13 @@ import asyncio
 
 import pytest
 from lib.builders import a_cluster, a_node
+from lib.raft.single_node import FAKE_MEMBER, SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.raft import RaftMembershipServicer
-from pyswarm.manager.raft.fake import FAKE_MEMBER, SingleNodeConsensus
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.changes import Create, Update

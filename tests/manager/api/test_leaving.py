@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from lib.builders import a_cluster, a_node
+from lib.raft.single_node import FAKE_MEMBER, SingleNodeConsensus
 from lib.timeouts import eventually
 from msgspec.structs import replace
 
@@ -12,7 +13,6 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.leader.roles import RoleChanges
-from pyswarm.manager.raft.fake import FAKE_MEMBER, SingleNodeConsensus
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.changes import Create

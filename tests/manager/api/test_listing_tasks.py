@@ -5,12 +5,12 @@ from collections.abc import Iterable
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
+from lib.raft.single_node import SingleNodeConsensus
 
 from pyswarm.common.entropy import ID_LENGTH, SYSTEM_ENTROPY
 from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.control.tasks import list_tasks
 from pyswarm.manager.api.selection import find_tasks
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from lib.companion_specs import a_sidecar, with_companions
+from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -13,7 +14,6 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api import logs
 from pyswarm.manager.api.logs import LogBroker
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Delete, Plan
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from lib.builders import a_cluster, a_node, a_service_spec
 from lib.complexity.growth import GROWTH_MAX, growth
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -23,7 +24,6 @@ from pyswarm.manager.explain.host_paths import (
     required_paths,
     warnings_of,
 )
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

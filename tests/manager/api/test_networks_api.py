@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from lib.builders import a_cluster, a_node, a_service_spec, with_overlay
+from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -17,7 +18,6 @@ from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.explain.events import user_events
 from pyswarm.manager.leader.loop import lead
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Delete, Update
 from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet
 from pyswarm.manager.store.store import Store

@@ -1,12 +1,12 @@
 """RaftOperations: any manager reports the group's status, and lists the members that did not respond."""
 
 from lib.builders import a_node
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.raft_status import RaftOperationsServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.status import MemberReport, RaftRole
 from pyswarm.manager.store.changes import Create

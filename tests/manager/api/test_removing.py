@@ -2,11 +2,11 @@
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.servicer import ControlServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

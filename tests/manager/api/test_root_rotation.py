@@ -9,6 +9,7 @@ import pytest
 from lib.pki.cfssl import Cfssl
 from lib.pki.imported_cas import make_ca
 from lib.pki.rotation import an_upgraded_cluster, an_upgraded_node, having_reported
+from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -20,7 +21,6 @@ from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.api.identity.root_rotation import WAITS_MAX, RootRotationsServicer
 from pyswarm.manager.ca.signer import ExternalCAUnavailable, Signer
 from pyswarm.manager.leader import root_rotation
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

@@ -8,12 +8,12 @@ from typing import cast
 
 import pytest
 from lib.builders import FakeClock, a_cluster
+from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.validation import secrets_configs
 from pyswarm.manager.api.control.servicer import ControlServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store import store as store_module
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot

@@ -4,12 +4,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_service
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.control.servicer import ControlServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from lib.builders import a_cluster, a_node, a_service_spec
+from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import NothingLeftToDo, VirtualLoop
 from msgspec.structs import replace
@@ -15,7 +16,6 @@ from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.leader.autoscaler import Autoscaler
 from pyswarm.manager.leader.loop import lead
 from pyswarm.manager.operations.services import create_service, remove_service
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store

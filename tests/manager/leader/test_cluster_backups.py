@@ -4,15 +4,15 @@ import asyncio
 
 import pytest
 from lib.builders import a_cluster
+from lib.entropy import SeededEntropy
+from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.leader import cluster_backup_writer
 from pyswarm.manager.leader.cluster_backups import back_up_cluster
 from pyswarm.manager.operations import backup_targets
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from lib.builders import a_cluster, a_node
+from lib.raft.single_node import FAKE_MEMBER, SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -12,7 +13,6 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.leader import leadership
 from pyswarm.manager.leader.leadership import during_leadership, follow_addresses
-from pyswarm.manager.raft.fake import FAKE_MEMBER, SingleNodeConsensus
 from pyswarm.manager.raft.port import Leadership, Member
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store

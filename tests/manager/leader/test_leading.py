@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 import pytest
 from lib.builders import GIB, a_cluster, a_node, a_revision, a_service, a_task
+from lib.raft.single_node import SingleNodeConsensus
 from lib.stored import until
 from msgspec.structs import replace
 
@@ -14,7 +15,6 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.leader.loop import POSTPONE_SECONDS_MAX, TASKS_PER_YIELD, LeaderLoop, lead
 from pyswarm.manager.leader.offload import INLINE_TASKS_MAX, Offload, run_inline
 from pyswarm.manager.operations.services import update_service
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.batch import CHANGES_PER_PART, ENTRY_BYTES_MAX
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_service
+from lib.raft.single_node import FAKE_MEMBER, SingleNodeConsensus
 from lib.stored import until
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
@@ -16,7 +17,6 @@ from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.leader import roles
 from pyswarm.manager.leader.loop import lead
 from pyswarm.manager.leader.roles import change_role, check_demotion, next_role_change
-from pyswarm.manager.raft.fake import FAKE_MEMBER, SingleNodeConsensus
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.snapshot import Snapshot

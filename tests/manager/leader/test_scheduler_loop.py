@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import GIB, a_cluster, a_node, a_port, a_revision, a_service, a_task
 from lib.cluster_volume_world import cluster as cluster_mount
+from lib.raft.single_node import SingleNodeConsensus
 from lib.stored import until
 from msgspec.structs import replace
 
@@ -16,7 +17,6 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.leader import scheduler_loop as module
 from pyswarm.manager.leader.scheduler_loop import SchedulerLoop
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.scheduler import least_loaded
 from pyswarm.manager.scheduler.least_loaded import WIDE_NODES
 from pyswarm.manager.scheduler.node_table import NodeTable

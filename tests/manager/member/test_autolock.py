@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from lib.builders import a_cluster
+from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -14,7 +15,6 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.tls import Certificates
 from pyswarm.manager.member.autolock import Autolock
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.sealing.keys import FILE, NO_KEK, Kek, KeyFile, create_key_file, open_key_file
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store

@@ -6,8 +6,8 @@ from typing import Any
 import msgspec
 import pytest
 from lib.builders import FakeClock
+from lib.entropy import SeededEntropy
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.pki.csr import check_issued
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
 from pyswarm.common.pki.unlock_key import parse_unlock_key

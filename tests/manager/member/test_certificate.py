@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 from lib.builders import FakeClock, a_node
+from lib.entropy import SeededEntropy
 from lib.pki.ca_manager import CAManager
 from lib.pki.cluster_ca import DAY
 from lib.pki.grpc_servers import connect
 from msgspec.structs import replace
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
 from pyswarm.common.pki.renewal import LATEST
 from pyswarm.manager.ca.renewal import certified_role

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 from lib.backups import CLOCK, a_backup
+from lib.entropy import SeededEntropy
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
 from pyswarm.common.pki.unlock_key import format_unlock_key, parse_unlock_key
 from pyswarm.common.rpc.tls import read_certificates

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 from lib.backups import CLOCK, a_backup
+from lib.entropy import SeededEntropy
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.manager.member.recover import recover
 from pyswarm.manager.member.restore import restore

@@ -7,13 +7,13 @@ import pytest
 from lib.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of
 from lib.builders import GIB, FakeClock, a_node, a_revision, a_service, a_task
 from lib.elevated import container
+from lib.raft.single_node import SingleNodeConsensus
 from lib.still_cluster import running
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.cluster_state import ClusterState, updated
 from pyswarm.cli.dashboard.records import Restarts, TaskCounts
 from pyswarm.manager.api.overview import OverviewServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.objects import NodeStatus, Object, TaskStatus

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from lib.raft.consensus_suite import ConsensusSuite, Group
 from lib.raft.raft_lab import LabMember, Ledger, RaftLab, raft_lab
+from lib.raft.single_node import SingleNodeConsensus
 
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.raft.port import Member
 
 

@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.logs import LogBroker
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.relay.authorizer import Authorizer
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.formats import FORMAT

@@ -4,8 +4,9 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from lib.entropy import SeededEntropy
 
-from pyswarm.common.entropy import SYSTEM_ENTROPY, SeededEntropy
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.tls import Certificates
 from pyswarm.manager.sealing.keys import (
     FILE,

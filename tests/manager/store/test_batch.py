@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from lib.builders import FakeClock, a_node, a_task
+from lib.entropy import SeededEntropy
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
-from pyswarm.common.entropy import SeededEntropy
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.manager.store.batch import ENTRY_BYTES_MAX, EntryTooLarge, parts
 from pyswarm.manager.store.changes import Change, Create, Update

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 from lib.backups import CLOCK
+from lib.entropy import SeededEntropy
 from msgspec import msgpack
 
 from pyswarm.common.backup.backup_file import BackupReader, parse_key
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.member.restore import restore
 from pyswarm.manager.raft.disk.recovery import replay_state
 from pyswarm.manager.sealing.keys import open_sealer

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 from lib.builders import FakeClock, a_node, a_service, a_task
+from lib.entropy import SeededEntropy
+from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
-from pyswarm.common.entropy import SeededEntropy
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.raft.port import Consensus, StateMachine
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 from lib.builders import FakeClock, a_node, a_task
+from lib.entropy import SeededEntropy
 from msgspec.structs import replace
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.raft.port import Leadership, Member
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update

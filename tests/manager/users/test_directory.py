@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 from lib.builders import FakeClock
+from lib.raft.single_node import SingleNodeConsensus
 
 from pyswarm.common.rpc.handlers import RECHECK_SECONDS
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.users import directory

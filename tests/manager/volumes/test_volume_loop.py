@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node
+from lib.entropy import SeededEntropy
 from lib.pool_world import database
+from lib.raft.single_node import SingleNodeConsensus
 from msgspec.structs import replace
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.manager.api.needs import NeedsServicer, PathQueries
 from pyswarm.manager.api.storage.volumes import VolumesServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Plan
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 from lib.builders import FakeClock, a_node
+from lib.entropy import SeededEntropy
 from lib.pki.ca_manager import CAManager
 from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.pki.identity import NodeIdentity
 from pyswarm.common.pki.renewal import EARLIEST, LATEST, renewal_time
 from pyswarm.common.rpc.client import ManagerPool

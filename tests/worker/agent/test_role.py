@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
+from lib.entropy import SeededEntropy
 from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.proto.model.states import Role
 from pyswarm.worker.agent.role import NodeRole, RoleState
 

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 from lib.builders import FakeClock, a_node
+from lib.entropy import SeededEntropy
 from lib.pki.ca_manager import CAManager
 from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.pki.two_roots import TwoRoots
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.pki.certificate_files import write_certificates
 from pyswarm.common.pki.trust import RootRetired, is_trusted
 from pyswarm.common.rpc.client import ManagerPool

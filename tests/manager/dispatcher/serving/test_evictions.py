@@ -5,13 +5,13 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 
 from lib.builders import a_cluster, a_node
+from lib.entropy import SeededEntropy
+from lib.raft.single_node import SingleNodeConsensus
 from lib.scale.sessions import LoopClock, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.heartbeat_timing import grace_seconds
 from pyswarm.manager.dispatcher.serving.node_watch import NodeWatch
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from lib.builders import a_cluster, a_node
+from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.virtual_time import VirtualLoop
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
@@ -16,7 +17,6 @@ from pyswarm.common.heartbeat_timing import OUTAGE_RECONNECT_SECONDS, STALL_SECO
 from pyswarm.manager.dispatcher.serving import node_watch as module
 from pyswarm.manager.dispatcher.serving import state_writer
 from pyswarm.manager.dispatcher.serving.node_watch import NodeWatch, SessionOver
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 
 import pytest
 from lib.builders import a_node
+from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.dispatcher.serving import outage
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

@@ -3,13 +3,13 @@
 import asyncio
 
 from lib.builders import FakeClock, a_cluster, a_task
+from lib.entropy import SeededEntropy
+from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import eventually
 from msgspec.structs import replace
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.dispatcher.reports import Report
 from pyswarm.manager.dispatcher.serving.report_writer import ANSWERS_PER_YIELD, REPORTS_PER_WRITE, ReportWriter
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

@@ -10,13 +10,13 @@ from typing import Any, cast
 
 import pytest
 from lib.builders import a_cluster, a_revision, a_task
+from lib.entropy import SeededEntropy
 from lib.network.expected_views import a_peer_node, a_service_on, an_overlay, same_views
 from lib.scale.direct_pool import DirectPool
 from lib.scale.sessions import Leader, LoopClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
-from pyswarm.common.entropy import SeededEntropy
 from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.values.logins import password_login
 from pyswarm.manager.store.changes import Delete

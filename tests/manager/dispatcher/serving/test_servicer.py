@@ -6,6 +6,7 @@ from typing import Any, cast
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
+from lib.raft.single_node import SingleNodeConsensus
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
@@ -20,7 +21,6 @@ from pyswarm.manager.dispatcher.serving import servicer as dispatcher
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.node_watch import SessionOver
 from pyswarm.manager.dispatcher.serving.servicer import DispatcherServicer
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer

@@ -5,14 +5,14 @@ from itertools import pairwise
 
 import pytest
 from lib.builders import a_cluster, a_revision, a_service, a_task
+from lib.entropy import SeededEntropy
 from lib.fakes.strict_ca.limits import Limits
+from lib.raft.single_node import SingleNodeConsensus
 from lib.route_api import PROXY
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
-from pyswarm.common.entropy import SeededEntropy
-from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.routes.certificates import jobs, loop, schedule
 from pyswarm.manager.routes.certificates.keys import names_outside_local_ca, sign_locally
 from pyswarm.manager.routes.certificates.status import certificate_status

@@ -47,16 +47,16 @@ class SingleNodeConsensus:
     def watch_leadership(self) -> AsyncIterator[Leadership]:
         return self._board.watch()
 
-    async def propose(self, payload: bytes, *, timeout_seconds: float = 10.0) -> tuple[int, bytes]:  # noqa: ARG002
+    async def propose(self, payload: bytes, *, timeout_seconds: float = 10.0) -> tuple[int, bytes]:
         await self._require_leader()
         self._index += 1
         return self._index, self._machine.apply(self._index, payload)
 
-    async def read_barrier(self, *, timeout_seconds: float = 5.0) -> int:  # noqa: ARG002
+    async def read_barrier(self, *, timeout_seconds: float = 5.0) -> int:
         await self._require_leader()
         return self._index
 
-    async def bring_up_to_date(self, member: Member) -> None:  # noqa: ARG002
+    async def bring_up_to_date(self, member: Member) -> None:
         await self._require_leader()
 
     async def add_member(self, member: Member) -> None:
