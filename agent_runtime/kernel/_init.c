@@ -146,7 +146,7 @@ static void become_program(char **words, char **environment)
     unsigned long none = 0;
     int group = (int)call(__NR_getpid, 0, 0, 0, 0);
     call(__NR_setpgid, 0, 0, 0, 0);
-    /* Without a terminal this fails, and there is nothing to hand over. SIGTTOU is still blocked, so it cannot stop us. */
+    /* Without a terminal this fails, and there is nothing to hand over. SIGTTOU is blocked, so it cannot stop us. */
     call(__NR_ioctl, 0, TIOCSPGRP, (long)&group, 0);
     call(__NR_rt_sigprocmask, SIG_SETMASK, (long)&none, 0, sizeof none);
     long error = execute(words, environment);

@@ -19,7 +19,7 @@ from pyswarm.worker.network.views import Views
 
 
 class BridgeOptions(Struct, frozen=True, omit_defaults=True):
-    """A local network's options beyond `NetworkSettings`. Without `has_icc`, its containers are isolated."""
+    """A local network's extra options. Without `has_icc`, its containers cannot reach each other."""
 
     name: str = ""
     gateway6: str = ""
