@@ -58,7 +58,7 @@ _OPTIONAL: Final = (
 """Fields that Docker shows only if they were sent. `AsSent.left_out` has a bit for each, so only append here."""
 
 _RESOLVED: Final = ("TaskTemplate.Networks", "TaskTemplate.ContainerSpec.Secrets", "TaskTemplate.ContainerSpec.Configs")
-"""Managers fill in ids there, so they are shown as they are stored."""
+"""The managers resolve these fields to ids, so they are shown as stored."""
 
 _HASH_BYTES: Final = 8
 
@@ -92,7 +92,7 @@ def _expressible(task: TaskSpec) -> TaskSpec:
 
 
 def _completed(document: Json) -> Json:
-    """Add what Docker always writes, and what its clients count on."""
+    """Add the fields that Docker always writes and that its clients rely on."""
     document.setdefault("ForceUpdate", 0)
     container = document.setdefault("ContainerSpec", {})
     container.setdefault("Isolation", "default")
@@ -123,7 +123,7 @@ def as_sent_of(request: Json, spec: ServiceSpec) -> AsSent:
 
 
 def shown_spec(spec: ServiceSpec, as_sent: AsSent | None, *, insert_defaults: bool = False) -> Json:
-    """Return the spec as it was sent while it is the one that was sent; else with all its defaults."""
+    """Return the spec as the client sent it, if it is unchanged since; otherwise with all its defaults."""
     document = docker_spec(spec)
     if as_sent is not None and as_sent.spec_hash == _hash(document):
         if not insert_defaults:

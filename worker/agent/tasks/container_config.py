@@ -87,7 +87,7 @@ def container_config(
         log_driver=to_message(accepted.spec.log_driver, types_pb2.LogDriver),
         isolation=spec.isolation,
         credential_spec=spec.credential_spec,
-        # A sidecar is restarted in place, but like its task never after a reboot.
+        # A sidecar is restarted in place, but never after a reboot, like its task.
         restartable=member.is_sidecar,
         volatile=member.is_sidecar,
         **switches_of(spec),
@@ -108,7 +108,7 @@ def _docker_labels(accepted: Accepted, node_id: str) -> dict[str, str]:
 
 
 def _extra_hosts(spec: ContainerSpec, hostname: str, joined: Joined) -> list[str]:
-    """A container that cannot reach its node has no name for it."""
+    """A container that cannot reach its node gets no hosts entry for it."""
     named = (host.partition(":") for host in spec.extra_hosts)
     hosts = [(name, joined.gateway if address == HOST_GATEWAY else address) for name, _, address in named]
     # Clustered programs advertise to each other the address that their hostname resolves to.

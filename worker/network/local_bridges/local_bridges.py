@@ -200,7 +200,7 @@ def _log_failure(step: Callable[[], object], **subject: str) -> None:
 
 
 class BridgesTable:
-    """The table exists from the first network until the next start: deleting one takes the kernel long."""
+    """The table exists from the first network until the next start, because deleting a table is slow."""
 
     def __init__(
         self, packet_filter: PacketFilter, cloud_rules: Callable[[], str], *, mark: int, allow_direct_routing: bool
@@ -225,7 +225,7 @@ class BridgesTable:
                 self.rewrite()
 
     def resync(self, *, have_rules_changed: bool) -> None:
-        """Restore what others have removed."""
+        """Restore what other programs have removed."""
         if self._needs_rewrite or (have_rules_changed and not self._written.is_intact()):
             self.rewrite()
 

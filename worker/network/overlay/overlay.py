@@ -231,8 +231,8 @@ def _is_for_containers(address: str, *, subnet: str, gateway: str) -> bool:
 def removed_backends(changes: Iterable[ViewChange]) -> tuple[set[str], set[str]]:
     """Return the addresses of services' endpoints that are gone, and of those among them that were lost.
 
-    One that was lost has served to the last, and has not closed its TCP connections. One that is only
-    unreachable counts as gone, so UDP flows move on, but not as lost: its TCP connections may outlast the outage.
+    A lost endpoint was serving until its removal, and has not closed its TCP connections. An unreachable one counts as
+    gone, so that UDP flows move on, but not as lost: its TCP connections may outlast the outage.
     """
     removed: set[str] = set()
     lost: set[str] = set()

@@ -227,7 +227,7 @@ class SandboxFiles:
         self._directory = paths.own_networks
 
     def read(self) -> dict[str, Sandbox]:
-        """Return them by id. One that is damaged is named in the log, and removed."""
+        """Return the sandboxes by id. A damaged file is logged and removed."""
         sandboxes = {}
         for file in sorted(list_matching(self._directory, "*.json")):
             try:
