@@ -17,9 +17,9 @@ from pyswarm.agent_runtime.volume.origin import origin_of
 from pyswarm.agent_runtime.volume.plugins import Plugins, is_plugin_installed
 from pyswarm.agent_runtime.volume.volumes import Volume, Volumes, read_volume
 from pyswarm.common.log import get_logger
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.specs.volume_options import volume_problems
-from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

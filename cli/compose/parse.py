@@ -32,9 +32,9 @@ from pyswarm.cli.compose.serialize import text_of
 from pyswarm.cli.compose.service import StackContext, service_of
 from pyswarm.cli.compose.service_networks import service_networks_of
 from pyswarm.cli.compose.volumes import volumes_of
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.specs.affinity import with_stack_name
 from pyswarm.common.validation.companions import companion_problems
-from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.common.validation.specs import service_problems
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name, stack_service_name
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.validation.problems import Problem
+from pyswarm.common.problems import Problem
 from pyswarm.common.values.units import (
     format_bytes,
     format_duration,

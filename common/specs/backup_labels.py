@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from pyswarm.common.problems import Problem, caught
 from pyswarm.common.specs.volume_options import is_node_local_volume
-from pyswarm.common.validation.problems import Problem, caught
 from pyswarm.common.values.cron import check_schedule
 from pyswarm.proto.model.spec import CronSchedule, Mount, TaskSpec, mounts_of
 from pyswarm.proto.model.volumes import BackupPolicy

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from pyswarm.common.validation.problems import Problem
+from pyswarm.common.problems import Problem
 from pyswarm.common.values.units import whole_number
 
 REMEDY = "Write increasing task counts or percentages: 1,25%."

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from pyswarm.common.problems import Problem
 from pyswarm.common.template.placeholders import expand_placeholders, placeholder_names
-from pyswarm.common.validation.problems import Problem
 from pyswarm.common.values.log_address import LogAddress, parse_address
 from pyswarm.common.values.patterns import checked_pattern
 from pyswarm.common.values.units import parse_bytes, whole_number

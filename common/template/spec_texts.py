@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
+from pyswarm.common.problems import Problem
 from pyswarm.common.template.actions import actions_in
-from pyswarm.common.validation.problems import Problem
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, containers_of
 
 

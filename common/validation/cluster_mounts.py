@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from pyswarm.common.problems import Problem
 from pyswarm.common.specs.cluster_volumes import (
     SLOTS_MAX,
     cluster_mounts,
@@ -10,7 +11,6 @@ from pyswarm.common.specs.cluster_volumes import (
     is_cluster_mount,
     slot_count,
 )
-from pyswarm.common.validation.problems import Problem
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 from pyswarm.proto.model.states import VolumePolicy
 

@@ -4,9 +4,9 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from pyswarm.common.problems import Problem
 from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
-from pyswarm.common.validation.problems import Problem
 from pyswarm.common.validation.resources import requirement_problems
 from pyswarm.proto.model.confinement import Confinement
 from pyswarm.proto.model.spec import COMPANIONS_MAX, Companion, ContainerSpec, HealthConfig, TaskSpec, container_names

@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
+from pyswarm.common.problems import Problem, caught, negative
 from pyswarm.common.specs.device_text import are_permissions, is_cdi_name, parse_rule
-from pyswarm.common.validation.problems import Problem, caught, negative
 from pyswarm.proto.model.confinement import (
     ALL_DEVICES,
     CDI,

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator
 
+from pyswarm.common.problems import Problem, caught, negative
 from pyswarm.common.rules.windows import is_drive_path, is_windows_path
 from pyswarm.common.specs.backup_labels import backup_label_problems
 from pyswarm.common.specs.cluster_volumes import cluster_mount_problems, is_cluster_mount
@@ -13,7 +14,6 @@ from pyswarm.common.template.placeholders import has_placeholder, placeholder_pr
 from pyswarm.common.validation.confinement import confinement_problems
 from pyswarm.common.validation.health import health_problems
 from pyswarm.common.validation.host_settings import host_settings_problems
-from pyswarm.common.validation.problems import Problem, caught, negative
 from pyswarm.common.validation.secrets_configs import reference_problems, variable_problems
 from pyswarm.common.validation.windows import normal_windows_path, windows_mount_problems, windows_problems
 from pyswarm.common.values.capability_names import CAPABILITIES

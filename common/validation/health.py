@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.validation.problems import Problem, negative
+from pyswarm.common.problems import Problem, negative
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig
 
 HTTP_KINDS: Final = ("HTTP", "HTTPS")

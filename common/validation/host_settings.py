@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from pyswarm.common.validation.problems import Problem
+from pyswarm.common.problems import Problem
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import HOST_GATEWAY, ContainerSpec, Ulimit
 

@@ -8,8 +8,8 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from pyswarm.common.problems import Problem, caught, label_problems, raise_if_any, size_problems
 from pyswarm.common.specs.constraint import parse_constraint
-from pyswarm.common.validation.problems import Problem, caught, label_problems, raise_if_any, size_problems
 from pyswarm.common.values.subnets import HOST_BITS_MIN, AnySubnet, parse_address, parse_subnet, parse_usable_subnet
 from pyswarm.common.values.units import whole_number
 from pyswarm.proto.errors import InvalidArgument

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from typing import Final
 
+from pyswarm.common.problems import Problem, caught, negative
 from pyswarm.common.specs.generic_resources import parse_reservation
-from pyswarm.common.validation.problems import Problem, caught, negative
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, ResourceRequirements, Resources
 
 MIN_NANO_CPUS: Final = 1_000_000

@@ -6,7 +6,7 @@ The managers check what depends on the store: that a host is free, and that a ce
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.validation.problems import Problem, caught
+from pyswarm.common.problems import Problem, caught
 from pyswarm.common.values.routes import (
     ANY_HOST,
     ROUTE_PROTOCOLS,

@@ -5,8 +5,8 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from pyswarm.common.problems import Problem, raise_if_any
 from pyswarm.common.template.payload_template import TEMPLATE_DRIVER, template_problems
-from pyswarm.common.validation.problems import Problem, raise_if_any
 from pyswarm.common.values.signals import is_signal
 from pyswarm.common.values.units import whole_number
 from pyswarm.proto.model.spec import ConfigReference, ConfigSpec, ContainerSpec, FileTarget, SecretReference, SecretSpec

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final
 
+from pyswarm.common.problems import Problem, caught, label_problems, negative, raise_if_any, size_problems
 from pyswarm.common.specs.affinity import parse_affinity
 from pyswarm.common.specs.autoscale import autoscale_problems
 from pyswarm.common.specs.canary import canary_problems
@@ -22,7 +23,6 @@ from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
 from pyswarm.common.validation.network import data_path_problems
 from pyswarm.common.validation.network_attachments import reference_problems
-from pyswarm.common.validation.problems import Problem, caught, label_problems, negative, raise_if_any, size_problems
 from pyswarm.common.validation.resources import requirement_problems
 from pyswarm.common.validation.routes import routes_problems
 from pyswarm.common.validation.task_volumes import task_volume_problems

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.validation.problems import Problem
+from pyswarm.common.problems import Problem
 from pyswarm.proto.model.spec import Mount, TaskSpec, mounts_of
 from pyswarm.proto.model.states import MountType
 

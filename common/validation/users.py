@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.validation.problems import Problem, raise_if_any
+from pyswarm.common.problems import Problem, raise_if_any
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
 from pyswarm.proto.model.users import UserRole, UserSpec
 

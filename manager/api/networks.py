@@ -10,10 +10,10 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from pyswarm.common.entropy import Entropy
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.common.validation.network import RESERVED_NAMES, validate_network
 from pyswarm.common.validation.network_attachments import alias_problems
-from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.manager.access.checks import check_request
 from pyswarm.manager.access.scope import stack_of

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.cluster_volumes import (
@@ -24,7 +25,6 @@ from pyswarm.common.specs.cluster_volumes import (
 )
 from pyswarm.common.specs.volume_options import is_named_volume, is_node_local_volume
 from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.common.values.base36 import ID_LENGTH, encode_base36
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.manager.scheduler.cluster_users import ClusterUsers, is_created, slot_numbers

@@ -7,8 +7,8 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
+from pyswarm.common.problems import Problem, caught, negative, raise_if_any, size_problems
 from pyswarm.common.specs.constraint import parse_constraint
-from pyswarm.common.validation.problems import Problem, caught, negative, raise_if_any, size_problems
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.manager.routes.certificates.keys import names_outside_local_ca
 from pyswarm.manager.routes.certificates.sources import is_signed_locally, with_shared_certificates

@@ -8,8 +8,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.specs.backup_labels import TARGET_LABEL, policy_problems
-from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.manager.api.selection import one_node
 from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -3,6 +3,7 @@
 import ast
 import sys
 import tomllib
+from collections import defaultdict
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -41,6 +42,9 @@ PURE_MODULES = (
     "pyswarm.manager.store.apply",
     "pyswarm.manager.store.snapshot_codec",
 )
+
+SHARED_FOR_ONE_PACKAGE = {"pyswarm.common.rpc.core_lines", "pyswarm.common.rpc.core_log", "pyswarm.common.rpc.forward"}
+"""Only the manager uses them, but they are released as public modules, which client programs may import."""
 
 
 def pure_modules() -> list[str]:
@@ -137,3 +141,23 @@ def test_there_are_no_import_cycles() -> None:
     """Imports inside functions count too. `prepare` raises CycleError with the modules of a cycle."""
     graph = {module: {name for name, _ in imports_of(file)} - {module} for module, file in modules().items()}
     TopologicalSorter(graph).prepare()
+
+
+def packages_served() -> dict[str, set[str]]:
+    """Return the packages that import each module of common/, directly or through other modules of common/."""
+    served: dict[str, set[str]] = defaultdict(set)
+    pending = [(file, file.parts[0]) for file in product_files() if file.parts[0] != "common"]
+    while pending:
+        file, package = pending.pop()
+        for name, _ in imports_of(file):
+            if name.startswith("pyswarm.common.") and package not in served[name]:
+                served[name].add(package)
+                pending.append((modules()[name], package))
+    return served
+
+
+def test_every_module_of_common_serves_at_least_two_packages() -> None:
+    served = packages_served()
+    shared = {module_of(file) for file in product_files() if file.parts[0] == "common" and file.stem != "__init__"}
+    unshared = {module: served[module] for module in shared if len(served[module]) < 2}
+    assert unshared.keys() == SHARED_FOR_ONE_PACKAGE, f"move each module to the package that uses it: {unshared}"

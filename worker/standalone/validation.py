@@ -8,11 +8,11 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from pyswarm.common.problems import Problem, raise_if_any
 from pyswarm.common.rules.windows import has_windows_paths
 from pyswarm.common.specs.log_settings import log_driver_problems
 from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
-from pyswarm.common.validation.problems import Problem, raise_if_any
 from pyswarm.proto.model.confinement import Tuning
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, Resources
 from pyswarm.proto.model.spec import SWITCHES, ContainerSpec, HealthConfig, Mount

@@ -20,8 +20,8 @@ from pyswarm.agent_runtime.container.runs.files import sync
 from pyswarm.agent_runtime.volume import ANONYMOUS_LABEL
 from pyswarm.agent_runtime.volume.origin import origin_of
 from pyswarm.common.log import get_logger
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.specs.volume_options import LOCAL, volume_problems
-from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.v1 import types_pb2 as types
 

@@ -14,9 +14,9 @@ from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.docker_api.cluster_volume_json import GROUP_REMEDY, SCOPE_REMEDY, SECRET_REMEDY, TOPOLOGY_REMEDY
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.specs.volume_options import volume_problems
-from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import VolumeSpec
 

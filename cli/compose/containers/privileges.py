@@ -15,13 +15,13 @@ from pyswarm.cli.compose.document import Node, Scalar, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import BLKIO, BLKIO_RATE, BLKIO_WEIGHT, DEVICE, DEVICE_REQUEST
 from pyswarm.cli.compose.reader import Section
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.specs.device_text import merged_limits, parse_count, parse_devices
 from pyswarm.common.specs.gpu_reservations import task_problems
 from pyswarm.common.specs.privileges import with_records
 from pyswarm.common.specs.security_options import name_and_value, names_a_file, parse_security_options
 from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
-from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.model.confinement import ALL_DEVICES, CDI, GPU, Confinement, DeviceLimits, DeviceRequest, Tuning
 from pyswarm.proto.model.resources import Resources

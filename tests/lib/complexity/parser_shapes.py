@@ -21,7 +21,7 @@ from pyswarm.cli.compose.loader import comments, documents
 from pyswarm.cli.dashboard.pages.urls import parse_url
 from pyswarm.cli.flags import env_file, networks, publish, shell_words, since, users, values, words
 from pyswarm.cli.flags.cluster_volumes import parse_cluster_options
-from pyswarm.common import audit_record, printable, procfs
+from pyswarm.common import audit_record, printable, problems, procfs
 from pyswarm.common.backup import backup_file
 from pyswarm.common.docker_api import filters as docker_filters
 from pyswarm.common.docker_api.container_body.create import parse_create_request
@@ -46,7 +46,7 @@ from pyswarm.common.specs import (
     variable_expansion,
 )
 from pyswarm.common.template import actions, engine, expression, payload_template, placeholders
-from pyswarm.common.validation import confinement, host_settings, network, problems, secrets_configs, specs
+from pyswarm.common.validation import confinement, host_settings, network, secrets_configs, specs
 from pyswarm.common.validation.users import key_label, validate_user_spec
 from pyswarm.common.values import (
     cloud_registries,
@@ -346,7 +346,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/values/routes.py:parse_host": routes.parse_host,
     "common/values/routes.py:parse_path": routes.parse_path,
     "common/values/routes.py:parse_short_route": lambda text: routes.parse_short_route(f"{text}:80/https"),
-    "common/validation/problems.py:caught": lambda text: [*problems.caught(units.parse_bytes, text)],
+    "common/problems.py:caught": lambda text: [*problems.caught(units.parse_bytes, text)],
     "common/values/signals.py:is_signal": signals.is_signal,
     "cli/compose/loader/comments.py:without_comments": lambda t: comments.without_comments(t, t.split("\n")),
     "cli/compose/loader/documents.py:parse_document": lambda text: documents.parse_document(text, "web.yaml"),

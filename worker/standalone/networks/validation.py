@@ -6,8 +6,8 @@ from ipaddress import ip_address
 
 from msgspec.structs import replace
 
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.validation.network_attachments import alias_problems
-from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST, NONE
