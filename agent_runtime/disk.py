@@ -37,7 +37,6 @@ class Disk:
         return usage
 
     async def _image_and_volume_usage(self) -> pb.DiskUsage:
-        """Return the disk usage of layers and volumes."""
         images = []
         for image in await self._images.images():
             with suppress(NotFound):  # removed concurrently

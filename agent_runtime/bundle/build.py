@@ -74,7 +74,6 @@ class HostInfo(msgspec.Struct, frozen=True):
     root: str = "/"
     """The node's root directory, below which devices are described."""
     hostname: Callable[[], str] = str
-    """Returns the host's name."""
     dns: DnsDefaults = NO_DNS_DEFAULTS
     ulimits: tuple[Ulimit, ...] = ()
     """`default-ulimits` of config.toml."""

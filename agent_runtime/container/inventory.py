@@ -102,7 +102,6 @@ class Inventory:
         return self._watchers.subscribe(self.all)
 
     def running(self) -> list[ContainerRecord]:
-        """Return the records of running and paused containers."""
         return [entry.record for entry in self if entry.record.is_alive]
 
     def joinable(self, container_id: str) -> tuple[ContainerRecord, int]:

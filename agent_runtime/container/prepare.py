@@ -393,7 +393,6 @@ def _handed_over(spec: Spec, given: Handover) -> dict[str, Mount]:
 
 
 def memory_file(calls: SyscallBatch, content: bytes) -> int:
-    """Open an in-memory file with this content."""
     file = calls.call("memfd_create", b"program", n.MFD_CLOEXEC)
     calls.call("write", file, content, len(content), least=len(content))
     return file

@@ -125,7 +125,6 @@ class ContainerRecord(msgspec.Struct, frozen=True):
         return bool(name) and not (self.config.volatile and name in self.created.anonymous)
 
     def writes_to(self, volume_names: Collection[str]) -> bool:
-        """Return whether it mounts one of these volumes writable."""
         return any(
             mount.type == types.VOLUME and not mount.read_only and mount.source in volume_names
             for mount in self.config.mounts

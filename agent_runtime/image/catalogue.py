@@ -50,7 +50,6 @@ class Catalogue:
         self.references = References(directory / "images.json", self.is_complete)
 
     def images(self) -> list[pb.Image]:
-        """Return every image, by id."""
         by_id: dict[str, tuple[pb.Image, set[str]]] = {}
         for digest, names in sorted(self.references.by_digest().items()):
             image = self.info(digest).listed

@@ -36,7 +36,6 @@ class References:
         return self._digests.get(name)
 
     def digests(self) -> set[str]:
-        """Return the manifest digests of all images."""
         return set(self._digests.values())
 
     def by_digest(self) -> dict[str, list[str]]:

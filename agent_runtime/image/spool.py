@@ -40,7 +40,6 @@ class Spool:
         self._cursors: dict[SpoolReader, int] = {}
         """The segment that each open reader is in."""
         self._segments = range(0)
-        """The segments on disk."""
         self._own_reader = SpoolReader(self)
         self._cursors[self._own_reader] = 0
 

@@ -39,7 +39,6 @@ def effective(add: Sequence[str], drop: Sequence[str]) -> frozenset[str]:
 
 
 def mask(names: frozenset[str] | set[str]) -> int:
-    """Return the set as the kernel's bit mask."""
     return sum(1 << NUMBERS[name] for name in names)
 
 

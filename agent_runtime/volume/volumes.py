@@ -114,7 +114,6 @@ class Volumes:
         return [self.root / name / _RECORD, self.root / name, self.root]
 
     def all(self) -> list[Volume]:
-        """Return every volume, by name."""
         names = sorted(path.name for path in list_matching(self.root, "[!.]*"))
         return [volume for name in names if (volume := self.find(name)) is not None]
 

@@ -70,7 +70,6 @@ def docker_template(task: TaskSpec) -> Json:
 
 
 def docker_spec(spec: ServiceSpec) -> Json:
-    """Return the spec with all its defaults."""
     document = without(spec_json(replace(spec, task_template=_expressible(spec.task_template))), PYSWARM_FIELDS)
     _completed(document["TaskTemplate"])
     return document

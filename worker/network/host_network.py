@@ -96,7 +96,6 @@ class NodeNetwork:
     def of_node(
         cls, paths: NodePaths, settings: NodeSettings, data_path: DataPath | None = None, *, has_tasks: bool = True
     ) -> "NodeNetwork":
-        """Return the network of the node at `paths`."""
         return cls(
             state_file=paths.network_file if has_tasks else None,
             namespaces_directory=paths.run / "netns",
@@ -160,7 +159,6 @@ class NodeNetwork:
         return Attachment(address, self.namespace_of(task_id), self.gateway if address else "")
 
     def address_of(self, task_id: str) -> str:
-        """Return an attached task's address."""
         return self._addresses.held[task_id]
 
     @property

@@ -278,7 +278,6 @@ class Controller:
 
 
 def wake_waiters(waiting: Iterable[asyncio.Future[int]], exit_code: int) -> None:
-    """Wake the callers that wait for a container."""
     for future in waiting:
         if not future.done():
             future.set_result(exit_code)

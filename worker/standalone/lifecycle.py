@@ -105,7 +105,6 @@ def started_by_policy(state: LifecycleState) -> LifecycleState:
 
 
 def stopped(state: LifecycleState) -> LifecycleState:
-    """The user has stopped it."""
     return replace(state, is_stopped=True, phase=Phase.RESTING if state.phase is Phase.WAITING else state.phase)
 
 

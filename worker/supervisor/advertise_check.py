@@ -42,7 +42,6 @@ async def check_reachable(address: str, *, port: int = API_PORT) -> None:
 
 
 def _is_local(address: str) -> bool:
-    """Whether a local interface has the address."""
     family = socket.AF_INET6 if ip_address(address).version == 6 else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:

@@ -121,7 +121,6 @@ class Verdict:
 
 
 def accumulate(evidence: Evidence, sample: Sample, probe: Probe) -> Evidence:
-    """Return the evidence with one more sample."""
     last = evidence.last
     elapsed = sample.at - last.at
     # After a stall of the supervisor, a suspend or a clock jump, the daemon may have had no chance to run either.

@@ -172,7 +172,6 @@ class _Planner:
     def _base(
         self, name: str, platform: Platform, number: int, start: Instruction
     ) -> tuple[BaseImageRef | int | None, Step]:
-        """Return a stage's base and its first step."""
         step = Step(start.written, start.place)
         if self._numbers.get(name.lower(), number) < number:
             return self.stage(self._numbers[name.lower()], start), step

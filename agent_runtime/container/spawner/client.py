@@ -153,7 +153,6 @@ class SpawnerClient:
         self._children: set[int] = set()
         """pidfds of the spawners that this daemon started, for reaping them."""
         self.pid: int | None = None
-        """The PID of the connected spawner."""
         self.owned: set[str] = set()
         """The containers that are children of the connected spawner."""
 

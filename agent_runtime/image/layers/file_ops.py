@@ -88,7 +88,6 @@ def exists(parent: int, name: str) -> bool:
 
 
 def is_whiteout(parent: int, name: str) -> bool:
-    """Return whether the file is an overlayfs whiteout."""
     try:
         status = os.stat(name, dir_fd=parent, follow_symlinks=False)
     except FileNotFoundError:

@@ -104,7 +104,6 @@ def or_max(limit: int) -> str:
 
 
 def v1_name(controller: str) -> str:
-    """Return the name that a v2 controller has in v1."""
     return "blkio" if controller == "io" else controller
 
 

@@ -17,7 +17,6 @@ _NOT_JOINED = "exit status="
 
 
 def scale_sets(group: ResourceGroup) -> dict[Role, Any]:
-    """Return the scale sets that exist."""
     listed = group.rest.list_all("list scale sets", f"{group.path}/{_COMPUTE}/virtualMachineScaleSets")
     by_name = {each["name"]: each for each in listed}
     return {role: by_name[name] for role in Role if (name := _name(group, role)) in by_name}

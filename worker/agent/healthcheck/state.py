@@ -60,7 +60,6 @@ def initial_health(started_at: float, *, was_passing: bool) -> Health:
 
 
 def after_probe(health: Health, config: HealthConfig, *, passed: bool, output: str, now: float) -> Health:
-    """Return the health after one more probe."""
     if passed:
         return Health(HealthState.PASSING, health.started_at, now)
     output = " ".join(output.split())[-OUTPUT_CHARACTERS:]

@@ -118,7 +118,6 @@ class Images:
             await self.fetch(reference)
 
     async def with_id(self, image_id: str) -> pb.Image | None:
-        """Return a local image by its id."""
         return next((image for image in await self._runtime.images() if image.id == image_id), None)
 
     async def _fetch_once(self, reference: str) -> PulledImage:

@@ -91,7 +91,6 @@ class EngineNetwork:
         return ""
 
     def port_bindings(self, container_id: str) -> Ports:
-        """Return the ports that the Engine must bind for a container."""
         request = self._requests.get(container_id)
         return () if request is None else request.host_ports
 

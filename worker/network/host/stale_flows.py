@@ -50,7 +50,6 @@ class TrackedFlows:
         *,
         skip_established: bool = False,
     ) -> None:
-        """Delete the entries for `ports` that `should_delete` selects."""
         for port, entry in self.with_ports(ports, skip_established=skip_established):
             if should_delete(port, entry):
                 self._conntrack.delete(entry)

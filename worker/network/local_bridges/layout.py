@@ -76,7 +76,6 @@ class BridgePort(NamedTuple):
 
 
 def ports_of(sandbox: Sandbox, namespace: Path) -> list[BridgePort]:
-    """Return a container's ports on the bridges of its local networks."""
     via, via6 = default_route_of(sandbox, IPV4), default_route_of(sandbox, IPV6)
     ports = []
     for attachment in sandbox.attachments:
@@ -100,7 +99,6 @@ def bridge_state(network: LocalNetwork) -> LinkState:
 
 
 def container_state(port: BridgePort) -> LinkState:
-    """Return the state of the container's end."""
     attachment = port.attachment
     state = _on_subnets(attachment.network, attachment.address, attachment.ipv6_address)
     metric = dns_route_metric(attachment.link)

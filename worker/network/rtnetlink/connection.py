@@ -76,7 +76,6 @@ class RtnetlinkSocket:
             raise _error(f"{number} (type {requests[number - 1][0]})", body)
 
     def link(self, name: str) -> Link | None:
-        """Return the link of that name, if there is one."""
         return self._one(name, decode_link)
 
     def existing_link(self, name: str) -> Link:
