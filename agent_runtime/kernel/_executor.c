@@ -440,7 +440,7 @@ PyDoc_STRVAR(clone_doc,
 "Clone a child that runs an encoded program once a byte comes through `gate`. `into_cgroup` is -1 or a descriptor.\n"
 "A child with a copy of our memory gets no copy of descriptors from `others_from` on, if that is not 0, unless it is\n"
 "given one of them; it must not be one that is to end with the thread that cloned it, nor be born elsewhere.\n"
-"Raises OSError, or ValueError for a program that is none.");
+"Raises OSError, or ValueError for an invalid program.");
 
 static PyObject *executor_clone(PyObject *module, PyObject *arguments)
 {
@@ -497,8 +497,8 @@ static PyObject *executor_clone(PyObject *module, PyObject *arguments)
 
 PyDoc_STRVAR(keep_from_children_doc,
 "keep_from_children()\n\n"
-"Let no child that gets a copy of our memory have what is mapped now, but what `clone` needs of it. To copy page tables\n"
-"and to take them apart again is most of what such a child costs. It is for good: who calls this cannot fork any more.\n"
+"Mark the current mappings MADV_DONTFORK, except those that `clone` needs. Copying and freeing page tables is most\n"
+"of the cost of a child that copies our memory. This is permanent: the caller cannot fork afterwards.\n"
 "Raises OSError.");
 
 static PyObject *executor_keep_from_children(PyObject *module, PyObject *nothing)

@@ -77,8 +77,7 @@ static int remove_named(int parent, const char *name, int is_directory, int dept
 
 PyDoc_STRVAR(remove_tree_doc,
 "remove_tree(path)\n\n"
-"Remove a directory with all that is in it, following no symbolic link. Raises OSError; ENAMETOOLONG when it is deeper\n"
-"than this goes.");
+"Remove a directory tree without following symlinks. Raises OSError (ENAMETOOLONG if it is too deep).");
 
 static PyObject *unlocked_remove_tree(PyObject *module, PyObject *path)
 {
@@ -235,7 +234,7 @@ static void read_texts(char *const *paths, struct text *texts, Py_ssize_t count,
 
 PyDoc_STRVAR(read_files_doc,
 "read_files([path, ...]) -> [content, ...]\n\n"
-"Read files whose paths are bytes. In the place of one that cannot be read is an errno.");
+"Read files whose paths are bytes. The result for an unreadable file is its errno.");
 
 static PyObject *unlocked_read_files(PyObject *module, PyObject *list)
 {
