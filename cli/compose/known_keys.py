@@ -15,7 +15,7 @@ from pyswarm.proto.model.spec import SWITCHES
 class KnownKeys:
     """Keys of one section. `ignored` maps to the reason, `refused` to the remedy.
 
-    `harmless` has the values of an ignored or refused key that ask for what happens anyway. So does an empty value.
+    `harmless` has the values of an ignored or refused key that match the default behaviour. An empty value does too.
     """
 
     supported: frozenset[str]
@@ -113,7 +113,7 @@ SIDECAR = KnownKeys(
     },
     harmless=SERVICE.harmless,
 )
-"""An entry of `sidecars`, which is ours."""
+"""An entry of `sidecars`, a pyswarm extension."""
 
 PRE_START = replace(SIDECAR, supported=SIDECAR.supported | {"name", "per_replica", "inherit", "sidecar"})
 """A step of `pre_start`: an init container, or a sidecar at its place in the order."""
@@ -124,16 +124,16 @@ SECRET_VARIABLE = KnownKeys(frozenset({"secret"}))
 HEALTHCHECK = KnownKeys(
     frozenset({"test", "interval", "timeout", "retries", "start_period", "start_interval", "disable", "headers"})
 )
-"""`healthcheck`, and `readiness`, which is ours."""
+"""`healthcheck`, and `readiness`, a pyswarm extension."""
 
 DEPENDENCY = KnownKeys(
     frozenset({"condition", "required"}),
     ignored={"restart": "running services are not restarted: use `pyswarm service update --force`"},
 )
-"""`depends_on` in its long spelling."""
+"""`depends_on` in the long syntax."""
 
 ENV_FILE = KnownKeys(frozenset({"path", "required", "format"}))
-"""`env_file` in its long spelling."""
+"""`env_file` in the long syntax."""
 
 LOGGING = KnownKeys(frozenset({"driver", "options"}))
 
@@ -160,7 +160,7 @@ PAYLOAD = KnownKeys(
 """An entry of the top level's `secrets:` or `configs:`."""
 
 PAYLOAD_USE = KnownKeys(frozenset({"source", "target", "uid", "gid", "mode", "propagation", "signal"}))
-"""A service's use of one, in its long spelling."""
+"""A service's reference to a secret or config, in the long syntax."""
 
 DEPLOY = KnownKeys(
     frozenset(

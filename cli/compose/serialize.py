@@ -76,7 +76,7 @@ _NOT_FOR_DOCKER = frozenset(
 def text_of(tree: Node, *, has_variables: bool) -> str:
     """Return the tree as a document of its own, with aliases written out.
 
-    Without variables a dollar sign stands for itself, and is written as two.
+    After interpolation every dollar sign is literal, so it is doubled.
     """
     dollar = "$" if has_variables else "$$"
     made: str = yaml.serialize(_node(tree, dollar, ""), Dumper=yaml.SafeDumper, width=120, allow_unicode=True)
@@ -102,7 +102,7 @@ def _node(tree: Node, dollar: str, path: str, key: str = "") -> yaml.Node:
 
 
 def _entries(table: Table, path: str) -> Iterator[tuple[str, Node, str]]:
-    """Yield (key, value, path to it), without what is as good as not there and is no text, as Docker wants one."""
+    """Yield (key, value, path), omitting empty non-string values where Docker requires a string."""
     has_names = path in _WITH_NAMES
     is_checked = path.startswith("services.") and path.rpartition(".")[2] not in _OF_ANY_TYPE
     for key, value in table.entries.items():
@@ -148,7 +148,7 @@ def _is_plain(scalar: Scalar, path: str) -> bool:
 
 
 def _scalar(text: str, *, is_plain: bool) -> yaml.ScalarNode:
-    """Text is quoted where YAML would take it for something else; a plain word stays what YAML takes it for."""
+    """Quote a string that YAML would read as another type. An unquoted value keeps its YAML type."""
     implicit_tag = _RESOLVER.resolve(yaml.ScalarNode, text, (True, False))  # type: ignore[no-untyped-call]
     # Unless it is escaped, YAML reads the character NEL as a newline.
     style = '"' if "\x85" in text else "|" if "\n" in text else None

@@ -60,7 +60,7 @@ _RESERVED_LABEL_PREFIX: Final = "pyswarm."
 
 
 class Rule(NamedTuple):
-    """`find` takes a record and the field's value, and yields a clause for each thing that is elevated about it."""
+    """`find` takes a record and the field's value, and yields a clause for each way in which it is elevated."""
 
     find: Callable[[Any, Any], Iterable[str]]
     remedy: str = REMOVE_REMEDY
@@ -90,7 +90,7 @@ def _findings(record: Struct, path: str) -> Iterator[tuple[str, str, str]]:
                 for field, clause, remedy in _findings(companion, ""):
                     yield f"companions.{companion.name}.{field}", f"in container {companion.name}, {clause}", remedy
         elif isinstance(value, tuple) and value and isinstance(value[0], Struct):
-            # One finding for each item is enough: a bind mount's options add nothing to its being one.
+            # One finding for each item is enough: a bind mount needs an admin whatever its options are.
             firsts = (next(_findings(item, ""), None) for item in value)
             yield from ((path + name, first[1], first[2]) for first in firsts if first is not None)
 

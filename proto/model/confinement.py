@@ -91,7 +91,7 @@ class DeviceLimits(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Tuning(Struct, frozen=True, omit_defaults=True, gc=False):
-    """Settings of a container's cgroup besides `Resources`. `swappiness` is text, since 0 is a value."""
+    """A container's cgroup settings besides `Resources`. `swappiness` is a string, to distinguish 0 from unset."""
 
     cpu_shares: Ordinary[int] = 0
     cpu_quota_us: Ordinary[int] = 0

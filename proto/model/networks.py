@@ -19,7 +19,7 @@ NONE: Final = "none"
 INGRESS: Final = "ingress"
 
 BUILT_IN: Final = (BRIDGE, HOST, NONE)
-"""Networks that every node has and the store does not: the id of each is its name. A task is on one of them alone."""
+"""Built-in networks, which are not stored. Their ids are their names. A task on one has no other network."""
 
 PROXY_NETWORK_ID: Final = "pyswarmproxy0000000000000"
 """The network on which the proxy reaches routed services. The managers add it as the last of a service's networks,
@@ -45,9 +45,9 @@ class Subnet(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class NetworkSpec(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`driver` "" is overlay; with bridge, containers meet only those of their own node.
+    """`driver` "" is overlay; with bridge, containers reach only those on their own node.
 
-    `subnets` are those that were named: one for IPv4 and one for IPv6 at most. A network that is `config_only` has no
+    `subnets` are the requested ones: at most one for IPv4 and one for IPv6. A network that is `config_only` has no
     containers: it holds subnets and options for the one that names it in `config_from`.
     """
 

@@ -9,7 +9,7 @@ from pyswarm.proto.model.strict import Struct
 PIDS_MAX: Final = 4_194_304
 """The most processes that any kernel supports or accepts as a limit. As a limit, it means unlimited."""
 MEMORY_LIMIT_MIN_BYTES: Final = 6 * 1024**2
-"""With less no container starts."""
+"""No container starts with less memory than this."""
 
 LINUX: Final = "linux"
 WINDOWS: Final = "windows"
@@ -51,7 +51,7 @@ class Resources(Struct, frozen=True, omit_defaults=True, gc=False):
     nano_cpus: Ordinary[int] = 0
     memory_bytes: Ordinary[int] = 0
     pids: Ordinary[int] = 0
-    """A container with a limit of 0 has the runtime's own; see PIDS_MAX."""
+    """A limit of 0 selects the runtime's default; see PIDS_MAX."""
     generic: Ordinary[tuple[GenericResource, ...]] = ()
     """Left out of the arithmetic: assigned units are tracked per task (scheduler/generic_resources.py)."""
     swap_bytes: Ordinary[int] = 0

@@ -83,13 +83,13 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
     """For a bind mount, modes other than `rslave` and the default rprivate: private, slave, shared or rshared."""
     non_recursive: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
     read_only_non_recursive: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
-    """What is mounted below the directory is left out; or it stays writable in a mount that is not."""
+    """Whether submounts are left out, and whether they stay writable in a read-only mount."""
     create_source: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
-    """The directory is made where the node lacks it, as `-v` does."""
+    """Create the source directory if it is missing, as `-v` does."""
     subpath: Annotated[str, SpecField(OPERATOR, since=2)] = ""
-    """The directory in a volume that is mounted in the place of all of it."""
+    """A subdirectory of the volume to mount instead of its root."""
     tmpfs_options: Annotated[tuple[str, ...], SpecField(BY_VALUE, since=2)] = ()
-    """As mount(8) has them: "mode=1777", "exec"."""
+    """In the syntax of mount(8): "mode=1777", "exec"."""
     exclusive: Annotated[bool, SpecField(OPERATOR, since=3, guarded=False)] = False
     """At most one task at a time has the source mounted for writing, whatever the update order."""
     create_subpath: Annotated[bool, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="create_subpath")] = (
@@ -185,7 +185,7 @@ def without_unused_headers(probe: HealthConfig) -> HealthConfig:
 
 
 class Ulimit(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A limit of each process, by its name without RLIMIT_, in small letters; -1 is no limit."""
+    """A per-process limit. The name is in lower case, without RLIMIT_; -1 means no limit."""
 
     name: ByValue[str] = ""
     soft: Ordinary[int] = 0
@@ -238,7 +238,7 @@ class ContainerSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     domainname: Annotated[str, SpecField(OPERATOR, since=2)] = ""
     confinement: Annotated[Confinement | None, SpecField(OPERATOR, since=2)] = None
     tuning: Annotated[Tuning | None, SpecField(OPERATOR, since=2)] = None
-    """Both are None, never empty, where nothing is asked: agents that do not know them would refuse the task."""
+    """Both are None rather than empty when unused, because older agents would refuse the task."""
     expand_variables: Annotated[
         bool,
         SpecField(
@@ -282,7 +282,6 @@ def files_of(container: ContainerSpec) -> tuple[SecretReference | ConfigReferenc
 
 
 def replaced_files(container: ContainerSpec) -> tuple[SecretReference | ConfigReference, ...]:
-    """Return the files of a container that are replaced in place."""
     return tuple([reference for reference in files_of(container) if reference.file.in_place])
 
 
@@ -300,7 +299,7 @@ class RestartPolicy(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 PRIORITY_MAX = 1000
-"""A placement's priority lies between minus this and this."""
+"""The largest absolute value of a placement's priority."""
 
 
 class Placement(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -320,7 +319,7 @@ class Placement(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class LogDriver(Struct, frozen=True, omit_defaults=True, gc=False):
-    """Where the output of tasks goes (common/specs/log_settings.py); no name is json-file."""
+    """Where the output of tasks goes (common/specs/log_settings.py); without a name, the driver is json-file."""
 
     name: ByValue[str] = ""
     options: ByValue[Mapping[str, str]] = {}
@@ -359,7 +358,7 @@ class TaskSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     main_container: Annotated[str, SpecField(OPERATOR, since=3, agent="companions")] = ""
     """A name for the main container among its companions."""
     fs_group: Annotated[str, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="fs_group")] = ""
-    """A numeric group that every container is in, and that may write to the volumes. It is text, since 0 is a value."""
+    """A numeric group that every container is in, and that may write to the volumes. A string, to tell 0 from unset."""
 
 
 def containers_of(task: TaskSpec) -> tuple[ContainerSpec, ...]:
@@ -370,7 +369,6 @@ def containers_of(task: TaskSpec) -> tuple[ContainerSpec, ...]:
 
 
 def map_containers(task: TaskSpec, change: Callable[[ContainerSpec], ContainerSpec]) -> TaskSpec:
-    """Return the task with `change` applied to each of its containers."""
     main = change(task.container_spec)
     companions = tuple(replace(each, container_spec=change(each.container_spec)) for each in task.companions)
     return replace(task, container_spec=main, companions=companions)
@@ -516,9 +514,9 @@ MODES = ("replicated", "global", "replicated-job", "global-job")
 class CronSchedule(Struct, frozen=True, omit_defaults=True, gc=False):
     """When a job runs: five cron fields, read in a time zone.
 
-    A run that could not start in time (no leader, no quorum) may start `missed_run_window_seconds` later at the latest;
-    of several that were missed only the last one. Runs that ended are remembered with their tasks, besides the last
-    run: `keep_completed` and `keep_failed` of them.
+    A run that could not start on time (no leader, no quorum) may start up to `missed_run_window_seconds` late. If
+    several were missed, only the last one starts. Besides the last run, `keep_completed` completed and `keep_failed`
+    failed runs are kept with their tasks.
     """
 
     expression: Ordinary[str] = ""
@@ -534,7 +532,7 @@ class UpdateConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     """`parallelism` 0 updates all slots at once.
 
     A new task that does not run before the progress deadline (0: never) has failed. `canary` steps ("1", "25%") are how
-    many slots are updated before those are proven in their monitor time.
+    many slots are updated and must pass their monitor period before the update continues.
     """
 
     parallelism: Ordinary[int] = 1
@@ -550,9 +548,9 @@ class UpdateConfig(Struct, frozen=True, omit_defaults=True, gc=False):
 class MoveConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     """How running tasks are moved off drained nodes, and to spread a service evenly again: the disruption budget.
 
-    At most `parallelism` slots are disturbed at once, whatever disturbs them; 0: a quarter of them, rounded up. An
-    unset order is start-first, but for a single replica that is updated stop-first: two of it may be too many.
-    `rebalances`: spread it again by itself when a node joins or comes back.
+    At most `parallelism` slots are disrupted at once, for any reason; 0 means a quarter, rounded up. The
+    default order is start-first, except for a single replica that is updated stop-first, which may be unsafe to run
+    twice. `rebalances`: rebalance automatically when a node joins or returns.
     """
 
     parallelism: Ordinary[int] = 0
@@ -577,9 +575,9 @@ class EndpointSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Dependency(Struct, frozen=True, omit_defaults=True, gc=False):
-    """Another service, by its name in the cluster, that has to be there before this one starts for the first time.
+    """Another service, by its full name, that must be up before this one starts for the first time.
 
-    An optional one is done without when it cannot come.
+    An optional dependency is skipped if it cannot start.
     """
 
     service: Ordinary[str] = ""
@@ -640,7 +638,7 @@ class SecretSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     template_driver: str = ""
 
     def __repr__(self) -> str:
-        return f"<SecretSpec {self.name}>"  # what it holds is for no log
+        return f"<SecretSpec {self.name}>"  # the data must never be logged
 
 
 class ConfigSpec(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -651,7 +649,7 @@ class ConfigSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 DRAIN_TIMEOUT_SECONDS = 300.0
-"""How long tasks may stay on a drained node until others run in their place."""
+"""How long tasks may keep running on a drained node while their replacements start."""
 
 
 class NodeSpec(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -667,17 +665,19 @@ class ClusterSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     heartbeat_period_seconds: float = 0.5
     node_cert_expiry_seconds: float = 90 * 24 * 3600.0
     autolock: bool = False
-    """Whether a manager that was started needs the unlock key before it takes part."""
+    """Whether a restarted manager needs the unlock key before it rejoins the others."""
     default_address_pools: tuple[str, ...] = ()
     subnet_size: int = 0
     data_path_port: int = 0
     """These three are set when the cluster is created; networks.py has their defaults."""
     mesh_nodes: tuple[str, ...] = ()
-    """Constraints that a node meets to take connections for the published ports of others; without any, all do."""
+    """Constraints that select the routing mesh's entry nodes. Without any, every node is one."""
     hidden_from_workers: bool = False
     """Whether services, tasks and nodes are hidden from workers (manager/api/discovery.py)."""
     remove_down_nodes_after_seconds: float = 0.0
     """0 is never (manager/orchestrator/moves/node_departures.py)."""
     labels: Mapping[str, str] = {}
     without_effect: Mapping[str, str] = {}
-    """Settings of Docker's that its clients read back, as JSON by their paths: "Raft.ElectionTick"."""
+    """Docker settings that are stored only so that its clients can read them back, as JSON by path:
+    "Raft.ElectionTick".
+    """

@@ -23,7 +23,7 @@ from pyswarm.proto.model.spec import SWITCHES, ContainerSpec
 class ContainerContext(Struct, frozen=True):
     """What a container's keys refer to.
 
-    `environment` gives values to variables that the file passes through without one, and `unread` would have;
+    `environment` supplies the variables that the file lists without a value, and `unread` those of an unread `.env`;
     `secrets` and `configs` are those that the file lists; `sources` is what it can mount; `read_text` reads the files
     that it names.
     """
@@ -75,8 +75,8 @@ def container_of(section: Section, resources: Section, context: ContainerContext
 def _command_line(section: Section, warnings: Warnings) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the entrypoint and its arguments.
 
-    An empty `entrypoint` removes the image's. A spec cannot say that, but running the command as the entrypoint is
-    the same.
+    An empty `entrypoint` removes the image's. A spec cannot express that, but running the command as the entrypoint is
+    equivalent.
     """
     entrypoint, command = section.words("entrypoint"), section.words("command")
     if section.get("entrypoint") is None or entrypoint not in ((), ("",)):

@@ -25,7 +25,6 @@ from pyswarm.proto.model.states import CompanionKind, MountType, PlacementStrate
 
 
 def service_pretty(service: Service, *, now: float, replicas: int | None = None) -> str:
-    """Render one service as human-readable text."""
     return render_fields(service_fields(service, now=now, replicas=replicas))
 
 
