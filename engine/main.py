@@ -97,9 +97,7 @@ def _hand_over(sockets: Sockets, settings: EngineSettings) -> None:
 
 
 def _inherited_sockets() -> Sockets:
-    """Return what sd_listen_fds_with_names(3) would. pyswarmd cannot know the pid in advance, so LISTEN_PID
-    is unset.
-    """
+    """Return what sd_listen_fds_with_names(3) would. pyswarmd cannot predict the pid, so LISTEN_PID is unset."""
     count = os.environ.get("LISTEN_FDS", "")
     if not count.isdecimal() or os.environ.get("LISTEN_PID", str(os.getpid())) != str(os.getpid()):
         return {}

@@ -70,9 +70,7 @@ def source_digests(reads: Sequence[ResolvedSource], step: Copy, scratch: Path) -
 
 @contextmanager
 def _root(layers: Sequence[str], scratch: Path, upper: Path) -> Iterator[int]:
-    """Yield the root to write to. Without lower layers it is the upper directory itself, which then has no
-    whiteouts.
-    """
+    """Yield the root to write to. Without lower layers it is the upper directory, which then has no whiteouts."""
     if not layers:
         upper.mkdir()
         upper.chmod(0o755)

@@ -68,9 +68,7 @@ class StepExecutor:
     async def _prepare(
         self, action: Action, below: Stack, progress: StepProgress
     ) -> tuple[Sequence[Tree], Callable[[], list[str]], Write]:
-        """Return the trees that a step reads, a function that digests its inputs, and a function that
-        writes its files.
-        """
+        """Return the trees that a step reads, a function that digests its inputs, and one that writes its files."""
         scratch = self._tools.scratch
         layers = self._tools.image_writer.directories(below) if below else []
         if isinstance(action, Run):

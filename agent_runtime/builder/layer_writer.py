@@ -72,9 +72,7 @@ class LayerWriter:
             await run_to_completion(staged.erase, takes_long=True)
 
     async def unpack(self, below: Stack, archive: Path) -> Stack:
-        """Return the stack plus one layer from a possibly compressed tar archive. Raises BadLayer,
-        ResourceExhausted.
-        """
+        """Return the stack plus one layer from a possibly compressed tar. Raises BadLayer, ResourceExhausted."""
         with archive.open("rb") as file:
             stack = (*below, await run_to_completion(partial(diff_id_of, file), takes_long=True))
         await self._hold(stack)

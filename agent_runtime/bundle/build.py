@@ -291,9 +291,7 @@ def source_directory(container_id: str, mount: types.Mount, host: HostInfo, task
 
 
 def volume_directory(container_id: str, mount: types.Mount, host: HostInfo) -> str:
-    """Return a volume's data directory. An anonymous volume is inside the container's directory and is
-    removed with it.
-    """
+    """Return a volume's data directory. An anonymous volume is in the container's directory and removed with it."""
     if mount.source:
         check_volume_name(mount.source)
         if has_cluster_driver(mount):

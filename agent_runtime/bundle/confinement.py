@@ -64,9 +64,7 @@ def _writable(mounts: tuple[Mount, ...], all_cgroups: tuple[str, ...]) -> tuple[
 
 
 def _with_shared_memory(mounts: tuple[Mount, ...], wanted: Confinement) -> tuple[Mount, ...]:
-    """/dev/shm follows the IPC namespace. A bind mount must come after the kernel's file systems
-    (`initial_mounts.py`).
-    """
+    """/dev/shm follows the IPC namespace. A bind mount must follow the kernel's file systems (`initial_mounts.py`)."""
     mode, others = wanted.ipc_namespace, tuple(mount for mount in mounts if mount.destination != _SHM)
     if mode == "none":
         return others

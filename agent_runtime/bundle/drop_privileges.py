@@ -53,9 +53,7 @@ class StartBarrier:
 
     @property
     def is_released_by_parent(self) -> bool:
-        """Whether the process that releases the child is the one that cloned it, so that the child must
-        exit with it.
-        """
+        """Whether the process that releases the child is the one that cloned it, so the child must exit with it."""
         return self.go == GATE_SLOT
 
 
@@ -145,9 +143,7 @@ def exec_process(
 
 
 def _find_program(w: Writer, process: Process, cwd: Slot) -> None:
-    """Check that the program exists, so that `create` can report a missing one. Other execve errors show at
-    the start.
-    """
+    """Check that the program exists, so that `create` can report a missing one. Other execve errors show at start."""
     w.field = "process.args"
     paths = [w.text(path) for path in _candidates(process)]
     missing = tuple((number, 0) for number in _MISSING)

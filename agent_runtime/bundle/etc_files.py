@@ -111,9 +111,7 @@ def _is_ndots(option: str) -> bool:
 
 @lru_cache(maxsize=32)  # parsing addresses is slow, and every start parses the same ones
 def _reachable_address(server: str, machines_resolver: str) -> str:
-    """Return the address at which containers reach a DNS server of the host, or "" if they cannot (they
-    have no IPv6).
-    """
+    """Return the address at which containers reach a DNS server of the host, or "" if none (they lack IPv6)."""
     if is_on_loopback(server):
         return machines_resolver
     return "" if ":" in server else server

@@ -47,9 +47,7 @@ class SpawnerMounts:
         self._hidden: Sequence[str] = ()
 
     def mounts_before_masking(self, mounts: Sequence[Mount]) -> int:
-        """Count only the container's own kernel file systems: a monitoring agent may mount the host's /sys
-        over them.
-        """
+        """Count only the container's kernel file systems: a monitoring agent may mount the host's /sys over them."""
         return len([*takewhile(_is_kernel_filesystem, mounts)])
 
     def prepare(self, w: Writer, hidden: Sequence[str]) -> None:

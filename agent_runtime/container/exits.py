@@ -53,9 +53,7 @@ class ExitHandler:
         self._tasks = tasks
 
     def on_exit(self, container_id: str, ended: ExitRecord | None) -> None:
-        """The spawner reports a container's exit. It has written the exit record to disk, and mostly passes
-        it as well.
-        """
+        """The spawner reports a container's exit. It has written the exit record to disk, and usually sends it too."""
         self._on_exit(container_id, Exited(ended))
 
     def _on_exit(self, container_id: str, exited: Exited) -> None:

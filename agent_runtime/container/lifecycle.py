@@ -109,9 +109,7 @@ RESTARTABLE_TRANSITIONS: Mapping[tuple[Phase, type[StateChange]], Transition | I
 
 
 def apply_change(record: ContainerRecord, change: StateChange) -> tuple[ContainerRecord, Transition | Ignored]:
-    """Return the record after a state change, and the transition. The record is unchanged if the change
-    came too late.
-    """
+    """Return the record after a state change, and the transition. A change that is too late is ignored."""
     transition = (RESTARTABLE_TRANSITIONS if record.config.restartable else TRANSITIONS).get(
         (record.phase, type(change))
     )

@@ -69,9 +69,7 @@ class ContainerOutcome(msgspec.Struct, frozen=True):
 
 
 class PreviousRun(msgspec.Struct, frozen=True):
-    """The previous run of a restartable container. If a start has failed since, exit code and error are
-    that start's.
-    """
+    """A restartable container's previous run. If a start has failed since, it has that start's exit code and error."""
 
     started_at: float
     outcome: ContainerOutcome

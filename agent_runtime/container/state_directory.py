@@ -195,9 +195,7 @@ class StateDirectory:
         return temporary
 
     def leftovers(self) -> list[str]:
-        """Return the directories of containers that a previous daemon was creating or removing, or that
-        were damaged.
-        """
+        """Return the directories of containers that are damaged, or that a previous daemon was creating or removing."""
         return [str(path) for path in list_matching(self.root, ".*")]
 
     def load_all(self) -> list[StoredContainer]:

@@ -98,9 +98,7 @@ class ContainerUpdater:
         return await self._locks.run_locked(request.id, update)
 
     def report_health(self, container_id: str, health: pb.ContainerHealth) -> pb.Container:
-        """Record a running container's health check result, and emit an event if its status changed. Raises
-        NotFound.
-        """
+        """Record a running container's health check result, and emit an event on a status change. Raises NotFound."""
         if health.status not in HEALTH_STATUSES:
             raise InvalidArgument(
                 f"invalid health status {health.status!r}", remedy=f"Use one of: {', '.join(HEALTH_STATUSES)}."

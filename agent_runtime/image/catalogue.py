@@ -162,9 +162,7 @@ class Catalogue:
         return None if digest is None else (digest, name)
 
     def pinned(self, wanted: str) -> str:
-        """Return the single digest-pinned name under which a tag is stored. Services pull by the digest
-        they resolved.
-        """
+        """Return the single digest-pinned name under which a tag is stored. Services pull by resolved digest."""
         names = self._pinned_names(wanted)
         if len(names) > 1:
             raise InvalidArgument(

@@ -27,9 +27,7 @@ _MALFORMED = (KeyError, TypeError, ValueError, AttributeError)
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
 _VARIANTS = {"amd64": ("", "v1", "v2", "v3", "v4"), "arm64": ("", "v8"), "arm": ("v7", "", "v6", "v5")}
-"""In order of preference: what every machine of the architecture can run, and on 32-bit ARM the newest
-variant first.
-"""
+"""In order of preference: what every machine of the architecture can run, and on 32-bit ARM newest variant first."""
 
 
 class Descriptor(Struct, frozen=True):

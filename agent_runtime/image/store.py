@@ -442,9 +442,7 @@ class ImageStore:
         await self._collect()
 
     async def _collect(self) -> None:
-        """Delete blobs and layers that no image needs. If an image is being added, this is postponed until
-        that ends.
-        """
+        """Delete blobs and layers no image needs. If an image is being added, this is postponed until it ends."""
         async with self._collecting:
             if self._adding or not self._has_garbage:
                 return

@@ -68,9 +68,7 @@ class ImageWriter:
 
     @contextmanager
     def temporary_image(self, name: str, stack: Stack) -> Iterator[None]:
-        """Expose held layers under a name, as an image without a config, so that containers can be created
-        from them.
-        """
+        """Expose held layers under a name, as an image without a config, so that containers can use them."""
         layers = tuple(map(self.layers.path, chain_ids(stack))) or (self.catalogue.empty_layer,)
         self.temporary_images[name] = LocalImage(name, name, (), {"config": {}}, layers)
         try:

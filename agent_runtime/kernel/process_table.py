@@ -75,9 +75,7 @@ def _read(pid: int, booted_at: float) -> ProcessInfo | None:
 def parse_process(
     pid: int, uid: int, stat: ProcessStat, words: bytes, booted_at: float, *, gid: int = 0
 ) -> ProcessInfo:
-    """Parse a process's `stat` and `cmdline` (proc(5)). A process without arguments is shown by its name in
-    brackets.
-    """
+    """Parse a process's `stat` and `cmdline` (proc(5)). A process without arguments is shown as its [name]."""
     group, session, foreground_group, priority, nice, threads = map(stat.field, (5, 6, 8, 18, 19, 20))
     marks = {"<": nice < 0, "N": nice > 0, "s": session == pid, "l": threads > 1, "+": foreground_group == group}
     command = words.replace(b"\0", b" ").decode(errors="replace") or f"[{stat.name}]"

@@ -236,9 +236,7 @@ class ContainerCgroup:
 
 
 def _tree(directory: Path) -> list[Path]:
-    """Return a cgroup and its descendants, deepest first, skipping any that vanish: systemd removes empty
-    scopes too.
-    """
+    """Return a cgroup and its descendants, deepest first, skipping vanished ones: systemd removes empty scopes too."""
     return [Path(path) for path, _, _ in os.walk(directory, topdown=False)]
 
 

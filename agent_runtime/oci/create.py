@@ -67,9 +67,7 @@ class CreateOptions:
 
 
 def load(path: Path, warn: Callable[[str], None]) -> Spec:
-    """Read and validate a config.json; warn about capabilities that cannot be granted. Raises
-    InvalidConfig, NotFound.
-    """
+    """Read and validate a config.json; warn about unavailable capabilities. Raises InvalidConfig, NotFound."""
     try:
         content = path.read_bytes()
     except OSError as error:

@@ -157,9 +157,7 @@ def _open_sources(spec: Spec, bundle: Path, opened: OpenDescriptors) -> None:
 
 
 def _device(spec: Spec, index: int, directory: Path) -> int:
-    """Create a device node for a container in a user namespace, where mknod is not permitted, and return a
-    mount of it.
-    """
+    """Create a device node for a container in a user namespace, where mknod is denied, and return a mount of it."""
     device, node = spec.linux.devices[index], directory / f"device-{index}"
     os.mknod(node, DEVICE_TYPES[device.type], os.makedev(device.major, device.minor))
     owner = host_id_of(device.uid, spec.linux.uid_mappings), host_id_of(device.gid, spec.linux.gid_mappings)

@@ -1,6 +1,4 @@
-"""Container terminals: fetch the master from the child, send it to a console socket, or relay it to our own
-terminal.
-"""
+"""Container terminals: fetch the master from the child, send it to a console socket, or relay it to our terminal."""
 
 import array
 import fcntl
@@ -82,9 +80,7 @@ def resize(master: int) -> None:
 
 
 def relay(master: int, pidfd: int) -> None:
-    """Relay bytes between our standard streams and a terminal, until its process has exited and its output
-    is drained.
-    """
+    """Relay bytes between our standard streams and a terminal, until its process exits and its output is drained."""
     # Never block on writing input: the process may itself be blocked until we read its output.
     os.set_blocking(master, False)
     pending_input = b""

@@ -62,9 +62,7 @@ class MountedVolumes:
         return {name: origin for name, origin in origins.items() if origin.is_mounted}
 
     def adopt(self, running: Mapping[str, Iterable[types.Mount]]) -> None:
-        """Adopt a previous daemon's mounts. Those of the running containers, given by id, stay; the rest
-        are unmounted.
-        """
+        """Adopt a previous daemon's mounts. Those of running containers, given by id, stay; the rest are unmounted."""
         for container_id, mounts in running.items():
             for name in self.volumes_to_mount(mounts):
                 self._holders[name].add(container_id)
@@ -128,9 +126,7 @@ class MountedVolumes:
         return work
 
     async def _run_locked(self, name: str, do: Callable[[], None]) -> SwarmError | None:
-        """Run `do` under the volume's lock. Errors are returned, not raised, since the caller may have
-        stopped waiting.
-        """
+        """Run `do` under the volume's lock. Errors are returned, not raised, since the caller may have timed out."""
         async with self._locks.setdefault(name, asyncio.Lock()):
             try:
                 await run_in_dedicated_thread(do, name=f"volume {name}")

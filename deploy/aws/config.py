@@ -1,6 +1,4 @@
-"""Convert the options and the desired state to the template's parameters, with the validation that needs no AWS call.
-Pure.
-"""
+"""Convert the options and the desired state to template parameters, and validate them without AWS calls. Pure."""
 
 import re
 from collections.abc import Sequence

@@ -270,9 +270,7 @@ class AwsProvider:
         return state
 
     def _is_ours(self) -> bool:
-        """Raises in another account, where `down` would find nothing and drop the record of machines that are still
-        billed.
-        """
+        """Raises in another account, where `down` would find nothing and forget machines that are still billed."""
         if not self._account_file.exists():
             return False
         if (account := self._account_file.read_text().strip() or self._account) != self._account:

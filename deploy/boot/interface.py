@@ -50,9 +50,7 @@ class Cloud(Protocol):
         """Return None if there is no such key. The value may be a few seconds stale."""
 
     async def create(self, key: str, text: str) -> bool:
-        """Write only if the key does not exist, and return whether this call wrote. At most one caller ever
-        succeeds.
-        """
+        """Write only if the key does not exist, and return whether this call wrote. At most one caller succeeds."""
 
     async def write(self, key: str, text: str) -> None: ...
 

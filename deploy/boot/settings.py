@@ -1,6 +1,4 @@
-"""Boot settings, which a template passes in the user-data. Anything on the machine can read them, so they hold no
-secret.
-"""
+"""Boot settings, which a template passes in the user-data. Any process can read them, so they hold no secret."""
 
 from pathlib import Path
 from typing import Annotated, Final, Literal
@@ -34,17 +32,13 @@ class BootSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     address_pool: str = ""
-    """Address pool for the cluster's networks; it must not overlap the machines' network. Empty means
-    `init`'s default.
-    """
+    """Address pool for cluster networks; it must not overlap the machines' network. Empty means `init`'s default."""
 
     wait_seconds: Annotated[int, msgspec.Meta(gt=0)] = 900
     """If the machine is not a node after this time, it signals failure to the template, and keeps trying."""
 
     cloud: dict[str, str] = {}
-    """Provider-specific settings. The installer reads AWS's `region`, `stack` and `resource`, and Azure's
-    `client_id`.
-    """
+    """Provider settings. The installer reads AWS's `region`, `stack` and `resource`, and Azure's `client_id`."""
 
     @property
     def registries(self) -> tuple[str, ...]:

@@ -162,9 +162,7 @@ class LoadBalancerProvider(Protocol):
 
 @dataclass(frozen=True)
 class Option:
-    """A flag of `pyswarm deploy up PROVIDER`. Its value is stored, so other commands and the next `up` do
-    not need it.
-    """
+    """A flag of `pyswarm deploy up PROVIDER`. Its value is stored, so later commands do not need it."""
 
     name: str
     """Without the leading dashes: `manager-size`."""

@@ -163,9 +163,7 @@ class Control:
         return buildkit.Empty()
 
     async def _stat_file(self, *_: object) -> buildkit.Empty:
-        """Buildx checks a repository for a policy file before building it. The build reports that no policy
-        is applied.
-        """
+        """Buildx checks a repository for a policy file before building it. The build warns that none is applied."""
         raise NotFound("not found: clients cannot read the files of a build context", remedy="")
 
     async def _return(self, request: buildkit.ReturnRequest, build: str) -> buildkit.Empty:

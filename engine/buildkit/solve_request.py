@@ -210,9 +210,7 @@ def definition_of(image_id: str) -> buildkit.Definition:
 
 
 def is_remote_context(definition: buildkit.Definition) -> bool:
-    """Whether a definition is just a git or HTTP source, possibly unpacked. Buildx checks such a context
-    for a policy.
-    """
+    """Whether a definition is just a git or HTTP source, possibly unpacked. Buildx checks these for a policy."""
     return _single_source(definition, max_ops=3).startswith(("git://", "http://", "https://"))
 
 

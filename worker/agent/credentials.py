@@ -58,9 +58,7 @@ class Credentials:
         await run_renewal(lambda: self._installed, self._renew, clock=self._clock, entropy=self._entropy)
 
     async def until_valid(self) -> None:
-        """Wait while the certificate is expired, since no manager would accept it. Also ends if the clock
-        is corrected.
-        """
+        """Wait while the certificate is expired and so unusable. A clock correction also ends the wait."""
         if self._expired_at():
             self._report_expired("it is being renewed")
         while self._expired_at():

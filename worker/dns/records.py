@@ -12,9 +12,7 @@ VERSION: Final = 1
 
 
 class Header(NamedTuple):
-    """The first line. The `whole_bytes` after it are equivalent to the final content of the file with id
-    `continues`.
-    """
+    """The first line. The `whole_bytes` after it equal the final content of the file with id `continues`."""
 
     version: int
     id: str

@@ -38,9 +38,7 @@ def stop_redirecting(namespace: Path) -> None:
 
 
 def _rules(named: IPv4Address, link: str, on_link: IPv4Address) -> str:
-    """Of the keys of the `socket` expression, only `transparent` also matches connections that are opening
-    or closing.
-    """
+    """Of the `socket` expression's keys, only `transparent` also matches opening or closing connections."""
     table = f"{_TABLE}_{link}" if link == PROXY_LINK else _TABLE
     return f"""\
 add table {table}

@@ -156,9 +156,7 @@ class Containers:
             await self._runtime.stub.TellEvent(pb.ContainerEvent(action="restart", id=entry.id))
 
     async def kill(self, entry: Entry, signal: str) -> None:
-        """SIGKILL returns when the container has exited. It and the container's stop signal suspend the
-        restart policy.
-        """
+        """SIGKILL returns once the container exits. It and the container's stop signal suspend the restart policy."""
         _check_stop(None, signal)
         is_sigkill = signal.upper().removeprefix("SIG") in ("", "KILL", "9")
         async with self._locked(entry):

@@ -66,9 +66,7 @@ class Entry:
 
     @property
     def is_restarting(self) -> bool:
-        """True until it runs again: a client that saw `exited` in between would assume that it will not be
-        restarted.
-        """
+        """True until it runs again: a client that saw `exited` in between would not expect a restart."""
         return self.state.phase is Phase.WAITING or self.is_started_by_policy
 
     @asynccontextmanager
@@ -166,9 +164,7 @@ class Table:
                 log.warning("failed to write container state to the journal", container=entry.id, reason=error)
 
     async def set_state_durably(self, entry: Entry, state: LifecycleState) -> None:
-        """Like `set_state`, but also sync it if the container has a restart policy; for others it makes no
-        difference.
-        """
+        """Like `set_state`, but also sync it if the container has a restart policy; others do not need that."""
         self.set_state(entry, state)
         try:
             if has_policy(entry.spec):

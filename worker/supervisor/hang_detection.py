@@ -155,9 +155,7 @@ def with_baseline(evidence: Evidence, sample: Sample) -> Evidence:
 
 
 def evaluate(evidence: Evidence, *, limit_factor: float = 1.0) -> Verdict:
-    """The keyword argument multiplies the limits that slow but useful work can reach: CPU time and the time
-    to start.
-    """
+    """The keyword argument multiplies the limits that slow but useful work can reach: CPU and startup time."""
     sample = evidence.last
     if (hang := _hang(evidence, limit_factor)) is not None:
         return Verdict(hang.value, hang)

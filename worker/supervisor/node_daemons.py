@@ -115,9 +115,7 @@ class NodeDaemons:
         return self.has_left.is_set()
 
     async def request_worker_leave(self, seconds: float) -> bool:
-        """Ask the worker to leave and remove its tasks; return whether it confirmed in time, and so is
-        still running.
-        """
+        """Ask the worker to leave and remove its tasks; return whether it confirmed in time, and so still runs."""
         process = self.worker.process
         if process is None:
             return False

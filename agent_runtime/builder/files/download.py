@@ -1,6 +1,4 @@
-"""HTTP downloads for builds, with the node's network, proxies and certificates. Unchanged files are not
-fetched again.
-"""
+"""HTTP downloads for builds, with the node's network, proxies and certificates. Unchanged files are not refetched."""
 
 import asyncio
 import os

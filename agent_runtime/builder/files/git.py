@@ -38,9 +38,7 @@ _REMEDY = "Try `git ls-remote ADDRESS` on this node. A private one needs --ssh d
 
 
 class Git:
-    """One repository. `home` is an empty directory; `login` holds the environment variables from
-    `plan/git_login.py`.
-    """
+    """One repository. `home` is an empty directory; `login` holds the variables from `plan/git_login.py`."""
 
     def __init__(self, repository: Repository, home: Path, login: Mapping[str, str]) -> None:
         for program in ("git", "setpriv"):

@@ -122,9 +122,7 @@ def link_tree(source: str, target: Path, *, without: Sequence[str] = ()) -> None
 
 
 def chown_to_root(directory: Path, *, evens_modes: bool = False) -> None:
-    """Make root own a whole tree. With `evens_modes`, modes become 0644 or 0755 by the owner's execute bit,
-    as in git.
-    """
+    """Make root own a whole tree. With `evens_modes`, modes become 0644 or 0755 by the owner's x bit, as in git."""
     for path, directories, files, parent in os.fwalk(directory):
         for name in (*directories, *files, *["."] * (path == str(directory))):
             status = os.lstat(name, dir_fd=parent)

@@ -22,9 +22,7 @@ def split_login(remote: str) -> tuple[str, dict[str, str]]:
 
 
 def secrets_for(remote: str) -> list[str]:
-    """Return the ids of the secrets that may authenticate to a remote. As in BuildKit, the first one
-    present is used.
-    """
+    """Return the ids of the secrets that may authenticate to a remote. As in BuildKit, the first one present wins."""
     ends = (f".{_parts(remote)[2]}", "") if is_web_address(remote) else ()
     return [name + end for end in ends for name in (_HEADER, _TOKEN)]
 

@@ -43,9 +43,7 @@ class Attachment:
             yield pb.ExecOutput(end=pb.ExecEnd(exit_code=outcome.exit_code, error=outcome.error))
 
     async def feed(self, inputs: AsyncIterator[pb.ExecInput]) -> None:
-        """Forward the client's input to the container. Stdin is never closed, because other clients may
-        attach later.
-        """
+        """Forward the client's input to the container. Stdin is never closed, since other clients may attach later."""
         async for message in inputs:
             kind = message.WhichOneof("kind")
             if kind == "data" and self._stdin is not None:

@@ -28,9 +28,7 @@ class RestartableAttachment:
         self._since = events.emit("attach", entry.record)
 
     async def outputs(self) -> AsyncIterator[pb.ExecOutput]:
-        """Yield the attach confirmation, the PID once it has started, its output, and its exit status or
-        start error.
-        """
+        """Yield the attach confirmation, the PID once started, its output, and its exit status or start error."""
         clients = self._clients
         yield pb.ExecOutput(attached=self._since)
         await clients.begun.wait()

@@ -43,9 +43,7 @@ class Taps:
 
 
 class Tap:
-    """A `Listener` for output that is not stored. `others`: the set of open taps, which includes it until
-    it is closed.
-    """
+    """A `Listener` for output that is not stored. `others`: the set of open taps, which includes it until closed."""
 
     def __init__(self, others: "set[Tap]") -> None:
         self._others = others

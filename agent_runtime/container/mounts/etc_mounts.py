@@ -39,9 +39,7 @@ def generate(config: pb.ContainerConfig, hostname: str, host: HostInfo) -> dict[
 
 
 def host_resolv_conf(files: Sequence[str | Path] = RESOLVER_FILES) -> str:
-    """Return the content of the first file that lists a DNS server which containers can reach, else of the
-    first file.
-    """
+    """Return the content of the first file with a DNS server that containers can reach, else of the first file."""
     first = None
     for file in files:
         try:

@@ -48,9 +48,7 @@ def reset(directory: Path, record: ContainerRecord, former: PreviousRun | None) 
 
 
 def recreate_fifos(directory: Path, config: pb.ContainerConfig) -> None:
-    """Recreate the FIFOs, so that a process that holds one from a previous run cannot affect the next.
-    Raises OSError.
-    """
+    """Recreate the FIFOs, so that a process holding one from a previous run cannot affect the next. Raises OSError."""
     for name in (*STREAMS, *((STDIN,) if config.open_stdin else ())):
         with suppress(FileNotFoundError):
             os.unlink(f"{directory}/{name}")

@@ -47,9 +47,7 @@ class UsageCache:
     async def read(
         self, requested: Sequence[ContainerRecord], running: Sequence[ContainerRecord]
     ) -> dict[str, pb.ContainerStats]:
-        """Return the stats of the `requested` containers by ID; do not modify them. `running`: all running
-        containers.
-        """
+        """Return the stats of the `requested` containers by ID; do not modify them. `running`: all running ones."""
         self._readings += 1
         threads = min(len(os.sched_getaffinity(0)), 1 + len(requested) // _CONTAINERS_PER_THREAD)
         read = partial(

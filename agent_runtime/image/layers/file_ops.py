@@ -51,9 +51,7 @@ def make_directory(parent: int, name: str) -> None:
 
 
 def change_mode(parent: int, name: str, mode: int) -> None:
-    """Change a file's mode, never that of a symlink's target: a running container may put a symlink there
-    at any time.
-    """
+    """Change a file's mode, never that of a symlink's target: a container may put a symlink there at any time."""
     descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
     try:
         os.chmod(f"/proc/self/fd/{descriptor}", mode)

@@ -27,9 +27,7 @@ from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.proto.errors import NotFound
 
 RECORD = struct.Struct("<IIQQ")
-"""Length of the literal bytes, length of the file name, offset in the file, and extent size. A record may
-have no file.
-"""
+"""Length of the literal bytes, length of the file name, file offset, and extent size. A record may have no file."""
 SIZES = struct.Struct("<IIQQ")
 """A skippable zstd frame: its magic number, its length, the archive's size, and the total size of the files."""
 SKIPPABLE_MAGIC = 0x184D2A50

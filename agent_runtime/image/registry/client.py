@@ -132,9 +132,7 @@ class Registry:
             return data
 
     async def check_manifest_exists(self, digest: str) -> None:
-        """Raise NotFound, PermissionDenied or Unavailable unless it exists. Docker Hub does not count this
-        as a pull.
-        """
+        """Raise NotFound, PermissionDenied or Unavailable unless it exists. Docker Hub counts no pull for this."""
         path = f"{self._reference.repository}/manifests/{digest}"
         async with self.request(
             "HEAD", path, str(self._reference), self._manifest_retries(), headers={"Accept": ACCEPT}

@@ -39,9 +39,7 @@ def _parse_http_date(text: str) -> datetime:
 
 
 class RateLimits:
-    """The time until which this node must not contact each registry. An earlier request could prolong the
-    rate limit.
-    """
+    """The time until which this node must not contact each registry. Asking earlier could prolong the rate limit."""
 
     def __init__(self) -> None:
         self._until: dict[str, float] = {}

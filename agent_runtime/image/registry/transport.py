@@ -169,9 +169,7 @@ async def _response_timeout(seconds: float) -> AsyncIterator[asyncio.Timeout]:
 
 
 def _context(directory: Path, *, is_verified: bool) -> ssl.SSLContext:
-    """Trust `*.crt` in addition to the system's CAs, and use each `NAME.cert` with `NAME.key` as a client
-    certificate.
-    """
+    """Trust `*.crt` besides the system's CAs, and use each `NAME.cert` with `NAME.key` as a client certificate."""
     context = client_tls_context()
     if not is_verified:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

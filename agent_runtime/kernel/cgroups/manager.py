@@ -138,9 +138,7 @@ class Cgroups:
             _filter_devices(self.layout.unified / self.parent)
 
     def _restrict_devices(self, directory: Path) -> None:
-        """Restrict the parent to the default devices. Children inherit the rules, so they need not be
-        written for each.
-        """
+        """Restrict the parent to the default devices. Children inherit the rules, which saves writing them for each."""
         try:
             for setting in DEVICES_ALLOWED_ONLY:
                 small_files.write_kernel_file(directory / setting.file, setting.value.encode())
@@ -163,9 +161,7 @@ class Cgroups:
         return tuple(os.fsencode(f"{top / self.parent}/") for top in self.layout.joined)
 
     def enable_controllers(self, parent: str, controllers: Sequence[str] = V2_CONTROLLERS) -> None:
-        """Enable v2 controllers on `parent` and all its ancestors; children have only those that their
-        parent enables.
-        """
+        """Enable v2 controllers on `parent` and its ancestors; children have only those that their parent enables."""
         top, wanted = self.layout.unified, [name for name in controllers if name not in self.layout.v1]
         if not wanted or top is None:
             return

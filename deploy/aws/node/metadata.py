@@ -69,9 +69,7 @@ class Metadata:
         return max(_parsed(text, _SpotAction, "a spot notice").time.timestamp() - self._clock.now(), 0.0)
 
     async def is_being_terminated(self) -> bool:
-        """Return whether the Auto Scaling group is terminating the instance, which the lifecycle hook may
-        still hold.
-        """
+        """Return whether the Auto Scaling group is terminating the instance; the lifecycle hook may delay that."""
         return await self._get("autoscaling/target-lifecycle-state") == "Terminated"
 
     async def _get_required(self, path: str) -> str:

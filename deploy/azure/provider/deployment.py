@@ -31,9 +31,7 @@ def deploy(group: ResourceGroup, parameters: Mapping[str, Any]) -> Any:
 
 
 def wait_for_previous(group: ResourceGroup) -> None:
-    """Wait for a running deployment, ignoring its result. Azure continues an interrupted `up` and accepts no second
-    one.
-    """
+    """Wait for a running deployment, ignoring its result. Azure accepts only one at a time, even after Ctrl-C."""
     previous = group.rest.find("read the last deployment", _path(group))
     if previous is not None and at(previous, "properties", "provisioningState") not in _ENDED:
         group.report("waiting for the deployment in progress")

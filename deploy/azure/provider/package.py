@@ -1,6 +1,4 @@
-"""Upload a local package to the cluster's private container, from which machines fetch it with their managed
-identities.
-"""
+"""Upload a local package to the cluster's private container, which machines read with their managed identities."""
 
 import email.utils
 import hashlib

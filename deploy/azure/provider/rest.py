@@ -190,9 +190,7 @@ def _urlopen(request: urllib.request.Request) -> AzureResponse:
 
 
 def _is_absent(response: AzureResponse) -> bool:
-    """Return whether a resource is missing. A subscription that this login cannot see must not look like an
-    empty one.
-    """
+    """Return whether a resource is missing. A subscription hidden from this login must not look like an empty one."""
     return response.status == 404 and at(response.json, "error", "code") != "SubscriptionNotFound"
 
 

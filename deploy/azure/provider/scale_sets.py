@@ -1,6 +1,4 @@
-"""Machines of the two scale sets: list them, read their consoles, and delete them, including those that
-never started.
-"""
+"""Machines of the two scale sets: list them, read their consoles, and delete them, even those that never started."""
 
 import secrets
 from collections.abc import Mapping, Sequence

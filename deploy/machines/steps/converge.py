@@ -26,9 +26,7 @@ from pyswarm.proto.errors import Unreachable
 def converge(
     deployment: Deployment, *, before: DeploymentRecord | None, remove: Sequence[Machine] = (), is_dry_run: bool = False
 ) -> ClusterState | None:
-    """Return the cluster's state once all nodes are ready, or None after a dry run. `remove` names machines
-    to remove.
-    """
+    """Return the cluster's state once all nodes are ready, or None after a dry run. `remove` lists machine ids."""
     provider, desired, report = deployment.provider, deployment.record.desired, deployment.report
     validate_counts(desired)
     warnings = provider.check(desired)

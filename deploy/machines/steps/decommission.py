@@ -1,6 +1,4 @@
-"""Take nodes out of the cluster before their machines are deleted: drain them, demote them one at a time, and remove
-them.
-"""
+"""Remove nodes from the cluster before deleting their machines: drain, demote one at a time, then remove."""
 
 from collections.abc import Sequence
 

@@ -37,9 +37,7 @@ _ELEMENTS_AT_ONCE = 500
 
 
 class Ports(Struct, frozen=True):
-    """`is_encrypted`: the port after `port` is WireGuard's, at the node's own `address`. Otherwise it is
-    not guarded.
-    """
+    """`is_encrypted`: the port after `port` is WireGuard's, at the node's `address`. Otherwise it is not guarded."""
 
     port: int
     is_encrypted: bool = False

@@ -1,6 +1,4 @@
-"""The node's bridge: its subnets, and containers' veth pairs to it. Methods block briefly: call them from
-one thread.
-"""
+"""The node's bridge: its subnets, and containers' veth pairs to it. Methods block: call them from one thread."""
 
 from collections.abc import Collection, Iterable, Sequence
 from ipaddress import IPv4Address, IPv4Network

@@ -56,9 +56,7 @@ class MeshDevice:
         self._tunnel = Tunnel(MESH, MESH_VNI, self._rtnl)
 
     def converge(self, config: DeviceConfig, peers: Collection[Peer]) -> None:
-        """Create or repair everything, whatever the previous state. Raises FailedPrecondition if no tunnel
-        is possible.
-        """
+        """Create or repair everything, from any state. Raises FailedPrecondition if no tunnel is possible."""
         self._tunnel.converge(config.end, _with_gateway(config, peers))
         self.configure(config)
 

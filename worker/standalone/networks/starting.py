@@ -1,6 +1,4 @@
-"""Allocate what a starting container gets under the network lock: addresses, ports, or another container's
-namespace.
-"""
+"""Allocate what a starting container gets under the network lock: addresses, ports, or a shared namespace."""
 
 import asyncio
 import socket
