@@ -30,10 +30,7 @@ class ImageOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def indexes(self) -> set[str]:
-        """The digests without repositories.
-
-        Any that is not the manifest's belongs to an index, which is kept as a blob.
-        """
+        """The bare digests. Any that is not the manifest's belongs to an index, which is kept as a blob."""
         return {name.partition("@")[2] for name in self.digests}
 
 

@@ -37,10 +37,7 @@ class PeerRounds:
         self._latest = latest
 
     async def pull(self, *, is_full: bool = False, is_last: bool = False) -> pb.VolumeJobResult:
-        """`is_full`: use no local snapshot as a parent.
-
-        `is_last`: the primary waits for this round before shutting down.
-        """
+        """`is_full`: use no local snapshot as a parent. `is_last`: the primary's shutdown waits for this round."""
         job = self._latest()
         is_final = job.action == pb.VolumeJob.RECEIVE
         start = await self._runtime.BeginRound(job, timeout=IDLE_SECONDS_MAX)
