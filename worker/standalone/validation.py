@@ -69,11 +69,10 @@ def _problems(spec: StandaloneSpec) -> Iterator[Problem]:
 
 
 def _as_task_spec(spec: ContainerSpec) -> ContainerSpec:
-    """Return the spec without what Docker lets a container have and a task may not.
+    """Return the spec without the settings that Docker allows for a container but that are invalid for a task.
 
-    An image may be named by its id, a hostname may have underscores.
-    Braces are text here, a variable without a value is not set, a grace period below 0 has no end, and the settings
-    of a health check that is turned off mean nothing.
+    An image may be named by its id, and a hostname may have underscores. Braces are literal, a variable without a value
+    is unset, a negative grace period is unlimited, and the settings of a disabled health check are ignored.
     """
     return replace(
         spec,
