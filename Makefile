@@ -112,9 +112,9 @@ TESTS ?= tests
 test: test-prerequisites  ## Run the quick tests; TESTS=PATH selects some
 	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "not long"
 
-# Tests that take more than about two seconds, and most end-to-end tests. CI runs them.
+# Tests that take more than about two seconds, most end-to-end tests, and the property tests with all their examples.
 test-long: long-prerequisites  ## Run the slower tests, which CI runs too
-	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "long and not thorough"
+	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "(long or hypothesis) and not thorough"
 
 test-quick: test-prerequisites  ## Run the tests that need neither root nor a lab
 	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "not kernel and not e2e and not long"
