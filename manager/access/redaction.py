@@ -11,7 +11,7 @@ from typing import Final, TypeVar, cast
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.state_reasons import NAMING_PHRASES
+from pyswarm.common.rules.state_reasons import naming_phrases
 from pyswarm.common.specs.differences import hide_values
 from pyswarm.common.specs.log_settings import SECRET_OPTIONS
 from pyswarm.common.specs.volume_options import LOCAL, is_cluster_mount
@@ -40,7 +40,6 @@ Stored = TypeVar("Stored", bound=Object)
 
 HIDDEN: Final = "(hidden)"
 
-_NAMING_PHRASES: Final = re.compile(NAMING_PHRASES)
 VOLUME_ERROR: Final = "an admin can see the cause with `pyswarm volume history`"
 """Replaces the errors of volume jobs for scoped users: they may name any volume, container or file of a set."""
 _PUBLIC_VOLUME_OPTIONS: Final = ("type", "device")
@@ -68,12 +67,12 @@ def mask(text: str, scope: Scope) -> str:
         names = dict.fromkeys(name if _is_shown(name, scope) else HIDDEN for name in match["names"].split(", "))
         return match[0].removesuffix(match["names"]) + ", ".join(names)
 
-    return _NAMING_PHRASES.sub(masked, text)
+    return naming_phrases().sub(masked, text)
 
 
 def mask_error(error: SwarmError, scope: Scope) -> None:
     """Mask an error in place. A remedy that names a hidden object is one that only an admin could follow."""
-    names = (name for match in _NAMING_PHRASES.finditer(error.message) for name in match["names"].split(", "))
+    names = (name for match in naming_phrases().finditer(error.message) for name in match["names"].split(", "))
     hidden = [name for name in names if not _is_shown(name, scope)]
     if any(name in error.remedy for name in hidden):
         error.remedy = "Something outside your stacks uses it: ask an admin."

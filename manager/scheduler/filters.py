@@ -240,7 +240,7 @@ def has_same_reasons(one: TaskStatus, other: TaskStatus) -> bool:
     """Whether two pending tasks wait for the same reasons. Node counts are ignored: they change all the time."""
     if one.err == other.err:
         return True
-    return bool(refusals := _refusals_in(one)) and refusals == _refusals_in(other)
+    return bool(one.err and (refusals := _refusals_in(one)) and refusals == _refusals_in(other))
 
 
 def _refusals_in(status: TaskStatus) -> frozenset[str]:

@@ -27,8 +27,8 @@ def explanation_text(explanation: pb.Explanation, *, now: float) -> str:
 
 def _groups(groups: Sequence[pb.NodeGroup]) -> str:
     """Render one line per group of nodes. Filters that reject no node are omitted."""
-    names = [v.filter for v in groups[0].verdicts]
-    shown = [n for i, n in enumerate(names) if any(group.verdicts[i].refusal for group in groups)]
+    refusing = {verdict.filter for group in groups for verdict in group.verdicts if verdict.refusal}
+    shown = [verdict.filter for verdict in groups[0].verdicts if verdict.filter in refusing]
     rows = []
     for group in groups:
         results = {v.filter: v.refusal or "ok" for v in group.verdicts}

@@ -10,6 +10,7 @@ from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights, commit_filter
 from pyswarm.manager.explain.events import KINDS, user_events
 from pyswarm.manager.store.store import Commit, Store, Subscription
+from pyswarm.manager.store.transition import Event
 from pyswarm.proto.errors import InvalidArgument, VersionTooOld
 from pyswarm.proto.v1 import control_pb2 as pb
 
@@ -59,10 +60,7 @@ def _messages(commit: Commit, kinds: set[str], rights: Rights) -> list[pb.Cluste
     """Return a commit's events. A commit that only deletes has no stored timestamp, so its apply time is used."""
     timestamps = [event.object.updated_at for event in commit.events if event.action != "delete"]
     at = max(timestamps, default=0.0) or commit.applied_at
-    events = [
-        replace(each, object=rights.redact(each.object)) if each.kind in ("volume", "task", "node") else each
-        for each in commit.events
-    ]
+    events = [_redacted(event, rights) for event in commit.events]
     return [
         pb.ClusterEvent(
             type=h.type,
@@ -75,3 +73,9 @@ def _messages(commit: Commit, kinds: set[str], rights: Rights) -> list[pb.Cluste
         for h in user_events(events, commit.snapshot)
         if h.type in kinds
     ]
+
+
+def _redacted(event: Event, rights: Rights) -> Event:
+    if event.kind == "task":  # both sides, because the event lists what differs
+        return replace(event, object=rights.redact(event.object), old=event.old and rights.redact(event.old))
+    return replace(event, object=rights.redact(event.object)) if event.kind == "volume" else event

@@ -2,10 +2,12 @@
 
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_service_spec, a_task
+from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.access.redaction import redact
 from pyswarm.manager.access.scope import Scope
+from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.dispatcher.reports import TEXT_MAX, Report, fold
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.formats import FORMAT, check_writable
@@ -61,6 +63,19 @@ def test_the_scheduler_writes_a_refusal_once_in_every_format(format: int, code: 
     refused = change.object
     assert (refused.status.reason and refused.status.reason.code) == code
     assert not schedule(Snapshot.of(*others, a_node("n2"), refused), [refused], now=2.0).changes
+
+
+@pytest.mark.parametrize(("format", "code"), [(3, None), (FORMAT, ReasonCode.UPDATE_PHASE)])
+def test_an_update_completes_in_every_format(format: int, code: str | None) -> None:
+    world = World()
+    world.snapshot = Snapshot.of(replace(a_cluster(), format=format), *world.snapshot.nodes(), version=1)
+    world.create(a_service_spec())
+    world.settle()
+    world.update(a_service_spec(image="registry.lab:5000/web:2"))
+    world.settle()
+    status = world.service("web").update_status
+    assert (status.message, status.reason and status.reason.code) == ("update completed", code)
+    assert "update completed" in explain(world.snapshot, "web", []).facts
 
 
 @pytest.mark.parametrize(("owner", "shown"), [("blog_db", "(hidden)"), ("shop_db", "shop_db")])
