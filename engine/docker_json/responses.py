@@ -61,7 +61,7 @@ def service_response(
 
 
 def _is_of_an_earlier_change(service: Service) -> bool:
-    """Docker clears a finished update's status at the next change; while it is set, clients wait for no replica."""
+    """Docker clears a finished update's status at the next change. While it is set, clients do not wait for tasks."""
     before, spec = service.previous_spec, service.spec
     has_ended = service.update_status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
     if not has_ended or before is None:
@@ -103,7 +103,7 @@ class TaskResponses:
             status["ContainerStatus"]["ContainerID"] = shown_id(status["ContainerStatus"]["ContainerID"])
         if task.is_live and task.state is TaskState.RUNNING and task.status.is_shut:
             # Proxies send requests to every task that Docker calls running.
-            status |= {"State": "starting", "Message": "it runs, and is not ready for connections"}
+            status |= {"State": "starting", "Message": "running, but not ready for connections"}
         ports = revision.ports if revision is not None and task.state is TaskState.RUNNING else ()
         ports = with_host_ports(ports, task.status.host_ports)
         host_ports = ports_json([port for port in ports if port.publish_mode is PublishMode.HOST])

@@ -22,7 +22,7 @@ class PullStatus:
         self._layers: dict[str, pb.PullProgress] = {}
 
     def update(self, progress: pb.PullProgress, *, peer: str = "") -> None:
-        """Take a progress message. `peer` is the node that sends the layer, "" for a registry."""
+        """Record a progress message. `peer` is the node that sends the layer, or "" for a registry."""
         if not progress.layer:
             is_header = progress.status.startswith("Pulling from")
             self._waiting_for = "waiting for the registry" if is_header else progress.status.lower()

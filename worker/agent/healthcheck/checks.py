@@ -118,6 +118,6 @@ class Checks:
 
     @property
     def failure_output(self) -> str:
-        """What the last failing probes wrote."""
+        """The output of the last failed probes."""
         probers = [prober for prober in (self._health, self._readiness) if prober is not None]
         return next((prober.health.output for prober in probers if prober.health.output), "")

@@ -31,7 +31,7 @@ INIT_GRACE_SECONDS_MAX: Final = 2.0
 """An init container serves no requests, and is often a shell loop that ignores its stop signal."""
 
 SETTLE_SECONDS: Final = 1.0
-"""A sidecar without checks is ready once it has run this long, so that one that crashes at once holds up an update."""
+"""A sidecar without checks is ready after running this long, so that an immediate crash blocks an update."""
 
 STOP_RETRY_SECONDS: Final = 1.0
 
@@ -83,7 +83,7 @@ class Companions:
             sidecar.end_supervision()
 
     async def stop(self, ends_at: float) -> None:
-        """Stop those that run, in reverse order. `ends_at` is the end of the task's grace period in loop time."""
+        """Stop the running companions in reverse order. `ends_at` is the grace period's end in loop time."""
         self.end_supervision()
         for companion in reversed(self._all):
             if companion.container.is_alive:
@@ -205,7 +205,7 @@ class Sidecar(_Companion):
             self._failure = ""
 
     async def start(self) -> None:
-        """Only a first start that fails also fails the task: that is a fault of the spec."""
+        """Only a failed first start fails the task, since that indicates an invalid spec."""
         is_restart = has_started(self.container.latest)
         if not is_restart:
             self._report_wait(runtime_wait_reason(self.member, "start", fs_group=self._record.accepted.spec.fs_group))
@@ -273,7 +273,7 @@ class Sidecar(_Companion):
         self._wake()
 
     async def _stop_unhealthy(self) -> None:
-        # The task is not stopping, so this wait is not reported. The runtime's watch brings the exit.
+        # The task is not stopping, so this wait is not reported. The runtime's watch reports the exit.
         unreported = TaskContainer(self._runtime, self.member.id, lambda _: None)
         try:
             await self._stop(unreported, self.member.spec.stop_grace_period_seconds)

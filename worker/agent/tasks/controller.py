@@ -68,7 +68,7 @@ class TaskController:
         self._file_updater = FileUpdater(context)
         self._is_assigned = True
         self._remark = ""
-        # Ports that were published before the agent restarted still are.
+        # Ports that were published before the agent restarted are still published.
         self._is_open = accepts_connections(accepted)
         self._finished = asyncio.Event()
         if self._record.state.is_terminal:
@@ -95,14 +95,14 @@ class TaskController:
     # -- calls from the agent
 
     def assign(self, assignment: Accepted) -> None:
-        """Take a new version of the assignment."""
+        """Apply a new version of the assignment."""
         self._record.update_assignment(assignment)
         # A secret or config may have arrived only now, after a restart of the agent.
         self._file_updater.may_be_stale = True
         self._wake()
 
     def unassign(self) -> None:
-        """The managers have forgotten the task: remove all of it."""
+        """Remove the task completely, because the managers have deleted it."""
         self._is_assigned = False
         self._wake()
 
@@ -171,7 +171,7 @@ class TaskController:
                 await self._fail(f"node error: {error}", node_condition_of(error))
 
     async def _step(self, group: asyncio.TaskGroup) -> bool:
-        """Do one step; return whether there may be another one at once."""
+        """Perform one step, and return whether another may follow immediately."""
         checks = await self._health.update(group)
         if self._record.state is TaskState.RUNNING and self._record.desired <= TaskState.COMPLETE:
             await self._listeners.begin(group)  # for a task that an earlier agent started
@@ -421,7 +421,7 @@ class TaskController:
             self._companions.end_supervision()
 
     async def _end_containers(self) -> None:
-        """Stop the main container, then the companions in what is left of its grace period."""
+        """Stop the main container, then the companions within the rest of its grace period."""
         self._end_checks()
         spec = self._main.spec
         if self._companions is None:
@@ -443,7 +443,7 @@ class TaskController:
         self._record_state(*final_status(container, was_requested=was_requested))
 
     async def _fail(self, reason: str, node_condition: str) -> None:
-        """A task that fails before it ran is REJECTED, and FAILED afterwards. Its containers are stopped."""
+        """Stop the task's containers and mark it FAILED, or REJECTED if it never ran."""
         if not self._record.state.is_terminal:
             self._end_checks()
             await self._stop_after_failure()

@@ -49,9 +49,9 @@ class TaskRecord:
         return frozenset(wait.ports).difference(listeners.ports) if wait and listeners else frozenset()
 
     def update_assignment(self, assignment: Accepted) -> None:
-        """Take a new version of the assignment; a desired state never goes back (swarm mistake 1).
+        """Apply a new version of the assignment. The desired state never moves backwards.
 
-        What a task runs never changes either, but for files that are replaced in place.
+        A task's spec never changes either, except for files that are replaced in place.
         """
         before = self.accepted
         if assignment.task.desired_state > before.task.desired_state:
@@ -93,7 +93,7 @@ class TaskRecord:
             is_shut=self.accepted.is_shut and state is TaskState.RUNNING,
             node_condition=node_condition,
             host_ports=self.status.host_ports,
-            # Those of an ended task are kept only where they explain why its update failed.
+            # An ended task's listeners are kept only if they explain why its update failed.
             listeners=self.status.listeners if state <= TaskState.RUNNING or self.unserved_ports else None,
         )
         if state <= TaskState.STARTING:

@@ -123,7 +123,7 @@ class NodePolicyCheck:
 
 
 class LostVolumeCheck:
-    """Holds a task while a volume in which a service had data is missing. Its container would get an empty one."""
+    """Blocks a task while a volume with its service's data is missing, so that it does not get an empty one."""
 
     is_cancellable = True
     outlives_task = True
@@ -251,7 +251,7 @@ class ContainerResource:
 
 @contextmanager
 def naming_errors(member: TaskMember, *, suffix: bool = False) -> Iterator[None]:
-    """Add a companion's name to the SwarmErrors of a block: in front, or behind where scripts match the beginning."""
+    """Add a companion's name to SwarmErrors: as a prefix, or as a suffix where scripts match the beginning."""
     try:
         yield
     except SwarmError as error:

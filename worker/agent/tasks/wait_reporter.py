@@ -18,7 +18,7 @@ TASKS_AT_FULL_RATE: Final = 8
 INTERVAL_SECONDS_MAX: Final = 60.0
 
 WaitReason = Why | Callable[[], Why]
-"""A function is called for each report: for a reason that changes, such as the bytes of a pull."""
+"""A string, or a function that is called for each report if the reason changes, as a pull's byte count does."""
 
 
 class WaitReporter:
