@@ -1,5 +1,6 @@
 """Shared pytest setup: root checks for kernel tests, xdist grouping, and the leak check after the run."""
 
+import fcntl
 import gc
 import os
 import tempfile
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import HealthCheck, settings
-from lib import prerequisites_plugin
+from lib import examples, prerequisites_plugin
 from lib.leaks import census, leaks
 
 import pyswarm.proto  # noqa: F401 - settles gRPC's settings before any test imports gRPC
@@ -30,6 +31,7 @@ os.environ["PYSWARM_CONFIG"] = f"{os.devnull}/pyswarm"
 # An example's duration measures the machine's load, not the code's correctness.
 settings.register_profile("any machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("any machine")
+settings.register_profile("quick", settings.get_profile("any machine"), max_examples=examples.QUICK)
 
 SETTLE_SECONDS = 10.0
 """The kernel tears namespaces down in the background, so only what remains after this time is a leak."""
@@ -61,6 +63,8 @@ def pytest_configure(config: pytest.Config) -> None:
     """Give each xdist worker its own top-level temporary directory: nested ones make socket paths too long."""
     if _is_worker(config):
         config.option.basetemp = None
+    if "not long" in config.option.markexpr:
+        settings.load_profile("quick")
     # Schedule in the order of `_priority`, not by the number of tests.
     config.option.loadscopereorder = False
     # The suites that run apart install what they need by their own targets.
@@ -132,6 +136,16 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Let xdist workers import a test file in turn: one rewrites its assertions, and the others read the cache."""
+    if not (_is_worker(collector.config) and isinstance(collector, pytest.Module)):
+        return (yield)
+    with collector.path.open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 BEFORE = pytest.StashKey[dict[str, frozenset[str]]]()

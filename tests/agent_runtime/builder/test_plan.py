@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.complexity.growth import GROWTH_MAX, growth
+from lib.examples import examples
 
 from pyswarm.agent_runtime.builder.plan.cache_keys import key_of
 from pyswarm.agent_runtime.builder.plan.eviction import STEP, Record, select_for_gc, select_for_prune
@@ -168,7 +169,7 @@ _FLAGS = [
 _WORDS = st.sampled_from([*_FLAGS, "a", "a=$a", "${", "''", "CMD", "AS", "http://", "git@a:b#-", "[]", "<<", ".."])
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.lists(st.tuples(_KEYWORDS, st.lists(_WORDS, min_size=1, max_size=3)), max_size=3))
 def test_any_dockerfile_ends_in_a_plan_or_a_message(lines: list[tuple[str, list[str]]]) -> None:
     with suppress(InvalidArgument):

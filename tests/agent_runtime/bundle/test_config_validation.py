@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 
 from pyswarm.agent_runtime.bundle import runtime_spec
 from pyswarm.agent_runtime.bundle.compile import compile_container
@@ -151,7 +152,7 @@ FULL = GOOD | {
 }  # fmt: skip
 
 
-@settings(max_examples=int(os.environ.get("FUZZ_EXAMPLES", "300")), deadline=None)
+@settings(max_examples=int(os.environ.get("FUZZ_EXAMPLES", examples(300))), deadline=None)
 @given(path=st.sampled_from(_paths(FULL)), value=JSON)
 def test_any_config_is_compiled_or_refused_with_its_invalid_field(path: tuple[Any, ...], value: Any) -> None:
     changed = copy.deepcopy(FULL)

@@ -5,6 +5,7 @@ import re
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 
 from pyswarm.cli.compose import parse_stack
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
@@ -319,14 +320,14 @@ def accepts_or_names_the_line(text: str) -> None:
 
 
 @given(st.one_of(st.text(), YAMLISH))
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 def test_any_text_is_either_a_stack_or_refused_with_its_line(text: str) -> None:
     accepts_or_names_the_line(text)
 
 
 @pytest.mark.long
 @given(st.dictionaries(WORDS, TREES, max_size=5))
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 def test_any_tree_in_a_service_is_either_a_spec_or_refused_with_its_line(tree: dict[str, object]) -> None:
     import yaml
 

@@ -11,6 +11,7 @@ import grpc
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 from lib.fakes.control import serving
 from lib.timeouts import TIMEOUT_SECONDS
 
@@ -96,7 +97,9 @@ def test_an_error_of_the_daemon_is_the_same_and_is_not_retried(server: Control, 
     assert server.calls == 2
 
 
-@settings(derandomize=True, deadline=None, max_examples=30, suppress_health_check=list(HealthCheck), database=None)
+@settings(
+    derandomize=True, deadline=None, max_examples=examples(30), suppress_health_check=list(HealthCheck), database=None
+)
 @given(message=st.text(max_size=300), remedy=st.text(max_size=300))
 def test_any_text_in_an_error_is_the_same(server: Control, message: str, remedy: str) -> None:
     server.outcome = NotFound(message, remedy=remedy)

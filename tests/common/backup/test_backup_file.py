@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 
 from pyswarm.common.backup.backup_file import (
     KEY_PREFIX,
@@ -55,7 +56,7 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> bytes:
 
 
 @pytest.mark.long
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(cut=st.integers(0, 5400))
 def test_a_truncated_file_is_rejected(whole: bytes, tmp_path_factory: pytest.TempPathFactory, cut: int):
     path = tmp_path_factory.getbasetemp() / "cut"
@@ -64,7 +65,7 @@ def test_a_truncated_file_is_rejected(whole: bytes, tmp_path_factory: pytest.Tem
         read(path)
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(place=st.integers(0, 5100), bit=st.integers(0, 7))
 def test_a_flipped_bit_is_always_detected(whole: bytes, tmp_path_factory: pytest.TempPathFactory, place: int, bit: int):
     damaged = bytearray(whole)

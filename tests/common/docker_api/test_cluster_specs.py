@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import a_cluster, a_service_spec, a_task
+from lib.examples import examples
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
@@ -203,7 +204,7 @@ ANYTHING = st.recursive(
 )
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.sampled_from(paths_in(EVERYTHING)), ANYTHING)
 def test_any_body_is_refused_or_given_back_as_the_same_spec(path: str, value: object) -> None:
     request, spec = RecordingObject(with_member(EVERYTHING, path, value)), None

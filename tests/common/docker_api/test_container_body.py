@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.container_body.create import parse_create_request
@@ -182,7 +183,7 @@ _VALUES = st.recursive(
 )
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(st.sampled_from([*HOST, *CONFIG]), _VALUES)
 def test_any_value_of_any_field_is_rejected_or_can_be_inspected(member: str, value: object) -> None:
     with suppress(InvalidArgument):

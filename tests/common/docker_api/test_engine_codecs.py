@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 
 from pyswarm.common.docker_api import events
 from pyswarm.common.docker_api.filters import Filters, parse_filters
@@ -21,7 +22,7 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1.types_pb2 import LogLines
 
-FEW = settings(max_examples=40, deadline=None)
+FEW = settings(max_examples=examples(40), deadline=None)
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text("a=(*\\[\ud800", max_size=4),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.sampled_from(["a", "A", "label"]), inner),

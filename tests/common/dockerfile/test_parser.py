@@ -5,6 +5,7 @@ from contextlib import suppress
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 from lib.images.dockerfile_oracle import ours, theirs
 
 from pyswarm.common.dockerfile.instructions import parse_dockerfile
@@ -48,14 +49,14 @@ _OTHERS = st.sampled_from(
 )
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.lists(_LINES | _OTHERS, max_size=4))
 def test_generated_files_are_read_as_buildkit_reads_them(lines: list[str]) -> None:
     text = "\n".join(["FROM a", *lines])
     assert ours(text) == theirs(text)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.lists(_KEYWORDS | _WORDS | st.sampled_from(["\n", " ", "<<", "ONBUILD ", '"']) | st.text(max_size=3)))
 def test_any_text_ends_in_stages_or_a_message(fragments: list[str]) -> None:
     with suppress(InvalidDockerfile):

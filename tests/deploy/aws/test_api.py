@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from lib.aws.mock import product, served
 from lib.aws.proxy import Call, Proxy, Reply
 from lib.aws.template import REGION
+from lib.examples import examples
 
 from pyswarm.deploy.aws import api, checks
 from pyswarm.deploy.aws.api import AwsApi
@@ -118,7 +119,7 @@ def test_a_damaged_price_list_raises_a_pyswarm_error(intact: str, damaged: str) 
         rate_in([product("BoxUsage", "Hrs", 1).replace(intact, damaged)], unit="Hrs", usage="BoxUsage")
 
 
-@settings(max_examples=40)
+@settings(max_examples=examples(40))
 @given(st.integers(0, 200), st.integers(0, 30), st.text(max_size=5))
 def test_random_damage_to_a_price_list_raises_no_other_error(start: int, length: int, text: str) -> None:
     whole = product("BoxUsage", "Hrs", 1)

@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.aws.deployment import PACKAGE, PUBLIC_KEY, options_of
 from lib.aws.template import TemplateEvaluator, load
+from lib.examples import examples
 
 from pyswarm.deploy.aws import config
 from pyswarm.deploy.aws.slots import with_stable_port_slots
@@ -76,7 +77,7 @@ _SLOTS = [f"Publish{n}" for n in range(1, 7)]
 _PORTS = st.permutations([*"abcdefgh", *[""] * 6]).map(lambda texts: dict(zip(_SLOTS, texts, strict=False)))
 
 
-@settings(max_examples=40)
+@settings(max_examples=examples(40))
 @given(_PORTS, _PORTS)
 def test_a_port_that_stays_never_moves_to_another_rule(wanted: dict[str, str], there: dict[str, str]) -> None:
     placed = with_stable_port_slots(wanted, there)

@@ -18,6 +18,7 @@ from lib.aws.metadata import Instance, MetadataServer, tree_of
 from lib.aws.mock import AwsMock, served
 from lib.aws.template import REGION
 from lib.cloud.simulator import World
+from lib.examples import examples
 
 from pyswarm.common.aws_signing import Credentials, signed
 from pyswarm.deploy.aws.node import connect
@@ -50,7 +51,7 @@ def server(tree: dict[str, str]) -> Iterator[MetadataServer]:
         yield running
 
 
-@settings(max_examples=30)
+@settings(max_examples=examples(30))
 @given(
     st.sampled_from(["https://ssm.eu-west-1.amazonaws.com/", "http://127.0.0.1:5000/", "https://Aws.test:443/a%20b/"]),
     st.text("ab /+=", max_size=8),
@@ -89,7 +90,7 @@ def test_errors_are_classified_and_hold_no_secret(status: int, body: bytes, kind
         parse_response("Put", status, body).raise_for_error(redact="SECRET")
 
 
-@settings(max_examples=50)
+@settings(max_examples=examples(50))
 @given(st.lists(st.sampled_from([b"{", b"}", b'"__type":', b'"a"', b"1", b"<Code>", b"<", b"\xff", b"[" * 5000])))
 def test_any_error_response_raises_a_pyswarm_error(parts: list[bytes]) -> None:
     with pytest.raises(SwarmError):

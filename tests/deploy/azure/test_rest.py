@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 from lib.fake_azure.client import DESIRED, Administrator
 from lib.fake_azure.server import FakeAzure
 from lib.fake_azure.template import DEPLOYER
@@ -84,7 +85,7 @@ _ERRORS = st.recursive(
 )
 
 
-@settings(max_examples=40)
+@settings(max_examples=examples(40))
 @given(_ERRORS)
 def test_any_answer_becomes_a_few_printable_lines(error: Any) -> None:
     lines = AzureError("deploy", error).message.split("\n")

@@ -15,6 +15,7 @@ import click
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 from lib.fakes.deployment import a_package
 from lib.source import ROOT
 
@@ -181,7 +182,7 @@ def test_no_cloud_port_is_opened_without_an_allowed_source(tmp_path: Path):
         public_key_of(Options({"ssh-key": (str(tmp_path / "key"),)}))
 
 
-@settings(max_examples=50)
+@settings(max_examples=examples(50))
 @given(st.lists(st.sampled_from(["node=", '{"', "[", "}", "=", "\n", "http://", "/p.deb", ":"]) | st.text(max_size=4)))
 def test_any_text_is_read_or_refused(parts: list[str]):
     text = "".join(parts)
@@ -206,7 +207,7 @@ def test_a_reused_address_belongs_to_the_live_machine():
     assert (cluster_state.members, cluster_state.unmatched_nodes) == ((Member(new, ready), Member(old, None)), (dead,))
 
 
-@settings(max_examples=50)
+@settings(max_examples=examples(50))
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.booleans()), max_size=12), st.integers(0, 12))
 def test_unready_machines_are_removed_first_then_those_of_the_fullest_zones(kinds: list[tuple[str, bool]], keep: int):
     members = [

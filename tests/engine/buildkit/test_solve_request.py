@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 
 from pyswarm.common.dockerfile.location import SourceLocation
 from pyswarm.engine.buildkit.cache import filter_records
@@ -105,7 +106,7 @@ _NAMES = ["add-hosts", "ulimit", "shm-size", "context", "context:", "context:a",
 _TEXTS = st.lists(st.sampled_from(["local:", "input:", "=", ":", ",", '"', "-", "~=", "id", "1"]) | st.text(max_size=3))
 
 
-@settings(max_examples=30)
+@settings(max_examples=examples(30))
 @given(st.dictionaries(st.sampled_from(_NAMES), _TEXTS.map("".join)))
 def test_arbitrary_options_and_filters_raise_only_invalid_argument(options: dict[str, str]) -> None:
     with suppress(InvalidArgument):
@@ -114,7 +115,7 @@ def test_arbitrary_options_and_filters_raise_only_invalid_argument(options: dict
         filter_records([pb.BuildCacheRecord(id="1")], list(options.values()))
 
 
-@settings(max_examples=30)
+@settings(max_examples=examples(30))
 @given(st.sampled_from([stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO, stat.S_IFCHR]), st.integers(0, 0o7777))
 def test_go_file_modes_round_trip(kind: int, rights: int) -> None:
     assert unix_mode(go_mode(kind | rights)) == kind | rights
@@ -137,7 +138,7 @@ def test_symlinks_resolve_within_the_listing_and_loops_do_not() -> None:
     assert [index_of(path, files) for path in ("up", "d/abs", "loop", "out", "d")] == [1, 1, None, None, None]
 
 
-@settings(max_examples=30)
+@settings(max_examples=examples(30))
 @given(st.lists(st.tuples(st.text("a/.", max_size=4), st.sampled_from([0, LINK, FOLDER]), st.text("a/.", max_size=4))))
 def test_link_resolution_terminates_for_any_list(listed: list[tuple[str, int, str]]) -> None:
     files = [buildkit.Stat(path=path.encode(), mode=mode, linkname=link.encode()) for path, mode, link in listed]

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from lib import engine_routes
+from lib.examples import examples
 
 from pyswarm.engine.http import websocket
 from pyswarm.engine.http.connection import dispatch_as_root, serve_connection
@@ -16,7 +17,7 @@ from pyswarm.engine.node import Node
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.paths import NodePaths
 
-FEW = settings(max_examples=40, deadline=None)
+FEW = settings(max_examples=examples(40), deadline=None)
 
 
 def made_of(*chunks: bytes) -> st.SearchStrategy[bytes]:

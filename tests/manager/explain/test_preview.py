@@ -5,6 +5,7 @@ from collections import Counter
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import GIB, a_service_spec
+from lib.examples import examples
 from lib.world import World
 from msgspec.structs import replace
 
@@ -106,7 +107,7 @@ specs = st.builds(
 )
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(specs, specs, st.integers(1, 4))
 def test_the_preview_matches_the_real_deploy(first: ServiceSpec, second: ServiceSpec, nodes: int):
     """Of an update the slots: on which of several nodes a task comes depends on when the old ones have ended."""

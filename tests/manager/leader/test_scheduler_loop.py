@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import GIB, a_cluster, a_node, a_port, a_revision, a_service, a_task
 from lib.cluster_volume_world import cluster as cluster_mount
+from lib.examples import examples
 from lib.raft.single_node import SingleNodeConsensus
 from lib.stored import until
 from msgspec.structs import replace
@@ -234,7 +235,7 @@ steps = st.one_of(
 )
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.lists(steps, max_size=40), st.sampled_from([1, WIDE_NODES]))
 def test_a_table_that_follows_events_equals_a_rebuilt_one(script: list[tuple[str, int, object, int]], wide: int):
     with pytest.MonkeyPatch.context() as patch:

@@ -5,6 +5,7 @@ import math
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.autoscale_world import AutoscaleWorld
+from lib.examples import examples
 
 from pyswarm.common.specs.autoscale import TOLERANCE
 from pyswarm.proto.model.spec import Autoscale, UpdateConfig
@@ -21,7 +22,7 @@ def counts(world: AutoscaleWorld) -> list[int]:
     return [replicas for _, replicas in world.changes]
 
 
-@settings(max_examples=60, derandomize=True)
+@settings(max_examples=examples(60), derandomize=True)
 @given(load=st.floats(0.6, 12), phase=st.integers(0, 14), startup_cores=st.sampled_from([0, 2]), seed=seeds)
 def test_a_doubled_load_is_met_within_a_minute(load: float, phase: int, startup_cores: float, seed: int) -> None:
     """`load` is in targets. It is met when the running tasks are within the tolerance of the target, but for noise."""
@@ -36,7 +37,7 @@ def test_a_doubled_load_is_met_within_a_minute(load: float, phase: int, startup_
     assert counts(world) == sorted(counts(world))
 
 
-@settings(max_examples=25, derandomize=True)
+@settings(max_examples=examples(25), derandomize=True)
 @given(
     replicas=st.integers(1, 8),
     fill=st.floats(0, 1),

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import a_node, a_service_spec
+from lib.examples import examples
 from lib.world import World
 from msgspec.structs import replace
 
@@ -333,7 +334,7 @@ ACTIONS = st.sampled_from(["kill", "boot", "drain", "undrain", "scale", "image",
 
 
 @pytest.mark.long
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(st.lists(st.tuples(ACTIONS, st.integers(0, 100)), max_size=25))
 def test_whatever_happens_each_slot_runs_once_in_the_end(story):
     world = World(nodes=4)

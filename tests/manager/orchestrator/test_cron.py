@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import a_service_spec
+from lib.examples import examples
 from lib.world import WORK_SECONDS, World
 from msgspec.structs import replace
 
@@ -269,7 +270,7 @@ def test_scheduled_times_follow_the_time_zone_on_days_when_clocks_change():
     assert twice[1] - twice[0] >= 24 * 3600
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 @given(
     st.sampled_from(["* * * * *", "*/7 3-5 * * *", "0 0 1 * *", "15 12 * * MON-FRI", "5 4 29 2 *"]),
     st.sampled_from(["UTC", "Europe/Berlin", "America/New_York", "Asia/Kolkata"]),
@@ -315,7 +316,7 @@ leading = st.lists(st.tuples(st.sampled_from(["lead", "gap", "force"]), st.integ
 
 
 @pytest.mark.long
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 @given(leading, st.sampled_from([Concurrency.FORBID, Concurrency.ALLOW, Concurrency.REPLACE]), st.integers(0, 200))
 def test_no_scheduled_time_ever_has_two_runs_and_forbid_never_two_active_ones(script, policy, window):
     world, _ = scheduled(CronSchedule("* * * * *", concurrency=policy, missed_run_window_seconds=window))

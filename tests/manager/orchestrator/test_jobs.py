@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import a_service_spec
+from lib.examples import examples
 from lib.world import WORK_SECONDS, World
 from msgspec.structs import replace
 
@@ -214,7 +215,7 @@ def test_a_global_job_completes_once_on_each_node_that_is_there_and_on_those_tha
     assert sorted(t.node_id for t in completed(world)) == ["n1", "n2", "n3"]
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(
     total=st.integers(1, 6),
     at_once=st.integers(0, 4),

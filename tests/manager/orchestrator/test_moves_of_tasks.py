@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import GIB, a_node, a_service_spec
+from lib.examples import examples
 from lib.world import World
 from msgspec.structs import replace
 
@@ -245,7 +246,7 @@ counts = st.lists(st.integers(0, 7), min_size=1, max_size=6)
 
 
 @pytest.mark.long
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(counts)
 def test_the_number_of_moves_is_the_least_that_makes_a_service_even(there: list[int]):
     world = World(nodes=len(there))
@@ -279,7 +280,7 @@ events = st.lists(
 )
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(events, st.integers(1, 6), st.integers(0, 3), st.sampled_from([START_FIRST, STOP_FIRST]))
 def test_moves_never_disturb_more_slots_than_the_budget(script, replicas, parallelism, move):
     world = settled(a_service_spec(replicas=replicas, move=replace(move, parallelism=parallelism)), nodes=4)

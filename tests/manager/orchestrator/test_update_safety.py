@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import a_service_spec, counting_ids
+from lib.examples import examples
 from lib.world import World
 from msgspec.structs import replace
 
@@ -135,7 +136,7 @@ class CheckedWorld:
 
 
 @pytest.mark.long
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(CONFIGS, STORY)
 def test_whatever_happens_no_slot_runs_more_than_its_order_allows_and_nothing_goes_back(config, story):
     watched = CheckedWorld(config)

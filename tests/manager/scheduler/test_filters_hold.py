@@ -5,6 +5,7 @@ from collections import Counter
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_task
+from lib.examples import examples
 from msgspec.structs import replace
 
 from pyswarm.common.rules.constraints import matches
@@ -52,7 +53,7 @@ def made(name: str, of_spec: dict[str, object], kind: str) -> Service:
     return a_service(name, is_global=kind == "global", **of_spec)
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(
     st.lists(st.tuples(services_drawn, kinds, st.integers(0, 4)), min_size=1, max_size=5),
     st.lists(nodes_drawn, max_size=4),

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import a_node, a_revision, a_service, a_task
 from lib.complexity.growth import growth
+from lib.examples import examples
 from lib.node_conditions import GrayWorld
 from lib.volume_world import BIND, LOCAL, NFS, PLUGIN, START_FIRST, VolumeWorld, exclusive, mounting, read_only
 from msgspec.structs import replace
@@ -264,7 +265,7 @@ ACTIONS = st.tuples(
 )
 
 
-@settings(max_examples=40)
+@settings(max_examples=examples(40))
 @given(st.sampled_from([LOCAL, BIND, NFS]), st.lists(ACTIONS, max_size=12))
 def test_an_exclusive_mount_never_has_two_writers_and_gets_one_in_the_end(
     mount: Mount, actions: list[tuple[str, str, int, int]]

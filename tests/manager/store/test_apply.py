@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from immutables import Map
 from lib.builders import a_cluster, a_node, a_service, a_task
+from lib.examples import examples
 from msgspec.structs import replace
 
 from pyswarm.manager.store import apply as subject
@@ -197,7 +198,7 @@ def test_a_state_written_out_later_is_the_state_at_the_time_it_was_asked_for() -
     assert other.digest() == before != store.digest()
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=examples(40), deadline=None)
 @given(st.data())
 def test_a_damaged_snapshot_is_refused_and_changes_nothing(data: st.DataObject) -> None:
     whole = b"".join(encode_state_chunks(applied(*busy_log()[:12])))

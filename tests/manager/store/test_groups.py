@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import a_task
+from lib.examples import examples
 from msgspec.structs import replace
 
 from pyswarm.manager.store import snapshot as subject
@@ -55,7 +56,7 @@ def test_many_objects_are_walked_over_in_order_without_one_long_sort(sorts: list
 
 
 @given(st.data())
-@settings(deadline=None, max_examples=100)
+@settings(deadline=None, max_examples=examples(100))
 def test_the_order_is_true_whatever_is_written_between_readings(data: st.DataObject) -> None:
     view = Snapshot()
     for version in range(1, data.draw(st.integers(2, 12))):

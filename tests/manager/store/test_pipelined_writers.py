@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import a_task
+from lib.examples import examples
 from msgspec import Struct
 
 from pyswarm.manager.store.apply import (
@@ -109,7 +110,7 @@ def check(state: State, model: Model, mirror: dict[str, Task]) -> None:
 
 @pytest.mark.long
 @given(st.data())
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 def test_pipelined_writers_end_where_the_model_does(data: st.DataObject) -> None:
     state, model = EMPTY, Model()
     mirror: dict[str, Task] = {}

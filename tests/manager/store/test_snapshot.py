@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.examples import examples
 from msgspec.structs import replace
 
 from pyswarm.manager.store import snapshot
@@ -181,7 +182,7 @@ def test_events_describe_the_changes_in_order() -> None:
     assert events[1].old == a_node("n1")
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.data())
 def test_indexes_always_agree_with_the_objects(data: st.DataObject) -> None:
     """Any run of changes leaves the same snapshot as building it from the objects that are left."""

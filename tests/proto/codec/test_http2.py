@@ -5,11 +5,12 @@ from contextlib import suppress
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 
 from pyswarm.proto.codec.http2 import Reply, ReplyDecoder, Unsupported, encode_call
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY = 0, 1, 3, 4, 6, 7
-seeded = settings(derandomize=True, deadline=None, max_examples=150, database=None)
+seeded = settings(derandomize=True, deadline=None, max_examples=examples(150), database=None)
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import a_cluster, a_service, a_service_spec, a_task
+from lib.examples import examples
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -134,11 +135,12 @@ def test_only_what_is_listed_stays_in_the_store() -> None:
     assert from_message(sent, Cluster).blacklist == {}
 
 
+@pytest.mark.hypothesis
 @pytest.mark.parametrize("cls", [Service, Task, Node, Revision, Cluster])
 def test_a_round_trip_over_the_wire_is_exact(cls: type[Struct]) -> None:
     message_class = getattr(types_pb2, cls.__name__)
 
-    @settings(max_examples=40, deadline=None)
+    @settings(max_examples=examples(40), deadline=None)
     @given(records_of(cls))
     def check(record: Struct) -> None:
         wire = to_message(record, message_class).SerializeToString()

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 
 from pyswarm.proto.model.network_views import Endpoint, NetworkService, NetworkSettings, NetworkViewUpdate
 from pyswarm.worker.dns import answers, entries, names_file, records, wire
@@ -43,7 +44,7 @@ def service(name: str, last: int) -> records.Service:
     return records.Service("n", name, name, virtual_address=f"10.0.0.{last}")
 
 
-@settings(max_examples=50)
+@settings(max_examples=examples(50))
 @given(st.lists(st.tuples(UPDATES, st.booleans()), max_size=12))
 def test_tasks_addresses_and_aliases_that_are_gone_never_answer(steps: list[tuple[NetworkUpdate, bool]]) -> None:
     views = Views()

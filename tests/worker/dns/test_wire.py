@@ -8,6 +8,7 @@ import dns.rcode
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 
 from pyswarm.worker.dns import wire
 
@@ -22,7 +23,7 @@ QUERIES = st.builds(
 )
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(QUERIES, st.sets(st.binary(min_size=4, max_size=4), max_size=5))
 def test_a_response_matches_its_query(query: dns.message.Message, addresses: set[bytes]) -> None:
     question = wire.read_question(query.to_wire())
@@ -37,7 +38,7 @@ def test_a_response_matches_its_query(query: dns.message.Message, addresses: set
     assert {value.to_wire() for records in reply.answer for value in records} == addresses
 
 
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(QUERIES, st.lists(st.tuples(st.integers(0, 400), st.integers(0, 255)), max_size=3), st.integers(0, 400))
 def test_a_damaged_question_is_read_as_dnspython_reads_it_or_refused(
     query: dns.message.Message, damage: list[tuple[int, int]], length: int

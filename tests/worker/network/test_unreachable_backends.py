@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 from lib.network.cluster import ClusterNode, NetworkCluster, listen_on_all_addresses, wait_until
 from lib.network.overlay_nodes import NETWORKS, PORT, Box, endpoint
 
@@ -64,7 +65,7 @@ def _expected_serving(views: Views, unreachable: frozenset[PeerPath]) -> set[tup
     return expected
 
 
-@settings(max_examples=150)
+@settings(max_examples=examples(150))
 @given(st.lists(st.tuples(_UNREACHABLE, st.lists(_UPDATES, min_size=1, max_size=4)), max_size=4))
 def test_the_filtered_views_and_changes_hide_exactly_the_backends_that_have_a_reachable_alternative(
     steps: list[tuple[frozenset[PeerPath], list[NetworkUpdate]]],

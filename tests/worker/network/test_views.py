@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.complexity.growth import GROWTH_MAX, growth, steps_of
+from lib.examples import examples
 
 from pyswarm.proto.model.network_views import (
     Endpoint,
@@ -95,7 +96,7 @@ UPDATES = st.builds(
 )
 
 
-@settings(max_examples=60, derandomize=True)
+@settings(max_examples=examples(60), derandomize=True)
 @given(st.lists(st.lists(UPDATES, max_size=2), max_size=4))
 def test_changes_add_up_to_the_views_in_any_split(batches: list[list[NetworkUpdate]]):
     views, followed = Views(), set()

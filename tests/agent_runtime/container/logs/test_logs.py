@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 from lib.runtime_host import RuntimeHost
 from lib.timeouts import TIMEOUT_SECONDS
 
@@ -169,7 +170,7 @@ async def test_a_file_that_lost_bytes_with_the_machine_is_left_as_it_is(tmp_path
     st.integers(40, 300),
     st.integers(0, 70),
 )
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=examples(30), deadline=None)
 def test_the_tail_equals_the_end_of_the_full_log(
     written: list[tuple[str, int, bool]], largest_file_bytes: int, tail: int
 ) -> None:

@@ -11,12 +11,13 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 from lib.images.oci_images import entry, folder, hard_link, layer_tar, symlink
 
 from pyswarm.agent_runtime.image.layers.extract import extract
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
 
-EXAMPLES = int(os.environ.get("FUZZ_EXAMPLES", "100"))
+EXAMPLES = int(os.environ.get("FUZZ_EXAMPLES", examples(100)))
 BLOCK = 512
 SEEDS = [
     layer_tar(folder("d"), entry("d/file", b"x" * 700, mode=0o4755), symlink("d/link", "../../outside")),

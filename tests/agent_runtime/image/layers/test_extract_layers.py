@@ -12,6 +12,7 @@ import pytest
 import zstandard
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 from lib.images.oci_images import digest_of, entry, folder, hard_link, layer_tar, symlink
 
 from pyswarm.agent_runtime.image.layers import tar_reader
@@ -233,7 +234,7 @@ MEMBERS = st.one_of(
 
 
 @pytest.mark.long
-@settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=examples(150), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(members=st.lists(MEMBERS, max_size=8))
 def test_no_layer_changes_files_outside_its_directory(
     tmp_path_factory: pytest.TempPathFactory, members: list[Member]

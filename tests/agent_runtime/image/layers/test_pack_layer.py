@@ -5,6 +5,7 @@ import tarfile
 
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 
 from pyswarm.agent_runtime.image.layers.pack_layer import _header
 from pyswarm.agent_runtime.image.layers.tar_reader import entries, opened_tar
@@ -14,7 +15,7 @@ IDS = st.sampled_from([0, 1000, 8**7 - 1, 8**7])
 LARGE_NUMBERS = st.sampled_from([0, 1_700_000_000, 8**11 - 1, 8**11])
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=examples(100), deadline=None, derandomize=True)
 @given(name=NAMES, mode=st.integers(0, 0o7777), uid=IDS, gid=IDS, size=LARGE_NUMBERS, mtime=LARGE_NUMBERS)
 @example(name="\x7f" * 100, mode=0o7777, uid=8**7 - 1, gid=8**7 - 1, size=8**11 - 1, mtime=8**11 - 1)
 def test_a_regular_files_header_is_the_one_that_tarfile_writes(

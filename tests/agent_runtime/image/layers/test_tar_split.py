@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 from lib.images.oci_images import digest_of, entry, folder, hard_link, layer_tar, symlink
 
 from pyswarm.agent_runtime.image.content import WrongDigest
@@ -113,7 +114,7 @@ MEMBERS = st.one_of(
 )
 
 
-@settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=examples(40), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(members=st.lists(MEMBERS, max_size=8))
 def test_any_archive_is_refused_or_round_trips(tmp_path_factory: pytest.TempPathFactory, members: list[object]) -> None:
     tar = layer_tar(*members)  # type: ignore[arg-type]

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 from lib.raft.raft_lab import RaftLab, raft_lab
 from lib.timeouts import TIMEOUT_SECONDS
 
@@ -152,7 +153,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 @pytest.mark.long
-@settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=examples(15), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(contents, max_size=8), st.sampled_from(ADDRESSES))
 @example([encode_frame(Append(1, 1, 0, 1, 0))[LENGTH_BYTES:]], "nowhere").via("a stranger that leads in our term")
 def test_a_member_survives_arbitrary_frames_from_an_authenticated_peer(

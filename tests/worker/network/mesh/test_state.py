@@ -5,6 +5,7 @@ from collections import Counter
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from lib.examples import examples
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, Peer, Share
 from pyswarm.proto.model.networks import DataPath
@@ -99,7 +100,7 @@ _STEPS = st.tuples(
 )
 
 
-@settings(max_examples=100)
+@settings(max_examples=examples(100))
 @given(st.lists(st.tuples(_STEPS, st.frozensets(st.integers(2, 4))), max_size=6))
 def test_unreachable_nodes_get_connections_only_for_ports_that_no_reachable_node_serves(steps):
     entry, own = EntryNode(), {}
@@ -126,7 +127,7 @@ def test_udp_flows_leave_an_unreachable_node_and_tcp_connections_stay():
     assert not entry.state.is_stale(port, 3, is_connected=False)
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(st.lists(_STEPS, max_size=6))
 def test_after_any_changes_each_task_has_one_slot_and_the_tables_are_as_if_rewritten(steps):
     entry, own = EntryNode(), {}

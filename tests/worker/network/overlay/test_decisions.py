@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.complexity.growth import steps_of
+from lib.examples import examples
 from lib.network.overlay_nodes import NETWORKS, endpoint
 from msgspec.structs import replace
 
@@ -64,7 +65,7 @@ def service_of(backends: int, *, services: int = 1) -> tuple[Views, list[Endpoin
 
 
 @pytest.mark.long
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=examples(40), deadline=None)
 @given(st.lists(st.lists(network_updates(), min_size=1, max_size=2), max_size=6))
 def test_incremental_changes_leave_nothing_for_a_restarted_worker_to_change(batches: list[list[NetworkUpdate]]) -> None:
     views, balancing = NOTHING, Balancing(NOTHING, {})
