@@ -7,7 +7,7 @@ proto/model/spec.py. Add it here only if it is about the main container alone, o
 import ast
 import re
 
-from lib.source import ROOT, product_files, tree_of
+from lib.source import ROOT, nodes_of, product_files
 
 PACKAGES = ("manager/", "common/", "cli/", "engine/")
 
@@ -50,7 +50,7 @@ def test_only_listed_modules_read_the_main_container() -> None:
     candidates = (
         file for file in files if re.search(r"\.container_spec|template\.resources", (ROOT / file).read_text())
     )
-    readers = [file.as_posix() for file in candidates if any(map(_reads_one_container, ast.walk(tree_of(file))))]
+    readers = [file.as_posix() for file in candidates if any(map(_reads_one_container, nodes_of(file)))]
     allowed = tuple(path for paths in ALLOWED.values() for path in paths.split())
     assert [file for file in readers if not file.startswith(allowed)] == [], __doc__
     assert [path for path in allowed if not any(file.startswith(path) for file in readers)] == [], "no longer needed"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.source import calls, dotted, files_of_tests, product_files, tree_of
+from lib.source import calls, dotted, files_of_tests, nodes_of, product_files, tree_of
 
 MODULES = product_files()
 PACKAGES = [f for f in MODULES if f.name == "__init__.py"]
@@ -26,7 +26,7 @@ def test_every_module_has_a_docstring() -> None:
 
 def _swallowing(file: Path) -> Iterator[int]:
     broad = {"Exception", "BaseException"}
-    for node in ast.walk(tree_of(file)):
+    for node in nodes_of(file):
         if isinstance(node, ast.ExceptHandler):
             kinds = node.type.elts if isinstance(node.type, ast.Tuple) else [node.type] if node.type else []
             is_broad = node.type is None or any(dotted(k).rpartition(".")[2] in broad for k in kinds)
@@ -57,7 +57,7 @@ def test_nothing_is_raised_from_within_an_except_star() -> None:
     raising = [
         f"{f}:{node.lineno}"
         for f in MODULES
-        for block in ast.walk(tree_of(f))
+        for block in nodes_of(f)
         if isinstance(block, ast.TryStar)
         for handler in block.handlers
         for node in ast.walk(handler)
@@ -70,7 +70,7 @@ def test_there_are_no_stubs() -> None:
     stubs = [
         f"{f}:{node.lineno}"
         for f in MODULES
-        for node in ast.walk(tree_of(f))
+        for node in nodes_of(f)
         if isinstance(node, ast.Raise) and node.exc is not None and "NotImplementedError" in ast.dump(node.exc)
     ]
     assert not stubs

@@ -16,9 +16,9 @@ from lib.source import (
     imports_of,
     module_of,
     modules,
+    nodes_of,
     product_files,
     top_level,
-    tree_of,
 )
 
 IMPURE = {
@@ -108,7 +108,7 @@ def test_the_runtime_daemon_never_forks() -> None:
         if file.parts[0] != "agent_runtime" or is_spawner or "oci" in file.parts:
             continue
         found += [f"{file}:{line} imports {m}" for m, line in imports_of(file) if top_level(m) in forbidden_modules]
-        for node in ast.walk(tree_of(file)):
+        for node in nodes_of(file):
             name = dotted(node) if isinstance(node, ast.Attribute) else ""
             if name in forbidden_calls or name.endswith("ProcessPoolExecutor"):
                 found.append(f"{file}:{getattr(node, 'lineno', 0)} uses {name}")

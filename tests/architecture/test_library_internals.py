@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from lib.internals_register import REGISTER, Dependency
 from lib.internals_scan import internals_in
-from lib.source import PACKAGES, ROOT, calls, product_files, tree_of
+from lib.source import PACKAGES, ROOT, calls, nodes_of, product_files, tree_of
 
 STORED_STATE = ("manager/", "agent_runtime/pool/", "agent_runtime/volume/", "worker/standalone/", "worker/volumes/")
 
@@ -85,7 +85,7 @@ def test_stored_state_is_not_probed_with_methods_that_hide_errors() -> None:
 def _path_probes(file: Path) -> list[str]:
     return [
         f"{file}:{node.lineno}"
-        for node in ast.walk(tree_of(file))
+        for node in nodes_of(file)
         if isinstance(node, ast.Call)
         and isinstance(node.func, ast.Attribute)
         and node.func.attr in ("exists", "is_dir", "is_file", "glob", "rglob")

@@ -34,6 +34,12 @@ def tree_of(file: Path) -> ast.Module:
     return tree
 
 
+@cache
+def nodes_of(file: Path) -> tuple[ast.AST, ...]:
+    """Return every node of a file's tree. Walking a tree takes longer than parsing it, so the tests share one walk."""
+    return tuple(ast.walk(tree_of(file)))
+
+
 def module_of(file: Path) -> str:
     """Return the import path of a file of the product."""
     parts = file.with_suffix("").parts
@@ -87,6 +93,8 @@ def chains_from(module: str) -> Iterator[tuple[tuple[str, ...], str, int]]:
 
 def _running_nodes(tree: ast.AST) -> Iterator[ast.AST]:
     for node in ast.iter_child_nodes(tree):
+        if isinstance(node, ast.expr):  # holds no import statement
+            continue
         yield node
         if isinstance(node, ast.If) and "TYPE_CHECKING" in ast.dump(node.test):
             for otherwise in node.orelse:
@@ -113,5 +121,5 @@ def dotted(node: ast.AST) -> str:
 @cache
 def calls(file: Path) -> tuple[tuple[str, ast.Call], ...]:
     """Return (dotted name as written, call) for each call in a file."""
-    found = ((dotted(node.func), node) for node in ast.walk(tree_of(file)) if isinstance(node, ast.Call))
+    found = ((dotted(node.func), node) for node in nodes_of(file) if isinstance(node, ast.Call))
     return tuple((name, node) for name, node in found if name)
