@@ -9,19 +9,30 @@ import pytest
 from pyswarm.proto.legacy_imports import MOVED_MODULES, RENAMED
 
 CHECK = """
-import importlib, sys, warnings
-old, new = sys.argv[1:]
-with warnings.catch_warnings(record=True) as caught:
-    warnings.simplefilter("always")
-    module = importlib.import_module(old)
-assert module is importlib.import_module(new) and module.__spec__.name == new
-assert f"{old} has moved to {new}" in [str(each.message) for each in caught if each.category is DeprecationWarning]
+import importlib, os, sys, warnings
+import asyncio, cryptography.x509, google.protobuf.descriptor_pool, grpc.aio, msgspec, yaml  # once, for all children
+
+def check(old, new):
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        module = importlib.import_module(old)
+    assert module is importlib.import_module(new) and module.__spec__.name == new
+    messages = [str(each.message) for each in caught if each.category is DeprecationWarning]
+    assert f"{old} has moved to {new}" in messages
+
+assert "pyswarm" not in sys.modules
+for old, new in zip(sys.argv[1::2], sys.argv[2::2]):
+    if os.fork() == 0:
+        check(old, new)
+        os._exit(0)
+    print(old, os.wait()[1], flush=True)
 """
 
 
-@pytest.mark.parametrize(("old", "new"), MOVED_MODULES.items())
-def test_an_old_path_imports_the_moved_module_in_a_new_process(old: str, new: str) -> None:
-    subprocess.run([sys.executable, "-c", CHECK, old, new], check=True)
+def test_each_old_path_imports_the_moved_module_in_a_new_process() -> None:
+    words = [word for pair in MOVED_MODULES.items() for word in pair]
+    run = subprocess.run([sys.executable, "-c", CHECK, *words], capture_output=True, text=True)
+    assert run.stdout.splitlines() == [f"{old} 0" for old in MOVED_MODULES], run.stderr
 
 
 @pytest.mark.parametrize("module_name", RENAMED)
