@@ -21,11 +21,11 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.common.clients.container_lookup import add_current_ids
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.events import cluster_event_json
 from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.rules.reference_resolution import (
     any_refers_to,
     named_candidate,
@@ -82,7 +82,7 @@ async def _task_id(client: ControlClient, reference: str) -> str:
 
 def _warn_about_gap(history_start: float, since: float) -> None:
     if since and history_start > since:
-        echo_stderr(f"Warning: this manager's event history starts at {rfc3339(history_start)}")
+        echo_stderr(f"Warning: this manager's event history starts at {rfc3339_micros(history_start)}")
 
 
 def _is_wanted(event: pb.ClusterEvent, wanted: Filters) -> bool:

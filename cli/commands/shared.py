@@ -12,9 +12,9 @@ import click
 
 from pyswarm.cli.failure import error_text
 from pyswarm.cli.output import write_raw
-from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Column, Row, render_list
 from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line, escape_message
 from pyswarm.common.values.text_encoding import encoding_of
 from pyswarm.proto.errors import InvalidArgument, SwarmError
@@ -129,7 +129,7 @@ def echo_event(event: Mapping[str, Any], at: float, format_: str) -> None:
     else:
         actor = event["Actor"]
         attributes = ", ".join(f"{key}={value}" for key, value in sorted(actor["Attributes"].items()))
-        click.echo(escape_line(f"{rfc3339(at)} {event['Type']} {event['Action']} {actor['ID']} ({attributes})"))
+        click.echo(escape_line(f"{rfc3339_micros(at)} {event['Type']} {event['Action']} {actor['ID']} ({attributes})"))
 
 
 def echo_objects(objects: Sequence[Mapping[str, Any]], format_: str) -> None:

@@ -8,9 +8,9 @@ from operator import itemgetter
 from msgspec import Struct
 
 from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.services.tasks import task_name
 from pyswarm.cli.view.table import SHORT_ID
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.v1.types_pb2 import LogLines
 
@@ -40,7 +40,7 @@ def origin_of(task_id: str, listed: TaskList, style: LogStyle, container: str = 
 
 def log_lines(chunk: LogLines, details: str, origin: str, style: LogStyle) -> bytes:
     """Return `[time ]origin[details ]data` and a newline for each line; the data as it is."""
-    timestamp = f"{rfc3339(chunk.timestamp)} " if style.timestamps else ""
+    timestamp = f"{rfc3339_micros(chunk.timestamp)} " if style.timestamps else ""
     head = escape_line(f"{timestamp}{origin}{f'{details} ' if style.details else ''}").encode()
     # No per-line Python code: there may be millions of lines.
     return head + (chunk.data.replace(b"\n", b"\n" + head) if head else chunk.data) + b"\n"

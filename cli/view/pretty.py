@@ -1,7 +1,6 @@
 """Render `--pretty` output: names and values, with indented sections. Empty values are omitted."""
 
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
 
 from pyswarm.common.printable import escape_line
 
@@ -21,13 +20,6 @@ def render_fields(fields: Sequence[Field]) -> str:
         elif value:
             lines += [f"{name}:", *(f" {text}" for text in value)]
     return "\n".join(map(escape_line, lines))
-
-
-def rfc3339(timestamp: float) -> str:
-    """Format a timestamp (seconds since the epoch) as Docker does in JSON, in UTC."""
-    if not timestamp:
-        return "0001-01-01T00:00:00Z"
-    return datetime.fromtimestamp(timestamp, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 def _line(name: str, value: str) -> str:

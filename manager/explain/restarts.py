@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from msgspec import Struct
-from msgspec.structs import replace
 
+from pyswarm.manager.orchestrator.jobs import effective_restart_policy
 from pyswarm.manager.orchestrator.restart import RestartDecision, restart_after_exit, restart_after_node_loss
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey, slots_of
 from pyswarm.manager.store.snapshot import Snapshot
@@ -58,7 +58,7 @@ def _why_empty(snapshot: Snapshot, service: Service, slot: Slot) -> EmptySlot | 
             remedy = f"Resume the update: `pyswarm service update --resume {name}`."
             return EmptySlot("the update that would replace its task is paused", remedy=remedy)
         return _unavailable_node(snapshot, slot) or EmptySlot("it waits for its turn in the update")
-    policy = _effective_policy(service)
+    policy = effective_restart_policy(service)
     decision = _decision(service, slot, policy)
     if decision is not None and decision.start_after is None:
         return _given_up(name, policy, last, decision)
@@ -67,13 +67,6 @@ def _why_empty(snapshot: Snapshot, service: Service, slot: Slot) -> EmptySlot | 
     if decision is None or decision.start_after is None or not last.state.is_terminal:
         return None
     return EmptySlot(f"the next attempt is made at {utc_time(decision.start_after)}")
-
-
-def _effective_policy(service: Service) -> RestartPolicy:
-    policy = service.spec.task_template.restart_policy
-    if service.spec.mode.is_job and policy.condition is RestartCondition.ANY:
-        return replace(policy, condition=RestartCondition.ON_FAILURE)
-    return policy
 
 
 def _decision(service: Service, slot: Slot, policy: RestartPolicy) -> RestartDecision | None:

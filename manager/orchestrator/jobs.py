@@ -155,7 +155,7 @@ def _may_run(service: Service, node: Node) -> bool:
 def _task_request(service: Service, slot: Slot | None, now: float) -> _TaskRequest:
     if slot is None:
         return _TaskRequest(now, "a task to complete")
-    policy = _policy(service)
+    policy = effective_restart_policy(service)
     newest = slot.newest
     if was_withdrawn(newest) or was_stopped_for_volume(newest):
         return _TaskRequest(now, newest.stop_why)
@@ -167,9 +167,10 @@ def _task_request(service: Service, slot: Slot | None, now: float) -> _TaskReque
     return _TaskRequest(verdict.start_after, verdict.why)
 
 
-def _policy(service: Service) -> RestartPolicy:
+def effective_restart_policy(service: Service) -> RestartPolicy:
+    """A job's task that has succeeded is never restarted, whatever its policy says."""
     policy = service.spec.task_template.restart_policy
-    if policy.condition is RestartCondition.ANY:
+    if service.spec.mode.is_job and policy.condition is RestartCondition.ANY:
         return replace(policy, condition=RestartCondition.ON_FAILURE)
     return policy
 

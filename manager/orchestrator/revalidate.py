@@ -17,8 +17,8 @@ from itertools import chain
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.task_waits import current_update_config
 from pyswarm.manager.orchestrator.slots import SlotKey, slot_key
-from pyswarm.manager.orchestrator.updates.rolling_update import update_config
 from pyswarm.manager.store.batch import ATOMIC_PART_BYTES, parts
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -53,7 +53,7 @@ def still_valid(
         touched = {task.id for snapshot in (then, now) for task in snapshot.tasks_of_service(service_id)}
     changed_slots = {_slot(service, task) for task in _changed_tasks(touched, then, now, own)}
     valid = [c for c in changes if (task := _task_of(c, then)) is None or _slot(service, task) not in changed_slots]
-    if len(valid) < len(changes) and service is not None and update_config(service).canary:
+    if len(valid) < len(changes) and service is not None and current_update_config(service).canary:
         return ()
     return tuple(rebased for change in valid if (rebased := _rebased(now, change, then)) is not None)
 

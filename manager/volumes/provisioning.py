@@ -3,11 +3,12 @@
 Their records come from `volume create` or from a service's write (operations/cluster_volumes.py).
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.template.placeholders import expand_placeholders
@@ -17,13 +18,12 @@ from pyswarm.manager.scheduler.volume_locations import has_run, local_volumes
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.volumes.cluster.builders import start_create, with_options
-from pyswarm.manager.volumes.cluster.creation_holds import hold_changes, is_held
-from pyswarm.manager.volumes.cluster.pools import PoolReports
-from pyswarm.manager.volumes.cluster.state import is_new
+from pyswarm.manager.volumes.cluster.pools import GRACE_SECONDS, PoolReports
+from pyswarm.manager.volumes.cluster.state import cluster_of, current_operation, is_new, with_cluster
 from pyswarm.manager.volumes.cluster_nodes import NO_FIGURES, ClusterNodes, retry_at
 from pyswarm.proto.model.objects import Node, VolumeHome
 from pyswarm.proto.model.reasons import ReasonCode
-from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
 SETS_PER_PLAN: Final = 16
@@ -32,6 +32,9 @@ SETS_PER_PLAN: Final = 16
 FIRST_TASK_SECONDS: Final = 1.0
 FIRST_TASK_POLL_SECONDS: Final = 0.05
 """A service's first task is written just after its volumes, and the leader's volume loop does not follow tasks."""
+
+AFTER_RESTORE_SECONDS: Final = 600.0
+"""For how long after a restore of the managers creations wait for nodes that are connecting."""
 
 
 def plan_provisioning(
@@ -141,3 +144,44 @@ def _converted_homes(snapshot: Snapshot) -> Iterator[Change]:
         kept = tuple(source for source, name in expanded if name not in names or name in mounted)
         if kept != home.volumes:
             yield Update(replace(home, volumes=kept)) if kept else Delete("home", home.id, home.version)
+
+
+def is_held(volume: ManagedVolume) -> bool:
+    cluster = cluster_of(volume)
+    return bool(cluster.awaited_node_id or cluster.awaits_reports or cluster.conflict)
+
+
+def hold_changes(
+    snapshot: Snapshot, new_volumes: Iterable[ManagedVolume], pools: PoolReports, *, now: float
+) -> Iterator[Change]:
+    """Hold the creation of a volume while a node may have an earlier one of that name, which the store lacks.
+
+    Holds are stored, so that they outlast the leader and the scheduler can show them. cluster/reconcile.py records what
+    is found.
+    """
+    restored_at = 0.0 if snapshot.cluster is None else snapshot.cluster.restored_at
+    is_just_restored = restored_at > 0 and abs(now - restored_at) < AFTER_RESTORE_SECONDS
+    awaits_reports = is_just_restored and any(_may_report_soon(node, pools, now) for node in snapshot.nodes())
+    for volume in new_volumes:
+        node_id = _awaited_node(snapshot, volume, pools)
+        changed = with_cluster(volume, awaited_node_id=node_id, awaits_reports=awaits_reports)
+        if changed != volume and current_operation(snapshot, volume) is None:
+            yield Update(changed)
+
+
+def _may_report_soon(node: Node, pools: PoolReports, now: float) -> bool:
+    """A node without a pool sends no report, so a connected one gets a fixed time."""
+    if node.id in pools.by_node:
+        return False
+    if node.status.state is NodeState.READY and CLUSTER_VOLUMES in node.description.features:
+        return now < max(node.status.changed_at, pools.since) + GRACE_SECONDS
+    return node.status.state is NodeState.UNKNOWN
+
+
+def _awaited_node(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> str:
+    if earlier := pools.earlier_volumes(snapshot, volume):
+        return min(earlier)
+    node_id = cluster_of(volume).awaited_node_id
+    pool = pools.by_node.get(node_id)
+    has_reported_since = pool is not None and pool.version >= volume.version
+    return "" if has_reported_since or snapshot.node(node_id) is None else node_id

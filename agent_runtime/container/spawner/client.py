@@ -156,10 +156,6 @@ class SpawnerClient:
         self.owned: set[str] = set()
         """The containers that are children of the connected spawner."""
 
-    @property
-    def is_connected(self) -> bool:
-        return self._connection is not None
-
     async def connect(self) -> None:
         """Connect to the running spawner or start one, and fill `owned`. Raises Unavailable."""
         async with self._connecting:

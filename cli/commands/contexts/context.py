@@ -26,8 +26,8 @@ from pyswarm.cli.settings import (
     select_settings,
 )
 from pyswarm.cli.view.cluster.contexts import CONTEXT_COLUMNS, context_row
-from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Row
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.pki.identity import key_id_of
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
@@ -112,7 +112,7 @@ def _details(selected: SelectedContext) -> dict[str, Any]:
         "Managers": [str(address) for address in loaded.addresses],
         "Via": loaded.config.via,
         "RootDigest": root_digest(loaded.roots_pem),
-        "CertificateExpiresAt": rfc3339(validity_of(certificate)[1]) if certificate else "",
+        "CertificateExpiresAt": rfc3339_micros(validity_of(certificate)[1]) if certificate else "",
         "Directory": str(loaded.learned_file.parent),
     }
 

@@ -3,8 +3,8 @@
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Column, Row, column
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.proto.model.users import UserSpec
 
 CONTEXT_COLUMNS: Final = (
@@ -37,7 +37,7 @@ def identity_json(user: UserSpec, *, key_id: str, context: str, cluster_id: str,
         "Networks": list(user.networks),
         "Ports": [str(ports) for ports in user.allowed_ports] if user.is_scoped else [],
         "Domains": list(user.domains),
-        "ExpiresAt": rfc3339(user.expires_at) if user.expires_at else "",
+        "ExpiresAt": rfc3339_micros(user.expires_at) if user.expires_at else "",
         "KeyID": key_id,
         "Context": context,
         "ClusterID": cluster_id,

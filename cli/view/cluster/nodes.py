@@ -2,8 +2,9 @@
 
 from collections.abc import Sequence
 
-from pyswarm.cli.view.pretty import Field, render_fields, rfc3339
+from pyswarm.cli.view.pretty import Field, render_fields
 from pyswarm.cli.view.table import Column, Row, column
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
 from pyswarm.common.specs.generic_resources import as_text
 from pyswarm.common.values.units import format_bytes, format_nano_cpus
@@ -76,7 +77,7 @@ def node_fields(node: Node) -> list[Field]:
         ("ID", node.id),
         ("Labels", dict(sorted(node.spec.labels.items()))),
         ("Hostname", description.hostname),
-        ("Joined at", rfc3339(node.created_at)),
+        ("Joined at", rfc3339_micros(node.created_at)),
         ("Role", node.role.name.title()),
         (
             "Status",
@@ -87,7 +88,7 @@ def node_fields(node: Node) -> list[Field]:
                 "Address": status.addr,
             },
         ),
-        ("Conditions", [f"{each.with_remedy} (since {rfc3339(each.since)})" for each in status.conditions]),
+        ("Conditions", [f"{each.with_remedy} (since {rfc3339_micros(each.since)})" for each in status.conditions]),
         (
             "Manager Status",
             {

@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 from typing import Any, Final
 
-from pyswarm.cli.view.pretty import render_fields, rfc3339
+from pyswarm.cli.view.pretty import render_fields
 from pyswarm.cli.view.table import SHORT_ID, Row, column, natural
 from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.values.human import ago, utc_time
 from pyswarm.proto.model.users import User
 
@@ -67,8 +68,8 @@ def user_json(user: User, *, now: float) -> dict[str, Any]:
     return {
         "ID": user.id,
         "Version": {"Index": user.version},
-        "CreatedAt": rfc3339(user.created_at),
-        "UpdatedAt": rfc3339(user.updated_at),
+        "CreatedAt": rfc3339_micros(user.created_at),
+        "UpdatedAt": rfc3339_micros(user.updated_at),
         "Spec": {
             "Name": spec.name,
             "Role": spec.role.name.lower(),
@@ -76,11 +77,11 @@ def user_json(user: User, *, now: float) -> dict[str, Any]:
             "Networks": list(spec.networks),
             "Ports": _ports(user),
             "Domains": list(spec.domains),
-            "ExpiresAt": rfc3339(spec.expires_at) if spec.expires_at else None,
+            "ExpiresAt": rfc3339_micros(spec.expires_at) if spec.expires_at else None,
         },
         "Status": user_status(user, now=now),
-        "Keys": [{"ID": key.id, "Label": key.label, "AddedAt": rfc3339(key.added_at)} for key in user.keys],
-        "Invitation": {"ExpiresAt": rfc3339(invited_until)} if invited_until else None,
+        "Keys": [{"ID": key.id, "Label": key.label, "AddedAt": rfc3339_micros(key.added_at)} for key in user.keys],
+        "Invitation": {"ExpiresAt": rfc3339_micros(invited_until)} if invited_until else None,
     }
 
 

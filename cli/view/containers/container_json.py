@@ -6,10 +6,10 @@ The id is the task's, times have six fractional digits, and lists are empty rath
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.volumes.local_volumes import StoredVolume
 from pyswarm.common.docker_api.container_json import inspect_json
 from pyswarm.common.docker_api.container_state import ContainerView
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
@@ -32,12 +32,12 @@ def container_json(
     config, result = container.config, inspect_json(ContainerView(container), image)
     for part, fields in _LISTS.items():
         result[part] |= {field: result[part][field] or [] for field in fields}
-    result |= {"Id": container.id, "Name": f"/{name}", "Created": rfc3339(container.created_at)}
+    result |= {"Id": container.id, "Name": f"/{name}", "Created": rfc3339_micros(container.created_at)}
     result["Mounts"] = _mounts(container, volumes)
     result["State"] |= {
         "Status": state,
-        "StartedAt": rfc3339(container.started_at),
-        "FinishedAt": rfc3339(container.finished_at),
+        "StartedAt": rfc3339_micros(container.started_at),
+        "FinishedAt": rfc3339_micros(container.finished_at),
     }
     result["Config"] |= {"StopSignal": config.stop_signal, "StopTimeout": config.stop_grace_period_seconds}
     host = result["HostConfig"]

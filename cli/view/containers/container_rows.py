@@ -6,8 +6,8 @@ from types import MappingProxyType
 
 from msgspec import Struct
 
-from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Row, column
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.values.human import ago, length, size
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.v1 import local_pb2
@@ -99,7 +99,7 @@ def _row(container: StoredContainer, now: float, no_trunc: bool) -> Row:
         "ID": container.id if no_trunc else container.id[:12],
         "Image": container.image if no_trunc else without_digest(container.image),
         "Command": json.dumps(command, ensure_ascii=False),
-        "CreatedAt": rfc3339(container.created_at),
+        "CreatedAt": rfc3339_micros(container.created_at),
         "RunningFor": ago(container.created_at, now),
         "State": container.state,
         "Status": status_of(container, now),

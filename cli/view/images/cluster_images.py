@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from pyswarm.cli.view.images.local_images import split_reference
-from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Row, column
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.values.human import ago, size
 from pyswarm.proto.v1 import layers_pb2 as pb
 
@@ -33,7 +33,7 @@ def _row(image: pb.ClusterImageStatus, now: float, full_digest: bool) -> Row:
         "Repository": repository,
         "Tag": f"{tag} (former)" if image.is_former else tag,
         "Digest": digest if full_digest else digest.removeprefix("sha256:")[:12],
-        "PushedAt": rfc3339(image.pushed_at),
+        "PushedAt": rfc3339_micros(image.pushed_at),
         "PushedSince": ago(image.pushed_at, now),
         "Size": size(image.size_bytes),
         "Keepers": ", ".join(map(_holder, image.keepers)),

@@ -5,10 +5,10 @@ from typing import Any
 
 from msgspec import Struct
 
-from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Row, column
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.image_list import matches_reference
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.values.human import ago, size
 from pyswarm.common.values.image_reference import parse_reference, without_digest
 from pyswarm.proto.errors import InvalidArgument, NotFound
@@ -94,7 +94,7 @@ def image_json(image: StoredImage, config: Mapping[str, Any]) -> dict[str, Any]:
         "Id": image.id,
         "RepoTags": tags,
         "RepoDigests": [f"{repository}@{image.digest}" for repository in repositories if image.digest],
-        "Created": rfc3339(image.created_at),
+        "Created": rfc3339_micros(image.created_at),
         "Architecture": image.architecture,
         "Os": image.os,
         "Size": image.size_bytes,
@@ -111,7 +111,7 @@ def _row(image: StoredImage, reference: str, now: float, no_trunc: bool) -> Row:
         "Tag": tag or _NONE,
         "Digest": image.digest or _NONE,
         "ID": image.id if no_trunc else image.id.removeprefix("sha256:")[:12],
-        "CreatedAt": rfc3339(image.created_at),
+        "CreatedAt": rfc3339_micros(image.created_at),
         "CreatedSince": ago(image.created_at, now) if image.created_at > 0 else "N/A",
         "Size": size(image.size_bytes),
     }

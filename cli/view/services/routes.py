@@ -5,10 +5,11 @@ from typing import Any, Final, Literal, get_args
 
 from msgspec import Struct
 
-from pyswarm.cli.view.pretty import render_fields, rfc3339
+from pyswarm.cli.view.pretty import render_fields
 from pyswarm.cli.view.services.ports import route_url
 from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line
 from pyswarm.common.values.human import length
 from pyswarm.common.values.routes import ANY_HOST
@@ -79,7 +80,7 @@ def certificate_source(report: RouteReport) -> str:
 
 
 def expiry_date(certificate: CertificateStatus) -> str:
-    return rfc3339(certificate.expires_at).partition("T")[0] if certificate.expires_at else ""
+    return rfc3339_micros(certificate.expires_at).partition("T")[0] if certificate.expires_at else ""
 
 
 def certificate_failure(certificate: CertificateStatus, now: float) -> str:
@@ -138,8 +139,8 @@ def route_row(report: RouteReport, now: float) -> Row:
         "Certificate": certificate_summary(report, now),
         "CertificateState": certificate_state(report.certificate, now),
         "CertificateSource": certificate.source,
-        "ExpiresAt": rfc3339(certificate.expires_at) if certificate.expires_at else "",
-        "NextAttemptAt": rfc3339(certificate.next_attempt_at) if certificate.next_attempt_at else "",
+        "ExpiresAt": rfc3339_micros(certificate.expires_at) if certificate.expires_at else "",
+        "NextAttemptAt": rfc3339_micros(certificate.next_attempt_at) if certificate.next_attempt_at else "",
         "Error": certificate.error,
         "Remedy": certificate_remedy(report, now),
         "PortProblem": report.port_problem.partition("\n")[0],

@@ -2,10 +2,11 @@
 
 from collections.abc import Sequence
 
-from pyswarm.cli.view.pretty import Field, render_fields, rfc3339
+from pyswarm.cli.view.pretty import Field, render_fields
 from pyswarm.cli.view.table import Row, column, natural
 from pyswarm.common.docker_api.cluster.list_filters import payload_matches
 from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.values.human import ago
 from pyswarm.proto.model.objects import Config, Secret
 
@@ -49,8 +50,8 @@ def payload_pretty(payload: Payload) -> str:
         ("ID", payload.id),
         ("Name", payload.spec.name),
         ("Labels", dict(sorted(payload.spec.labels.items()))),
-        ("Created at", rfc3339(payload.created_at)),
-        ("Updated at", rfc3339(payload.updated_at)),
+        ("Created at", rfc3339_micros(payload.created_at)),
+        ("Updated at", rfc3339_micros(payload.updated_at)),
     ]
     text = render_fields(fields)
     if isinstance(payload, Config):

@@ -2,10 +2,11 @@
 
 from msgspec.structs import asdict
 
-from pyswarm.cli.view.pretty import Field, render_fields, rfc3339
+from pyswarm.cli.view.pretty import Field, render_fields
 from pyswarm.cli.view.services.ports import route_url
 from pyswarm.cli.view.services.service_rows import job_total, mode_name, ports_of
 from pyswarm.common.docker_api.cluster.service_json import move_order
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.rules.windows import is_drive_path
 from pyswarm.common.specs.autoscale import format_autoscale
 from pyswarm.common.specs.cluster_volumes import is_cluster_mount
@@ -214,8 +215,8 @@ def _schedule(service: Service, now: float) -> dict[str, str]:
         "Concurrency": schedule.concurrency.name.lower(),
         "Missed Run Window": format_duration(schedule.missed_run_window_seconds),
         "Suspended": "yes" if schedule.suspended else "",
-        "Next Run": "" if schedule.suspended else rfc3339(next_run_time(schedule, now)),
-        "Last Moment": f"{rfc3339(status.last_at)} {status.message}".rstrip() if status.last_at else "",
+        "Next Run": "" if schedule.suspended else rfc3339_micros(next_run_time(schedule, now)),
+        "Last Moment": f"{rfc3339_micros(status.last_at)} {status.message}".rstrip() if status.last_at else "",
     }
 
 

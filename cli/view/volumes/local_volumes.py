@@ -5,8 +5,8 @@ from typing import Any
 
 from msgspec import Struct
 
-from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Row, column
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 VOLUME_COLUMNS = (column("DRIVER", "Driver"), column("VOLUME NAME", "Name"))
@@ -58,7 +58,7 @@ def volume_row(volume: StoredVolume) -> Row:
 def volume_json(volume: StoredVolume) -> dict[str, Any]:
     """Return what `volume inspect` prints, under Docker's names."""
     return {
-        "CreatedAt": rfc3339(volume.created_at),
+        "CreatedAt": rfc3339_micros(volume.created_at),
         "Driver": volume.driver or "local",
         "Labels": dict(volume.labels),
         "Mountpoint": volume.directory,

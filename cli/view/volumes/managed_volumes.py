@@ -6,9 +6,9 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import SHORT_ID, Row, column
 from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.rules.state_reasons import copy_origin
 from pyswarm.common.values.human import ago, length, size
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
@@ -177,7 +177,7 @@ def history_rows(volume: ManagedVolume, now: float, *, no_trunc: bool = False) -
     return [
         {
             "ID": entry.id if no_trunc else entry.id[:SHORT_ID],
-            "CreatedAt": rfc3339(entry.created_at),
+            "CreatedAt": rfc3339_micros(entry.created_at),
             "CreatedSince": ago(entry.created_at, now),
             **_entry_fields(volume, entry, now),
         }

@@ -4,9 +4,9 @@ import stat
 from collections.abc import Sequence
 from typing import Final
 
-from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Row, column, natural
 from pyswarm.cli.view.volumes.managed_volumes import backup_details
+from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.values.human import ago, size
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.volumes import Backup
@@ -58,7 +58,7 @@ def _backup_row(listed: pb.TargetBackup, now: float) -> Row:
     backup = from_message(listed.backup, Backup)
     return {
         "ID": backup.id,
-        "CreatedAt": rfc3339(backup.created_at),
+        "CreatedAt": rfc3339_micros(backup.created_at),
         "CreatedSince": ago(backup.created_at, now),
         "Size": size(backup.size_bytes),
         "SizeBytes": backup.size_bytes,
@@ -86,7 +86,7 @@ def file_rows(files: Sequence[pb.BackupFile]) -> list[Row]:
 
 def _time_of(file: pb.BackupFile) -> str:
     """A file can have any time, also one that not every platform can format."""
-    return rfc3339(file.modified_at)[:19] + "Z" if 0 < file.modified_at < _YEAR_3000 else ""
+    return rfc3339_micros(file.modified_at)[:19] + "Z" if 0 < file.modified_at < _YEAR_3000 else ""
 
 
 def protection_line(listed: pb.TargetBackup, *, now: float) -> str:

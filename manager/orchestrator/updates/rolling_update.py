@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import has_exclusive_mount
 from pyswarm.common.rules.served_ports import lost_port_problem
-from pyswarm.common.rules.task_waits import is_retrying
+from pyswarm.common.rules.task_waits import current_update_config, is_retrying
 from pyswarm.manager.allocator.network_usage import networks_of
 from pyswarm.manager.allocator.ports import allocate_ports
 from pyswarm.manager.allocator.virtual_ips import allocate_virtual_ips
@@ -64,7 +64,7 @@ def decide_update(
     state = service.update_status.state
     must_be_replaced = _Outdated(snapshot, service)
     dirty = [slot for slot in slots.values() if _needs_new_task(service, slot, must_be_replaced)]
-    config = update_config(service)
+    config = current_update_config(service)
     if config.failure_action is FailureAction.RETRY:
         dirty = [slot for slot in dirty if not _is_left_to_restart_policy(service, slot, now)]
     if not dirty and state is UpdateState.UNSET and (was_taken_up or _holds_older_tasks(service, slots)):
@@ -159,11 +159,6 @@ def superseded(snapshot: Snapshot, service: Service, slot: Slot) -> tuple[Task, 
     return outdated if any(t not in outdated for t in running) else ()
 
 
-def update_config(service: Service) -> UpdateConfig:
-    rolls_back = service.update_status.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED)
-    return service.spec.rollback_config if rolls_back else service.spec.update_config
-
-
 def updates_start_first(snapshot: Snapshot, service: Service, slot: Slot) -> bool:
     """Whether a slot's old task runs on until the new one does.
 
@@ -171,7 +166,9 @@ def updates_start_first(snapshot: Snapshot, service: Service, slot: Slot) -> boo
     """
     if service.spec.stable_slots:
         return False
-    if update_config(service).order is not UpdateOrder.START_FIRST or has_exclusive_mount(service.spec.task_template):
+    if current_update_config(service).order is not UpdateOrder.START_FIRST or has_exclusive_mount(
+        service.spec.task_template
+    ):
         return False
     revisions = (snapshot.revision_of(task) for task in slot.live)
     return not any(revision is not None and has_exclusive_mount(revision.task_template) for revision in revisions)

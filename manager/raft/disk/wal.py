@@ -189,10 +189,6 @@ class Wal:
                 segment.mark = max(segment.mark, mark)
 
     @property
-    def is_empty(self) -> bool:
-        return not self._segments
-
-    @property
     def used_bytes(self) -> int:
         """Bytes used by frames on disk, excluding preallocated space. Safe to call from any thread."""
         return sum(segment.size for segment in tuple(self._segments)) + (self._offset if self._descriptor else 0)
