@@ -108,7 +108,7 @@ async def wait_until_moved(client: ControlClient, task_ids: Sequence[str], *, no
 
 
 async def wait_until_stopped(client: ControlClient, task_ids: Sequence[str], *, notify: Report) -> None:
-    """Return once none of these tasks has a container any more. Raises FailedPrecondition if one does not stop."""
+    """Return once all containers of these tasks are gone. Raises FailedPrecondition if one does not stop."""
     report = _without_repeats(notify)
 
     async def remaining_work() -> RemainingWork | None:
@@ -231,7 +231,7 @@ async def _wait_reasons(client: ControlClient, left: Sequence[Task]) -> list[str
 
 
 def _reason_lines(listed: TaskList, tasks: Sequence[Task]) -> list[str]:
-    """Return the errors of tasks that have not ended, and the waits that their nodes have reported as lasting."""
+    """Return the errors of tasks that have not ended, and the long waits that their nodes have reported."""
     return [
         f"{task_name(task, listed)}: {reason}"
         for task in tasks

@@ -220,7 +220,7 @@ def _evaluate_job(goal: Goal, service: Service, observation: Observation, timers
     slots = _job_slots(service, observation)
     done = sum(slot.is_done for slot in slots)
     job = service.spec.mode.replicated_job
-    # Services and tasks are read one after the other: what has completed in between is not to be counted twice.
+    # Services and tasks are read one after the other: a task that completes in between must not count twice.
     total = job.total_completions if job is not None else max(len(slots), observation.desired)
     progress = ServiceProgress(goal.name, done, total, slots, target_state="complete")
     if status.state is JobState.FAILED:

@@ -1,6 +1,6 @@
 """Add wait reasons to a service's progress, and end the wait at the progress deadline (pure).
 
-`convergence.py` gives up on what cannot succeed. This module gives up on what merely does not advance. Progress is a
+`convergence.py` ends the wait when a service cannot succeed, and this module when it has stalled. Progress is a
 slot reaching a state, or a part of its image, that it has not reached before, so retrying is not progress. A running
 task of a job always counts as progress. During a rolling update the managers apply the deadline to each task and then
 pause or roll back, so only a stall of the whole update is detected here. With the failure action `retry`, the managers
@@ -218,12 +218,12 @@ def _with_wait_reasons(
     clocks: Clocks,
     now: float,
 ) -> tuple[ServiceProgress, list[float]]:
-    """Return the progress with the reasons of waits that have lasted, and when others will have."""
+    """Return the progress with the reasons of long waits, and the time at which the next one becomes long."""
     shown, later = [], []
     for slot in progress.slots:
         tasks = slots.get(slot.name, ())
         reason = "" if slot.is_done or not tasks else _slot_wait_reason(tasks, observation)
-        if reason and tasks[-1].state is not TaskState.PREPARING:  # agents report only waits that have lasted
+        if reason and tasks[-1].state is not TaskState.PREPARING:  # agents report only long waits
             show_at = clocks.slots[slot.name, tasks[-1].spec_version].task_state_since + SHOW_AFTER_SECONDS
             if show_at > now:
                 later.append(show_at)

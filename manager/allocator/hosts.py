@@ -71,7 +71,7 @@ def address_for(snapshot: Snapshot, network: Network, name: str) -> str:
 
 
 def _scattered(span: range, seed: int) -> Iterator[int]:
-    """Yield each number once, in strides that follow from `seed`: with strides of one, taken numbers form long runs."""
+    """Yield each number once, with a stride derived from `seed`. A stride of one would cluster the taken numbers."""
     if size := len(span):
         stride = next(each for each in count(1 + seed // size % size) if gcd(each, size) == 1)
         yield from (span[-1 - (seed + step * stride) % size] for step in range(size))

@@ -232,7 +232,7 @@ def _with_files(snapshot: Snapshot, task: Task, revision: Revision) -> AssignedT
 
 
 def replaces_in_place(event: Event) -> bool:
-    """Whether an event of a service may give tasks that run another version of a file."""
+    """Whether a service's event may give running tasks a new version of a file."""
     old, new = event.old, event.object
     if not isinstance(old, Service) or not isinstance(new, Service) or event.action != "update":
         return False

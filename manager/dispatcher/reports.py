@@ -38,9 +38,7 @@ class Report(Struct, frozen=True):
 
 
 def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
-    """Return the changes that the reports justify. Of several on one task, the last one with the highest
-    state counts.
-    """
+    """Return the changes that the reports justify. For each task, the last report with the highest state wins."""
     furthest: dict[str, Report] = {}
     for report in reports:
         task = snapshot.task(report.task_id)
@@ -58,7 +56,7 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
         if status.is_shut and not (status.state is TaskState.RUNNING and knows_networks(snapshot)):
             status = replace(status, is_shut=False)
         if status.node_condition:
-            # Only a task that never ran is excused: once it has, its restart policy decides.
+            # A failure is blamed on the node only if the task never ran. Otherwise its restart policy decides.
             is_excused = status.state.is_failure and not status.running_at
             is_kept = is_excused and can_store(snapshot, "TaskStatus.node_condition")
             status = replace(status, node_condition=status.node_condition[:ID_MAX] if is_kept else "")
@@ -86,7 +84,7 @@ def withdrawal_reports(snapshot: Snapshot, node_id: str) -> list[Report]:
 
 
 def _valid_host_ports(snapshot: Snapshot, task: Task, numbers: tuple[int, ...]) -> tuple[int, ...]:
-    """Return the reported numbers if they are one port for each that the node had to choose, else none."""
+    """Return the reported ports if there is exactly one for each that the node had to choose; otherwise none."""
     revision = snapshot.revision_of(task)
     expected = sum(map(is_chosen_by_node, revision.ports)) if revision is not None else 0
     return numbers if len(numbers) == expected and all(0 < number <= 65535 for number in numbers) else ()

@@ -73,7 +73,7 @@ def _task_steps(version: int, new: Task, old: Task | None, node_names: Mapping[s
         yield HistoryStep(version, new.created_at, f"created (desired state: {_word(new.desired_state)})", new.why)
         return
     if old.desired_state != new.desired_state:
-        # A replacement that was only prepared so far may start: that is no end, so it has no reason to stop.
+        # A prepared replacement is now allowed to start. That is not a stop, so there is no stop reason.
         cause = new.stop_why if new.desired_state > TaskState.COMPLETE else "its time has come"
         yield HistoryStep(version, at, f"desired state set to {_word(new.desired_state)}", cause)
     if old.state != new.state:
@@ -136,7 +136,7 @@ def update_step_text(status: UpdateStatus) -> tuple[str, str]:
 
 
 def _steps_from_object(subject: Object, steps: list[HistoryStep]) -> Iterator[HistoryStep]:
-    """Yield what the object's own fields show of the time before the first step in `steps`."""
+    """Yield the steps before the first one in `steps`, as far as the object's own fields show them."""
     yield HistoryStep(0, subject.created_at, "created", subject.why if isinstance(subject, Task) else "")
     if steps or not isinstance(subject, Task):
         return

@@ -28,7 +28,7 @@ STEPS_OF_AN_UPDATE = 12
 
 
 class TaskPlacement(Struct, frozen=True):
-    """A task that would start: on `node`, or nowhere and `why_not`; `instead_of` is the node its slot is on now."""
+    """A task that would start on `node`, or else `why_not`. `instead_of` is the current node of its slot."""
 
     slot: int
     node: str
@@ -37,7 +37,7 @@ class TaskPlacement(Struct, frozen=True):
 
 
 class ServicePreview(Struct, frozen=True):
-    """What becomes of one service's tasks."""
+    """The predicted changes to one service's tasks."""
 
     service_id: str
     kept: int
@@ -48,7 +48,7 @@ class ServicePreview(Struct, frozen=True):
 def forecast(
     snapshot: Snapshot, changes: Sequence[Change], service_ids: Collection[str], *, now: float
 ) -> list[ServicePreview]:
-    """Return what becomes of the services when `changes` are written now."""
+    """Predict what happens to the services if `changes` are written now."""
     end = _Simulation(snapshot, changes, frozenset(service_ids), now).settled()
     return [_compared(snapshot, end, id) for id in sorted(service_ids)]
 
@@ -138,7 +138,7 @@ class _Simulation:
             self._apply([Update(replace(service, spec=spec))])
 
     def _drop_slot_order(self, service_id: str) -> None:
-        """Ordered slots all start in the end. In order, those above one that fits no node would be missing."""
+        """Start ordered slots together. Otherwise the preview would omit the slots above one that fits no node."""
         service = self.snapshot.service(service_id)
         if service is not None and service.spec.stable_slots is StableSlots.ORDERED:
             self._apply([Update(replace(service, spec=replace(service.spec, stable_slots=StableSlots.PARALLEL)))])
@@ -166,7 +166,7 @@ def _compared(before: Snapshot, after: Snapshot, service_id: str) -> ServicePrev
     live = {t.id: t for t in before.tasks_of_service(service_id) if t.is_live}
     there = {t.id for t in after.tasks_of_service(service_id) if t.is_live}
     fresh = [t for t in after.tasks_of_service(service_id) if before.task(t.id) is None and t.is_wanted]
-    # An old task that waits for a node all along waits for the same reason.
+    # An old task that stays pending throughout waits for the same reason.
     waiting = [t for id, t in live.items() if id in there and t.state < TaskState.ASSIGNED]
     at = {t.slot: t.node_id for t in live.values() if t.slot}
     starts = [

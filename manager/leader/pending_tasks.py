@@ -28,7 +28,7 @@ _ID_OF = attrgetter("id")
 _PENDING = TaskState.PENDING
 
 TaskQueue = dict[str, None]
-"""Ids of tasks in the order in which they came to wait."""
+"""Task ids, in the order in which the tasks started waiting."""
 
 
 class PendingTasks:
@@ -248,9 +248,9 @@ class PendingTasks:
 
 
 def _by_age(snapshot: Snapshot) -> dict[str, Task]:
-    """Return the tasks that wait, by id: those that were written longest ago first, of one entry in the order of ids.
+    """Return the pending tasks by id, ordered by version (oldest first) and then by id.
 
-    Tasks of one entry also lie side by side in memory, where a new leader has many to decide on.
+    Tasks of one Raft entry are adjacent in memory, which helps a new leader that has many to schedule.
     """
     of_version: defaultdict[int, list[Task]] = defaultdict(list)
     for task in snapshot.tasks_unordered():

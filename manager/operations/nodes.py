@@ -76,7 +76,7 @@ def volume_operation_on(snapshot: Snapshot, node_id: str) -> str:
 
 
 def check_may_manage(node: Node) -> None:
-    """Raise FailedPrecondition for a node that has no manager to run."""
+    """Raise FailedPrecondition for a node that cannot run a manager."""
     if node.description.runtime:
         raise FailedPrecondition(
             f"node {node.description.hostname or node.id} uses Docker Engine, and can only be a worker",
@@ -136,7 +136,7 @@ def _orphaned_tasks(snapshot: Snapshot, node_id: str, now: float) -> list[Change
 
 
 def _without_nodes(cluster: Cluster, nodes: list[Node], now: float) -> Cluster:
-    """Return the cluster with the nodes' certificates refused until they have expired, a manager's for good."""
+    """Return the cluster with the nodes' certificates refused until they expire, or permanently for a manager."""
     expired_at = max(now + cluster.spec.node_cert_expiry_seconds, cluster.older_certificates_until)
     kept = {id: end for id, end in cluster.blacklist.items() if end > now}
     refused = {n.id: FOREVER if _was_manager(n) else expired_at + BLACKLIST_GRACE_SECONDS for n in nodes}

@@ -117,7 +117,7 @@ def _slots_of_iteration(service: Service, tasks: Iterable[Task]) -> Mapping[Slot
 def _task_requests(
     snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], now: float
 ) -> Mapping[SlotKey, _TaskRequest]:
-    """Return the request of each slot that is not complete, filled or still being emptied."""
+    """Return the request of each slot, unless it is complete, has a live task, or has one that is still stopping."""
     return {
         key: _task_request(service, slots.get(key), now)
         for key in _open_slots(snapshot, service, slots)

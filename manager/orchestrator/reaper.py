@@ -21,7 +21,7 @@ from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import TaskState
 
 NODE_GONE_SECONDS = 24 * 3600.0
-"""A node that is down for so long is not expected back: its tasks are orphaned (SwarmKit dispatcher.go)."""
+"""A node that is down for this long is not expected back: its tasks are orphaned (SwarmKit dispatcher.go)."""
 
 
 def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
@@ -52,7 +52,7 @@ def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
 
 
 def _next_node_gone_at(snapshot: Snapshot, tasks: Iterable[Task], now: float) -> float | None:
-    """Return when the next of the nodes that hold these tasks is gone for good, if it stays away."""
+    """Return when the next of these tasks' nodes counts as permanently gone, unless it returns."""
     nodes = [snapshot.node(id) for id in {t.node_id for t in tasks if not t.state.is_terminal}]
     lost = [_gone_at(node) for node in nodes if node is not None and is_lost(node)]
     return min((at for at in lost if at > now), default=None)
@@ -83,7 +83,7 @@ def _can_be_deleted(snapshot: Snapshot, task: Task, now: float) -> bool:
 
 
 def _orphaned(snapshot: Snapshot, service: Service | None, tasks: list[Task], now: float) -> list[Change]:
-    """Tasks of nodes that are gone for good end as ORPHANED, so that nothing waits for their report."""
+    """Tasks of nodes that are permanently gone end as ORPHANED, so that nothing waits for their report."""
     changes: list[Change] = []
     for task in tasks:
         if task.state.is_terminal or task.state < TaskState.ASSIGNED or service is None:
@@ -111,7 +111,7 @@ def _beyond_history(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...
         forgotten = [task for task in tasks if task.job_iteration not in runs and task.state.is_terminal]
         tasks = tuple(task for task in tasks if task.job_iteration in runs)
     if service.spec.mode.is_per_node:
-        # The slot went with its node: nodes that come and go would leave their tasks behind for ever.
+        # The slot was removed with its node. Otherwise short-lived nodes would leave their tasks behind forever.
         forgotten += [task for task in tasks if task.state.is_terminal and snapshot.node(task.node_id) is None]
         tasks = tuple(task for task in tasks if snapshot.node(task.node_id) is not None)
     for task in tasks:
@@ -123,11 +123,11 @@ def _beyond_history(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...
     filled = {slot_key(service, task) for task in tasks if task.is_live}
     for key, members in dead.items():
         members.sort(key=age_key, reverse=True)
-        # The last task of a slot that was given up is how it is known that the slot wants no other.
+        # Keep the last task of a slot that was given up: it records that the slot needs no new task.
         # The backoff after a failure that the node caused is computed from that task.
         beyond = members[keep if key in filled and not is_node_fault(members[0]) else max(keep, 1) :]
         if beyond and attempts > 0:
-            # Tasks that are no attempts must not push those that are out of the history.
+            # Tasks that do not count as restart attempts must not push those that do out of the history.
             counted = {task.id for task in list(filter(counts_as_attempt, members))[: attempts + 1]}
             beyond = [task for task in beyond if task.id not in counted]
         excess += beyond

@@ -2,7 +2,7 @@
 
 Pure: reads one Snapshot and returns a Plan, which the leader's loop commits. One pass over the service's slots handles,
 in this order: tasks whose volumes are being moved or restored, tasks that must leave their node, dead tasks, the number
-of slots, outdated tasks (update.py), and replacements that may start now. The scheduler places tasks, and reaper.py
+of slots, outdated tasks (updates/), and replacements that may start now. The scheduler places tasks, and reaper.py
 deletes them.
 
 A replacement is created with desired state READY, so that its image is pulled ahead. It may run once its delay is over
@@ -260,7 +260,7 @@ class _Pass:
         return replace(verdict, why=f"{verdict.why} (index {dead.version})")
 
     def _leaves_empty(self, dead: Task, verdict: RestartDecision) -> bool:
-        """Whether a slot gets its next task only when that may run, because preparing one ahead is what just failed.
+        """Whether to create a slot's next task only when it may run, because the last one failed while preparing.
 
         Until then the rejected task stays wanted, which is how later decisions know that the slot was not given up.
         """
@@ -407,7 +407,7 @@ class _Pass:
             self._fall_back_to_stop_first(blocking)
         for slot in step.replace:
             stops_first = not updates_start_first(self.snapshot, self.service, slot)
-            # Start-first keeps what runs; a task that does not has nothing to bridge.
+            # Start-first keeps only a running task; any other serves nothing while its replacement starts.
             running = [] if stops_first else [t for t in slot.live if t.state is TaskState.RUNNING]
             # With retries, the newer of two running tasks has not lasted the monitor time yet.
             kept = running[:1] if retries_failed_tasks(self.service) else running[-1:]
@@ -495,7 +495,8 @@ class _Pass:
         if not stopping:
             return True
         if self.service.spec.stable_slots or has_writable_mount(self.service.spec.task_template):
-            return False  # two writers, or two members with one identity, do harm however long the first takes to stop
+            # never overlap two writers or two members with one identity, however long the first takes to stop
+            return False
         deadline = task.start_after + STOP_WAIT_SECONDS + max(map(self._stop_allowance_seconds, stopping))
         self.recheck_times.append(deadline)
         return deadline <= self.now

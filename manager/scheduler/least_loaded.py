@@ -1,9 +1,9 @@
 """The default strategy: place each task on the least loaded node that accepts it (pure but for the `NodeTable`).
 
-To a service, all nodes differ only in their load, except the few where it already runs or has failed. So the best node
-is the least loaded of the others, kept in a heap that all services with the same constraints share, or else the best of
-those few. A service that runs on many nodes gets its own heap, and one that is constrained to a few nodes needs none. A
-decision is logarithmic in the number of nodes, however many services there are.
+For a given service, nodes differ only in their load, except the few where it already runs or has failed. So the best
+node is the least loaded of the others, kept in a heap that all services with the same constraints share, or else the
+best of those few. A service that runs on many nodes gets its own heap, and one that is constrained to a few nodes needs
+none. A decision is logarithmic in the number of nodes, however many services there are.
 """
 
 import heapq
@@ -34,7 +34,7 @@ FEW_NODES: Final = 50
 """Up to this many candidate nodes are checked one by one."""
 
 FEW_TASKS: Final = 50
-"""For so few tasks it does not pay to build a pool of the nodes that meet their constraints, if most do."""
+"""Up to this many tasks, a pool of the matching nodes is not worth building if most nodes match."""
 
 _DEFAULT_PLACEMENT: Final = Placement()
 

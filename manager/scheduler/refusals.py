@@ -20,7 +20,7 @@ REMEMBERED_MAX: Final = 8
 
 
 class _NodesLackingResources:
-    """Which of the nodes that are ready have too little for some reservations. Follows what is placed."""
+    """The ready nodes that lack the resources for some reservations. Updated as tasks are placed."""
 
     def __init__(self, wanted: Resources, table: NodeTable) -> None:
         self._table = table
@@ -52,7 +52,7 @@ class Refusals:
         self._unready: frozenset[str] | None = None
 
     def known(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> Why:
-        """Return why no node can take a task of the revision, "" when that is still to be found out."""
+        """Return why no node can take a task of the revision, or "" if that is not known yet."""
         if not self._messages:
             return ""
         wanted = reservations_of(revision.task_template)

@@ -49,7 +49,7 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
     table = NodeTable(snapshot) if table is None else table
     table.read_cluster_images(snapshot)
     refusals = Refusals(table)
-    # One for all of them: they differ in nothing.
+    # The tasks share one status, because it is identical.
     assigned = TaskStatus(state=TaskState.ASSIGNED, timestamp=now, message="assigned to a node")
     assert may_change(TaskState.PENDING, TaskState.ASSIGNED, Actor.SCHEDULER), "asked once: all of them make this move"
     changes: list[Change] = []
@@ -90,13 +90,13 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
 
 
 def _in_scheduling_order(snapshot: Snapshot, groups: Mapping[str, list[Task]]) -> Iterator[tuple[Revision, list[Task]]]:
-    """Yield each revision with its tasks, in the order in which they may choose: by priority, and among equals those
-    first that have no choice, because they are bound to a node (global services) or have data on one.
+    """Yield each revision with its tasks, in the order in which they may choose: by priority, and within a priority
+    first those that are bound to a node (global services) or have data on one.
     """
     by_order: defaultdict[tuple[int, int], list[tuple[Revision, list[Task]]]] = defaultdict(list)
     for id in sorted(groups):
         revision, tasks = snapshot.revision(id), groups[id]
-        # A group without a revision is of a service that is being removed: its tasks go with it.
+        # A group without a revision belongs to a service that is being removed, and so are its tasks.
         if revision is not None:
             template = revision.task_template
             order = scheduling_order(snapshot, revision, tasks[0]) if mounts_of(template) else not tasks[0].node_id
@@ -138,7 +138,7 @@ def _placed_until_addresses_run_out(
             why_not = table.addresses.enqueue(snapshot, scarcest, tasks[start:])
             yield from [(task, "", why_not) for task in tasks[start:]]
             return
-        # Those that find no node leave their addresses to the next.
+        # A task that gets no node leaves its addresses for the next task.
         yield from _placed(snapshot, tasks[start : start + available], revision, table, now, refusals, affinity_filter)
         start += available
 

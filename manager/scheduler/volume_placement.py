@@ -77,7 +77,7 @@ class Destination(NamedTuple):
 
 
 def keeps_data(template: TaskSpec) -> bool:
-    """Whether tasks leave data on their node for those after them: a volume without a name goes with its container."""
+    """Whether tasks leave data on their node for later tasks. An anonymous volume is removed with its container."""
     mounts = mounts_of(template)  # most have none, and the scheduler asks for each group of tasks
     return bool(mounts) and any(map(is_node_local_volume, mounts))
 
@@ -108,7 +108,10 @@ def _waits(snapshot: Snapshot, service: Service | None) -> bool:
 
 
 def is_pinned_to_data(snapshot: Snapshot, service: Service | None) -> bool:
-    """Whether tasks of a service wait for the node that has their volumes. Those of a global one have no other."""
+    """Whether tasks of a service wait for the node that has their volumes.
+
+    A global service's tasks are bound to their node anyway.
+    """
     return (
         service is not None
         and _waits(snapshot, service)
@@ -209,7 +212,7 @@ def _hold_at(holds: Sequence[VolumeHold], task: Task, destination: Destination |
 
 
 def awaited_volume_nodes_of(snapshot: Snapshot, task: Task, locations: VolumeLocations) -> tuple[VolumeNode, ...]:
-    """Return where the data is for which a task without a node waits; nothing when it may go anywhere."""
+    """Return the location of the data that a pending task waits for; empty if it may run anywhere."""
     revision, service = snapshot.revision_of(task), snapshot.service(task.service_id)
     if revision is None or task.node_id or not is_pinned_to_data(snapshot, service):
         return ()
@@ -260,8 +263,8 @@ def destination_of(
     allowed = [volume_node for volume_node, node in nodes.items() if satisfies(node, template.placement.constraints)]
     if allowed or (not nodes and (is_job or own is None)):
         return Destination(tuple(allowed or volume_nodes), is_required=bool(written))
-    # The constraints exclude every node with data. A service was put elsewhere on purpose, as two databases with one
-    # volume name are; so was a job that has run elsewhere before. A new job must not succeed on an empty volume.
+    # The constraints exclude every node with data. For a service that is deliberate, as with two databases that use one
+    # volume name, and so it is for a job that has run elsewhere before. A new job must not succeed on an empty volume.
     is_restored = any(relocated_volumes(snapshot, volume) for volume in written)
     return Destination(tuple(nodes)) if (is_job or is_restored) and own is None and written else own_destination
 
@@ -269,7 +272,7 @@ def destination_of(
 def own_volume_nodes(
     snapshot: Snapshot, template: TaskSpec, service_name: str, slot: int, last: Task | None
 ) -> dict[str, VolumeNode]:
-    """Return where each volume is that a slot has run with and still mounts; `last` is its task from `ran_last`.
+    """Return the location of each volume that a slot has run with and still mounts; `last` is its task from `ran_last`.
 
     They are all on one node, unless one of them was restored on another.
     """
@@ -451,7 +454,7 @@ def _why_not(
         why_not = refusal(info, revision, affinity_filter, is_tied=True)
         table.put_back(last, old)
     if not why_not and leaving and task.desired_state >= TaskState.RUNNING:
-        # It was given up with its node, and may run on there: never two at once with the same data.
+        # It was lost with its node and may still be running there. Two tasks must never use the same data at once.
         return _STILL_STOPPING
     if why_not != READY[0]:
         return f"does not take it ({why_not})" if why_not else ""

@@ -28,7 +28,6 @@ _parts: dict[tuple[type[Struct], bytes], Struct] = {}
 
 
 def intern_spec(service: Service) -> Service:
-    """Return the service with the parts of its specs interned."""
     before = service.previous_spec
     return replace(service, spec=_sharing(service.spec), previous_spec=_sharing(before) if before else None)
 

@@ -60,7 +60,7 @@ _TRANSITIONS = frozenset(
     for at, owner in OWNER.items()
     if to >= at and by in (owner, Actor.REAPER)
 )
-"""All transitions there are: asked for each task that is placed or reports."""
+"""All valid transitions, precomputed because every placement and report is checked."""
 
 
 def may_change(at: TaskState, to: TaskState, by: Actor) -> bool:

@@ -68,7 +68,7 @@ def is_only_for_cleanup(snapshot: Snapshot, volume: ManagedVolume) -> bool:
 
 
 def write_after_cleanup(snapshot: Snapshot, volume: ManagedVolume) -> Change:
-    """Delete the record if the cleanup was all that it was still for."""
+    """Delete the record if it remained only for this cleanup."""
     stored = snapshot.find(ManagedVolume, volume.id)
     if not volume.copies and stored is not None and is_only_for_cleanup(snapshot, stored):
         return Delete("volume", volume.id, volume.version)

@@ -64,7 +64,7 @@ def fail(
     now: float,
     changed: Iterable[ManagedVolume] = (),
 ) -> Plan:
-    """Give the operation up in any phase, and record the cleanup that its nodes owe.
+    """Abandon the operation in any phase, and record the cleanup that its nodes must do.
 
     The cleanup is stored with the volumes, so that it outlives the operation if a node is down.
     `changed` has records with other changes for the same write.

@@ -27,7 +27,7 @@ from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
 SETS_PER_PLAN: Final = 16
-"""Each is compared with all nodes. The next plan continues with the others."""
+"""The most volumes in one plan, since each is compared with all nodes. The next plan takes the rest."""
 
 FIRST_TASK_SECONDS: Final = 1.0
 FIRST_TASK_POLL_SECONDS: Final = 0.05
@@ -138,7 +138,7 @@ def _converted_homes(snapshot: Snapshot) -> Iterator[Change]:
     for home in homes.values():
         service_name, _, slot = home.id.rpartition(".")
         service, values = snapshot.service_by_name(service_name), slot_values(service_name, int(slot))
-        # The orchestrator would record a volume again that its service still mounts as `local`.
+        # If its service still mounts the volume as `local`, the orchestrator would record it again.
         mounted = {} if service is None else local_volumes(service.spec.task_template, service_name, int(slot))
         expanded = ((source, expand_placeholders(source, values)) for source in home.volumes)
         kept = tuple(source for source, name in expanded if name not in names or name in mounted)

@@ -180,7 +180,10 @@ def _after_repository_job(
 
 
 def _within_limit(backups: Sequence[Backup]) -> tuple[Backup, ...]:
-    """Leave out backups from the middle. The last two days of a frequent schedule can fill the list by themselves."""
+    """Trim the list by dropping backups from the middle.
+
+    The last two days of a frequent schedule can fill the list by themselves.
+    """
     by_priority = sorted(
         range(len(backups)), key=lambda index: (backups[index].is_protected, index < _OLDEST_LISTED, index)
     )

@@ -32,10 +32,10 @@ STACK_LABEL = "com.docker.stack.namespace"
 
 VERSION_OF_LABEL = "pyswarm.version-of"
 VERSION_LABEL = "pyswarm.version"
-"""What a version of a secret or config is of, and its number. The first one has neither."""
+"""Labels for the base name and number of a secret's or config's version. The first version has neither."""
 
 KEEP_WITH_VOLUMES_LABEL = "pyswarm.keep-with-volumes"
-"""Is "true" on a stack's secret that data in volumes may depend on, such as a database's password."""
+"""Set to "true" on a stack's secret that data in volumes may depend on, such as a database's password."""
 
 
 class UpdateStatus(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -47,7 +47,7 @@ class UpdateStatus(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class JobStatus(Struct, frozen=True, omit_defaults=True, gc=False):
-    """The present run of a job. `iteration` counts runs; tasks of earlier ones do not count towards it."""
+    """The current run of a job. `iteration` counts runs; tasks of earlier ones do not count towards it."""
 
     iteration: int = 0
     state: JobState = JobState.UNSET
@@ -100,7 +100,7 @@ class AsSent(Struct, frozen=True, omit_defaults=True, gc=False):
 class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     """`spec_version` counts changes of the task template or ports; each has a `Revision`.
 
-    `hold` is there until the services that it depends on are: never again once it has started.
+    `hold` is set while the service waits for its dependencies, which happens only before its first start.
     `logins` are those of `--with-registry-auth`, newest first; they never cross the API.
     """
 
@@ -208,12 +208,13 @@ class PortWait(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`timestamp` is of the state. `running_at` is when a manager first saw it run, kept after its end; 0 if never.
+    """`timestamp` is when `state` was set. `running_at` is when a manager first saw it run, kept after its end; 0 if
+    never.
 
-    `is_shut`: it runs, and gets no connections. `node_condition` is the type of the node condition that made the task
-    fail, or "" if the node was not at fault. `host_ports` are the numbers that its node chose for the host-mode ports
-    without a published number, in their order. `listeners` is None if its node does not report them. `reason` is that
-    of `err`, or without an error that of `message`.
+    `is_shut`: the task runs but is out of load balancing. `node_condition` is the type of the node condition that made
+    the task fail, or "" if the node was not at fault. `host_ports` are the numbers that its node chose for the
+    host-mode ports without a published number, in their order. `listeners` is None if its node does not report them.
+    `reason` is that of `err`, or without an error that of `message`.
     """
 
     state: TaskState = TaskState.NEW
@@ -289,12 +290,12 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
 
     @property
     def is_wanted(self) -> bool:
-        """Whether managers still want it to run (it may be dead all the same)."""
+        """Whether the managers still want the task to run, even if it has already ended."""
         return self.desired_state <= _COMPLETE
 
     @property
     def is_live(self) -> bool:
-        """Wanted and not dead: it fills its slot."""
+        """Whether the task is wanted and has not ended, and so fills its slot."""
         return self.desired_state <= _COMPLETE and self.status.state <= _RUNNING
 
     @property
@@ -453,7 +454,7 @@ class RootCA(Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def trusted_pems(self) -> tuple[str, ...]:
-        """The root certificates that everybody trusts: the old one first, while there are two."""
+        """The trusted root certificates. During a rotation there are two, the old one first."""
         rotation = self.rotation
         if rotation is None or rotation.phase is RotationPhase.RETIRE:
             return (self.certificate_pem,)
@@ -554,9 +555,9 @@ class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):
 
 
 class Network(Struct, frozen=True, omit_defaults=True, gc=False, tag="network"):
-    """`subnets` are as allocated, with their gateways: that for IPv4 first. `vni` is shown, and used for nothing.
+    """`subnets` are as allocated, with their gateways, IPv4 first. `vni` is only for display.
 
-    One that `is_going` was removed while tasks on it still end: it is not listed, and takes no service.
+    `is_going`: the network was removed, but its tasks are still stopping. It is not listed and cannot be attached.
     """
 
     id: str

@@ -86,7 +86,7 @@ class JobState(IntEnum):
 
 
 class Concurrency(IntEnum):
-    """What becomes of a scheduled run while an earlier one is active: skipped, run beside it, or in its place."""
+    """What a scheduled run does while an earlier one is active: it is skipped, runs as well, or replaces it."""
 
     UNSET = 0
     FORBID = 1
@@ -101,7 +101,7 @@ class PublishMode(IntEnum):
 
 
 class VolumePolicy(IntEnum):
-    """What becomes of a task whose volumes are on a node that does not take it; UNSET means to wait."""
+    """What a task does if the node with its volumes cannot run it; UNSET means to wait."""
 
     UNSET = 0
     WAIT = 1
@@ -109,7 +109,7 @@ class VolumePolicy(IntEnum):
 
 
 class StartCondition(IntEnum):
-    """How far a service has to be before one that depends on it starts; UNSET means STARTED."""
+    """The state that a dependency must reach before its dependent starts; UNSET means STARTED."""
 
     UNSET = 0
     STARTED = 1
@@ -118,7 +118,7 @@ class StartCondition(IntEnum):
 
 
 class PlacementStrategy(IntEnum):
-    """Which of the nodes that fit a task gets: the emptiest, or the fullest."""
+    """Which suitable node a task is placed on: the emptiest or the fullest."""
 
     UNSET = 0
     SPREAD = 1
@@ -174,5 +174,5 @@ class TaskState(IntEnum):
 
     @property
     def is_failure(self) -> bool:
-        """Whether a task observed in this state broke, rather than ended or was stopped."""
+        """Whether a task in this state failed, as opposed to completing or being stopped."""
         return self in (TaskState.FAILED, TaskState.REJECTED)

@@ -61,7 +61,7 @@ class Backup(Struct, frozen=True, omit_defaults=True, gc=False):
     operation_id: str = ""
     """Equal for the backups of a set that were made together. Empty if it is not known."""
     is_protected: bool = False
-    """From expiry. Only for display: the repository has the marker that counts."""
+    """Protected from expiry. Only for display: the marker in the repository is authoritative."""
 
 
 class JobRetry(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -75,7 +75,7 @@ class JobRetry(Struct, frozen=True, omit_defaults=True, gc=False):
 class CopyState(IntEnum):
     UNSET = 0
     RETIRING = 1
-    """Its node has yet to take it out of use: it still has the volume's name there."""
+    """The copy still has the volume's name on its node, which has not taken it out of use yet."""
     RETAINED = 2
     DISCARDING = 3
     """Its node has yet to delete it."""
@@ -144,7 +144,7 @@ class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     conflict: str = ""
     is_removing: bool = False
     highest_epoch: int = 0
-    """The highest that was granted or reported. The next activation exceeds it."""
+    """The highest epoch that was granted or reported. The next activation exceeds it."""
     is_missing: bool = False
     """The primary's pool lacks `copy_id`."""
     pool_error: str = ""
@@ -182,7 +182,7 @@ class ManagedVolume(Struct, frozen=True, omit_defaults=True, gc=False, tag="volu
     Local volumes of one name on different nodes are different records. What tasks wrote under this name on
     `former_node_ids` before `relocated_at` is now on `node_id`. `backups` lists the repository as the last backup or
     restore found it, oldest first. `verified_at` is when the last check of the repository ended, and `verify_error`
-    is why it failed. `sealed_by` is a failed move whose seal the volume's node has yet to lift.
+    is why it failed. `sealed_by` is a failed move after which the volume's node has not unsealed the volume yet.
     """
 
     id: str
@@ -282,13 +282,13 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
     error: str = ""
     remedy: str = ""
     retry: JobRetry = JobRetry()
-    """Of the job ACTIVATE."""
+    """The failed attempts of the job ACTIVATE."""
     reason: str = ""
     """For a move that no `volume move` began: "drain", "rebalance" or "placement". For a snapshot: "schedule".
     For a backup that a user asked for, which lets nothing expire: "manual".
     """
     label: str = ""
-    """Of the snapshot to take."""
+    """The label of the snapshot to take."""
     images: tuple[str, ...] = ()
     """What the destination of a cluster volume's move pulls before the tasks stop."""
 

@@ -70,7 +70,7 @@ def _update_waits(listed: TaskList) -> dict[str, str]:
 
 
 def _shortened(reason: str) -> str:
-    """Cut the middle out of a long reason: that of a pull ends with its bytes."""
+    """Shorten a long reason in the middle, because a pull's reason ends with its byte count."""
     half = _REASON_LENGTH // 2
     return reason if len(reason) <= _REASON_LENGTH else f"{reason[: half - 1]}…{reason[-half:]}"
 

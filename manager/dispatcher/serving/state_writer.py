@@ -1,6 +1,6 @@
 """Write the node states that follow from heartbeats: DOWN, UNKNOWN while an eviction is held, and READY again.
 
-node_watch.py decides on them. They are written in batches, and again until the store is seen to agree.
+node_watch.py decides on them. They are written in batches, and retried until the store matches.
 """
 
 import asyncio

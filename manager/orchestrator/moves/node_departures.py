@@ -54,7 +54,7 @@ def request_drain(snapshot: Snapshot, node_id: str, *, seconds: float | None, no
 
 
 def tasks_left_on(snapshot: Snapshot, node_id: str) -> int:
-    """Return how many tasks of a node run, or are on their way to it."""
+    """Return how many tasks are running or starting on a node."""
     return sum(TaskState.ASSIGNED <= task.state <= TaskState.RUNNING for task in snapshot.tasks_of_node(node_id))
 
 

@@ -1,6 +1,6 @@
 """Decide the next step of a rolling update or rollback (pure).
 
-The progress of each slot's new task comes from `update_progress.py`, which uses only stored state. So a new leader
+The progress of each slot's new task comes from `progress.py`, which uses only stored state. So a new leader
 continues a half-done update without creating anything twice (swarm mistake 34). Slots are taken in the order given
 (ascending; descending for stable slots), those that do not run first. At most `parallelism` of them lack a settled new
 task at any time, and stop-first never leaves fewer than replicas - parallelism running, not counting broken or given-up
@@ -45,7 +45,7 @@ from pyswarm.proto.model.states import FailureAction, TaskState, UpdateOrder, Up
 
 
 class UpdateStep(Struct, frozen=True):
-    """`service` as it shall be stored; `replace`: slots whose live tasks are to be replaced now."""
+    """`service` is the record to store; `replace`: slots whose live tasks are to be replaced now."""
 
     service: Service
     replace: tuple[Slot, ...] = ()
@@ -178,7 +178,7 @@ class _Outdated:
     """Whether a live task must be replaced for the service's present spec.
 
     A change of placement alone restarts nothing that still fits where it is (swarm mistake 37), nor does a new version
-    of a file that is replaced in place. Found out once for each earlier spec, and for each node.
+    of a file that is replaced in place. The result is cached for each earlier spec and each node.
     """
 
     def __init__(self, snapshot: Snapshot, service: Service) -> None:
@@ -237,7 +237,7 @@ def _advance(
     if config.failure_action is FailureAction.RETRY:
         # The slots that an earlier update was retrying come first, even if their task runs at this moment.
         dirty = sorted(dirty, key=lambda slot: is_proven(slot, config.monitor_seconds, now=now))
-    # What does not run has nothing to lose, so it comes first.
+    # Slots that are not running come first, because replacing them disrupts nothing.
     for slot in sorted(dirty, key=lambda slot: (slot.is_running, is_stable and slot.is_ready)):
         if len(chosen) >= free_slots:
             break

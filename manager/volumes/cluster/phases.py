@@ -112,5 +112,5 @@ def _undo_commit(
 
 
 def _reopened(operation: VolumeOperation, part: OperationVolume, volume: ManagedVolume) -> ManagedVolume:
-    """Have the source activate its copy again. The new epoch makes it refuse a SEAL job that arrives late."""
+    """Order the source to activate its copy again. The new epoch makes it refuse a SEAL job that arrives late."""
     return replace(with_next_epoch(volume, part.old_copy_id), sealed_by=operation.id, unseal_retry=JobRetry())
