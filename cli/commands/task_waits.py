@@ -200,8 +200,7 @@ def _volumes_left(moves: VolumeMoves, node_id: str) -> RemainingWork | None:
         return None
     error = FailedPrecondition(
         f"cluster volumes are still on node {left[0].node}: {', '.join(report.volume.name for report in left)}",
-        remedy=f"`pyswarm volume move {left[0].volume.name}` moves one, or explains why it cannot. The node stays "
-        f"drained.",
+        remedy=f"`pyswarm volume move {left[0].volume.name}` moves one, or says why it cannot. The node stays drained.",
     )
     return RemainingWork(len(left), PLACEMENT_SECONDS, error)
 
