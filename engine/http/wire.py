@@ -55,7 +55,7 @@ class Wire:
         self._pushed_back = data + self._pushed_back
 
     async def write(self, data: bytes) -> None:
-        """Raises ClientGone."""
+        """Raises ClientDisconnected."""
         if self._writer.is_closing():
             raise ClientDisconnected
         try:

@@ -23,7 +23,7 @@ class ClientStream:
         return await self.wire.read()
 
     async def send(self, stream: int, data: bytes) -> None:
-        """Raises ClientGone."""
+        """Raises ClientDisconnected."""
         if data and stream in self.streams:
             await self.write(frame(stream, data) if self.framed else data)
 
