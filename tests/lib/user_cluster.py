@@ -9,7 +9,6 @@ run in a thread, so that both async tests and the CLI can call them; share one c
 """
 
 import asyncio
-import gc
 import json
 import os
 import shutil
@@ -21,6 +20,7 @@ from itertools import count
 from pathlib import Path
 from threading import Thread
 from typing import Any, TypeVar
+from unittest import mock
 
 import grpc.aio
 from lib.timeouts import TIMEOUT_SECONDS
@@ -206,9 +206,11 @@ def user_cluster(*, managers: int = 1) -> Iterator[UserCluster]:
     thread.start()
     cluster = UserCluster(directory, loop)
     try:
-        for _ in range(managers):
-            cluster.add_manager()
-        yield cluster
+        # A starting manager freezes every object in its process, and these have to be collected afterwards.
+        with mock.patch("pyswarm.manager.daemon.gc"):
+            for _ in range(managers):
+                cluster.add_manager()
+            yield cluster
     finally:
         for manager in cluster.managers:
             cluster.stop(manager)
@@ -216,7 +218,6 @@ def user_cluster(*, managers: int = 1) -> Iterator[UserCluster]:
         loop.call_soon_threadsafe(loop.stop)
         thread.join(TIMEOUT_SECONDS)
         loop.close()
-        gc.unfreeze()
         shutil.rmtree(directory)
 
 

@@ -40,7 +40,6 @@ def _set_up() -> Iterator[None]:
     yield
     gc.set_threshold(*thresholds)
     gc.callbacks[:] = callbacks
-    gc.unfreeze()
 
 
 class WeakRefTarget:
