@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.source import calls, dotted, files_of_tests, nodes_of, product_files, tree_of
+from lib.source import ROOT, calls, dotted, files_of_tests, nodes_of, product_files, tree_of
 
 MODULES = product_files()
 PACKAGES = [f for f in MODULES if f.name == "__init__.py"]
@@ -144,7 +144,7 @@ def test_tests_do_not_sleep() -> None:
     sleeps = Counter(
         str(f)
         for f in files_of_tests()
-        if not str(f).startswith(WATCHES_FOREIGN_PROCESSES)
+        if not str(f).startswith(WATCHES_FOREIGN_PROCESSES) and "sleep" in (ROOT / f).read_text()
         for name, call in calls(f)
         if name in ("time.sleep", "asyncio.sleep", "sleep")
         # Sleeping for no time only lets others run.

@@ -15,7 +15,6 @@ from lib.shapes import ALL, Shape
 from pyswarm import manager
 from pyswarm.manager.dispatcher.liveness import Liveness
 
-SIZES = (100, 1_000)
 DECIDING = ("access", "allocator", "dispatcher", "explain", "orchestrator", "scheduler", "tasks")
 """Where deciders are: pure, each reads a `Snapshot`. (`Liveness` has a table of its own.)"""
 
@@ -23,9 +22,10 @@ FEW = 12
 """Objects in a cluster that is only to show who decides."""
 
 
+@pytest.mark.parametrize("size", [30, pytest.param(100, marks=pytest.mark.long)])
 @pytest.mark.parametrize("shape", ALL, ids=str)
-def test_steps_grow_with_the_cluster(shape: Shape) -> None:
-    assert growth(shape.of_size, SIZES) <= GROWTH_MAX
+def test_steps_grow_with_the_cluster(shape: Shape, size: int) -> None:
+    assert growth(shape.of_size, (size, 10 * size)) <= GROWTH_MAX
 
 
 def test_every_decider_has_a_shape() -> None:

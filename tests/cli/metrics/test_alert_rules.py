@@ -1,11 +1,12 @@
 """The alert rules, evaluated by promtool: each fires for its fault, and none for a healthy cluster."""
 
+import json
 import re
 import subprocess
 from pathlib import Path
 
 import click
-import yaml
+import pytest
 
 from pyswarm.cli.main import cli
 from pyswarm.cli.metrics.catalog import METRICS
@@ -112,12 +113,13 @@ def scenario(fault: dict[str, str], firing: list[str], series: dict[str, str] = 
 
 def promtool_test(directory: Path, scenarios: list[dict[str, object]]) -> None:
     (directory / "rules.yml").write_text(rules_yaml())
-    (directory / "test.yml").write_text(yaml.safe_dump({"rule_files": ["rules.yml"], "tests": scenarios}))
+    (directory / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": scenarios}))
     for command in (["check", "rules", "--lint-fatal", "rules.yml"], ["test", "rules", "test.yml"]):
         done = subprocess.run(["promtool", *command], cwd=directory, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.long
 def test_each_alert_fires_alone_for_its_fault_and_none_when_healthy(tmp_path: Path):
     assert list(FAULTS) == [alert.name for alert in ALERTS]
     faults = [scenario(fault, [name]) for name, fault in FAULTS.items()]

@@ -66,7 +66,10 @@ def steps_of(work: Callable[[], object], *, most: int = STEPS_MAX) -> int:
             raise TooManySteps(f"more than {most:,} steps")
 
     def trace(_frame: FrameType, _event: str, _arg: Any) -> Any:
-        count(1)
+        nonlocal taken
+        taken += 1  # not through `count`: this runs for every line
+        if taken > most:
+            count(0)
         return trace
 
     def profile(_frame: FrameType, event: str, arg: Any) -> None:
