@@ -187,7 +187,7 @@ async def assemble(
     stored = state.load_all()
     adoption.adopt(discover(stored, owned=spawner.owned, machine=machine_identity()))
     mounted.adopt({record.id: record.config.mounts for record in inventory.running()})
-    removals.begin([*state.leftovers(), *volumes.leftovers()])
+    removals.add_nowait([*state.leftovers(), *volumes.leftovers()])
     pool_mounts.delete_unfinished_pool()
     images.protect_layers(inventory.layers)
     return RuntimeComponents(

@@ -88,10 +88,7 @@ from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import RESET_STATE_REMEDY, FailedPrecondition, PermissionDenied, SwarmError
 from pyswarm.proto.model.objects import ManagerStatus, Node, Object
 from pyswarm.proto.model.states import Reachability
-from pyswarm.proto.v1 import (
-    raft_pb2,
-    raft_pb2_grpc,
-)
+from pyswarm.proto.v1 import raft_pb2, raft_pb2_grpc
 
 log = get_logger(__name__)
 
@@ -118,7 +115,7 @@ class ManagerDaemon:
         self._clock_monitor = ClockMonitor(
             self._clock,
             node_id=config.node_id,
-            agents=lambda: self._edge.nodes.clocks if self._edge is not None else None,
+            agents=lambda: self._dispatcher.nodes.clocks if self._dispatcher is not None else None,
         )
         audit_logs = AuditLogs(config.paths)
         self._store = Store(clock=self._clock, audit=audit_logs.replicated)
@@ -126,11 +123,11 @@ class ManagerDaemon:
         self._broker = LogBroker(store=self._store, entropy=SYSTEM_ENTROPY)
         self._counters = ManagerCounters(self._store)
         self._pools = PoolReports()
-        self._edge: Dispatcher | None = None
+        self._dispatcher: Dispatcher | None = None
         self._autoscaler: Autoscaler | None = None
         self._engine: RaftEngine | None = None
         self._leaders_ca = LeadersCA(
-            self._leadership, shown=lambda: self._certificate_source, open_api=self._open_api, clock=self._clock
+            self._leadership, certificates=lambda: self._certificate_source, open_api=self._open_api, clock=self._clock
         )
 
     async def run(self) -> None:
@@ -184,21 +181,23 @@ class ManagerDaemon:
                     engine=engine,
                     store=self._store,
                     forwarders=forwarders,
-                    dispatcher=lambda: self._edge,
+                    dispatcher=lambda: self._dispatcher,
                     open_api=self._open_api,
                 )
                 group.create_task(trust.run(), name="root-trust")
-                lead_on = during_leadership(engine.watch_leadership(), partial(self._lead, engine, writer))
-                group.create_task(lead_on, name="leadership")
-                report = notify_each_supervisor(self._config.paths.supervisor_socket, partial(self._report, lock))
+                leader_loops = during_leadership(engine.watch_leadership(), partial(self._lead, engine, writer))
+                group.create_task(leader_loops, name="leadership")
+                report = notify_each_supervisor(
+                    self._config.paths.supervisor_socket, partial(self._report_to_supervisor, lock)
+                )
                 group.create_task(report, name="report-to-pyswarmd")
-                agreement = CorruptionChecker(
+                corruption_checker = CorruptionChecker(
                     own_node_id=self._config.node_id,
                     members=engine.members,
                     store=self._store,
                     fetch_checkpoints=self._fetch_checkpoints,
                 )
-                group.create_task(agreement.run(), name="compare-states")
+                group.create_task(corruption_checker.run(), name="compare-states")
         finally:
             await engine.close()
 
@@ -250,10 +249,10 @@ class ManagerDaemon:
             return keys
         certificates = await self._admission.certificates()
         self._certificate_source = lambda: certificates
-        first = await self._admission.unlock_key()
+        kek = await self._admission.unlock_key()
         # Send the key before it is needed, so that pyswarmd can restart this process if it exits from here on.
-        await self._send_unlock_keys([first.key] if first.key else [])
-        return create_key_file(config.sealing, kek=first, certificates=certificates)
+        await self._send_unlock_keys([kek.key] if kek.key else [])
+        return create_key_file(config.sealing, kek=kek, certificates=certificates)
 
     async def _open_engine(self, keys: KeyFile) -> RaftEngine:
         config = self._config
@@ -287,17 +286,17 @@ class ManagerDaemon:
             if leadership.is_ready:
                 break
         if self._store.view.cluster is None:
-            await writer.write([Create(self._as_member(o)) for o in objects])
+            await writer.write([Create(self._with_manager_status(o)) for o in objects])
         # The file contains the root CA key, which must not remain on disk once it is in the encrypted store.
         file.unlink()
 
-    def _as_member(self, subject: Object) -> Object:
+    def _with_manager_status(self, subject: Object) -> Object:
         if isinstance(subject, Node) and subject.id == self._config.node_id:
             status = ManagerStatus(self._member.raft_id, self._member.api_addr, Reachability.REACHABLE)
             return msgspec.structs.replace(subject, manager_status=status)
         return subject
 
-    async def _report(self, lock: Autolock) -> bool:
+    async def _report_to_supervisor(self, lock: Autolock) -> bool:
         """Send pyswarmd the unlock keys for a restart, and report that this manager has joined."""
         if not await lock.resend_keys():
             return False
@@ -327,7 +326,7 @@ class ManagerDaemon:
             clock=self._clock,
             open_channel=self._open_api,
         )
-        mutual = LeaderForwarder(self._leadership, self._open_api, refusal=lambda: engine.removal)
+        api_forwarder = LeaderForwarder(self._leadership, self._open_api, refusal=lambda: engine.removal)
         servicers = build_servicers(
             config,
             engine=engine,
@@ -338,18 +337,18 @@ class ManagerDaemon:
             counters=self._counters,
             pools=self._pools,
             open_channel=self._open_api,
-            forwarder=mutual,
+            forwarder=api_forwarder,
             signer=Signer(self._clock, own_certificates=partial(certificates_of, self._certificate_source)),
             clock=self._clock,
             check_time=self._clock_monitor.check_trusted,
-            dispatcher=lambda: self._edge,
+            dispatcher=lambda: self._dispatcher,
             ping=self._ping,
             fetch_report=self._fetch_report,
             autoscale_status=lambda id: self._autoscaler.statuses.get(id) if self._autoscaler else None,
         )
         self._leaders_ca.local_renew = servicers.ca.renew
-        bootstrap = LeaderForwarder(self._leadership, self._open_bootstrap, refusal=lambda: engine.removal)
-        gate = partial(
+        join_forwarder = LeaderForwarder(self._leadership, self._open_bootstrap, refusal=lambda: engine.removal)
+        auth = partial(
             AuthInterceptor,
             cluster_id=config.cluster_id,
             is_blacklisted=self._is_blacklisted,
@@ -359,14 +358,16 @@ class ManagerDaemon:
             statuses=self._counters.requests,
             clock=self._clock,
         )
-        duplicates = DuplicateFilter(lambda: self._edge.nodes.identities if self._edge is not None else None)
+        duplicates = DuplicateFilter(
+            lambda: self._dispatcher.nodes.identities if self._dispatcher is not None else None
+        )
         api = build_server(
-            gate(ListenerKind.MUTUAL), servicers.mutual, interceptors=[mutual, duplicates, audit.interceptor]
+            auth(ListenerKind.MUTUAL), servicers.mutual, interceptors=[api_forwarder, duplicates, audit.interceptor]
         )
         add_secure_port(api, config.api_listen, server_credentials(self._certificate_source))
         limiter = CertifyRateLimiter(lambda: manager_addresses(store.view), self._clock)
         anonymous = build_server(
-            gate(ListenerKind.BOOTSTRAP), servicers.bootstrap, interceptors=[limiter, bootstrap, audit.interceptor]
+            auth(ListenerKind.BOOTSTRAP), servicers.bootstrap, interceptors=[limiter, join_forwarder, audit.interceptor]
         )
         add_secure_port(anonymous, config.bootstrap_listen, bootstrap_credentials(self._certificate_source))
         for server in (api, anonymous):
@@ -374,21 +375,21 @@ class ManagerDaemon:
             stack.push_async_callback(server.stop, STOP_SECONDS)
         socket = config.paths.manager_socket
         local = await serve_unix(
-            socket, servicers.local, gate=gate(ListenerKind.LOCAL), interceptors=[mutual, audit.interceptor]
+            socket, servicers.local, gate=auth(ListenerKind.LOCAL), interceptors=[api_forwarder, audit.interceptor]
         )
         stack.push_async_callback(local.stop, STOP_SECONDS)
         stack.callback(lambda: socket.unlink(missing_ok=True))
-        stack.push_async_callback(mutual.close)
-        stack.push_async_callback(bootstrap.close)
+        stack.push_async_callback(api_forwarder.close)
+        stack.push_async_callback(join_forwarder.close)
         log.info("serving", api=config.api_listen, bootstrap=config.bootstrap_listen, node=config.node_id)
-        return mutual, bootstrap
+        return api_forwarder, join_forwarder
 
     def _leadership(self) -> tuple[bool, str | None]:
         assert self._engine is not None
         leadership = self._engine.leadership
         leader = leadership.leader
-        is_here = leadership.is_leader and leadership.is_ready and self._edge is not None
-        return is_here, leader.api_addr if leader is not None else None
+        is_serving_leader = leadership.is_leader and leadership.is_ready and self._dispatcher is not None
+        return is_serving_leader, leader.api_addr if leader is not None else None
 
     async def _leaders(self) -> AsyncIterator[str | None]:
         """Yield the API address of the current known leader, or None, on each leadership change."""
@@ -444,11 +445,11 @@ class ManagerDaemon:
         """Run the leader's loops until cancelled."""
         log.info("leading", term=term)
         parts: dict[str, Any] = {"store": self._store, "writer": writer, "clock": self._clock}
-        edge = self._edge = Dispatcher(entropy=SYSTEM_ENTROPY, after_outage=after_outage, **parts)
+        dispatcher = self._dispatcher = Dispatcher(entropy=SYSTEM_ENTROPY, after_outage=after_outage, **parts)
         decision_thread = DecisionThread("decisions")
-        self._autoscaler = Autoscaler(usage=edge.usage, offload=decision_thread, **parts)
+        self._autoscaler = Autoscaler(usage=dispatcher.usage, offload=decision_thread, **parts)
         extra_loops = [
-            edge.run,
+            dispatcher.run,
             self._autoscaler.run,
             lambda: follow_addresses(engine.watch_members(), writer),
             lambda: remove_dead_nodes(self._store, writer, engine, self._clock),
@@ -459,17 +460,16 @@ class ManagerDaemon:
             lambda: back_up_cluster(self._store, writer, self._clock),
         ]
         try:
-            may_place = edge.nodes.until_states_valid
             await lead(
                 entropy=SYSTEM_ENTROPY,
                 consensus=engine,
                 offload=decision_thread,
-                also=extra_loops,
-                may_place=may_place,
+                extra_loops=extra_loops,
+                may_place=dispatcher.nodes.until_states_valid,
                 **parts,
             )
         finally:
             decision_thread.close()
             log.info("no longer leading", term=term)
-            self._edge = self._autoscaler = None
+            self._dispatcher = self._autoscaler = None
             self._broker.end_all()

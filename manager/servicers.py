@@ -8,9 +8,7 @@ import grpc.aio
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.forward import LeaderForwarder
-from pyswarm.common.rpc.server import (
-    AddServicer,
-)
+from pyswarm.common.rpc.server import AddServicer
 from pyswarm.manager.api.control.explain import AutoscaleStatusOf
 from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.discovery import DiscoveryServicer
@@ -88,14 +86,14 @@ def build_servicers(
     fetch_report: Callable[[str], Awaitable[raft_pb2.RaftMemberReport]],
     autoscale_status: AutoscaleStatusOf,
 ) -> Servicers:
-    """`dispatcher` returns this manager's own while it leads. `ping` and `fetch_report` call another manager."""
+    """`dispatcher` returns None unless this manager is the leader. `ping` and `fetch_report` call another manager."""
     parts: dict[str, Any] = {"store": store, "writer": writer, "clock": clock, "entropy": SYSTEM_ENTROPY}
     issuer_parts = {**parts, "check_time": check_time, "signer": signer}
     control = ControlServicer(
         consensus=engine, runtime_socket=config.paths.runtime_socket, autoscale_status=autoscale_status, **parts
     )
     networks = NetworksServicer(store=store, writer=writer, consensus=engine, entropy=SYSTEM_ENTROPY)
-    images = ClusterImagesServicer(store=store, writer=writer, consensus=engine, clock=clock, edge=dispatcher)
+    images = ClusterImagesServicer(store=store, writer=writer, consensus=engine, clock=clock, dispatcher=dispatcher)
     membership = RaftMembershipServicer(consensus=engine, writer=writer, ping=ping)
     operations = RaftOperationsServicer(
         report=engine.report,

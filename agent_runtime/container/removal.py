@@ -1,7 +1,7 @@
 """Erase the files of removed containers and volumes in the background.
 
-Removing a container is one rename. Freeing its fifteen inodes takes about thirty system calls and waits for the file
-system's journal. The next daemon erases whatever is left when this one stops.
+A removal only renames the directory, because deleting a container's fifteen inodes takes about thirty system calls and
+waits for the file system's journal. Directories that are left when the runtime stops are erased at its next start.
 """
 
 import asyncio
@@ -21,24 +21,24 @@ _DELAY_SECONDS = 0.003
 
 
 class BackgroundEraser:
-    """`tasks` owns the work. Use it inside the event loop."""
+    """Erases directories in a task of the group `tasks`. Call its methods only from the event loop."""
 
     def __init__(self, tasks: asyncio.TaskGroup) -> None:
         self._tasks = tasks
         self._pending: list[str] = []
-        self._work: asyncio.Task[None] | None = None
+        self._erase_task: asyncio.Task[None] | None = None
 
     async def add(self, discarded: str) -> None:
         """Queue a directory to be erased, waiting if the queue is long."""
-        self.begin([discarded])
-        if self._work is not None and len(self._pending) > MAX_PENDING:
-            await asyncio.shield(self._work)
+        self.add_nowait([discarded])
+        if self._erase_task is not None and len(self._pending) > MAX_PENDING:
+            await asyncio.shield(self._erase_task)
 
-    def begin(self, discarded: Iterable[str]) -> None:
-        """Queue directories to be erased."""
+    def add_nowait(self, discarded: Iterable[str]) -> None:
+        """Queue directories to be erased, however long the queue is."""
         self._pending += discarded
-        if self._pending and (self._work is None or self._work.done()):
-            self._work = self._tasks.create_task(self._erase_all())
+        if self._pending and (self._erase_task is None or self._erase_task.done()):
+            self._erase_task = self._tasks.create_task(self._erase_all())
 
     async def _erase_all(self) -> None:
         while self._pending:
@@ -50,8 +50,8 @@ class BackgroundEraser:
 def _erase(batch: list[str]) -> None:
     for discarded in batch:
         try:
-            # A directory is freed when its last reference goes. If that is rmdir's, the kernel still holds the parent's
-            # lock, and the event loop could not create or remove a container while the disk discards the block.
+            # Keep the directory open, so that close frees its block. rmdir would do so while it holds the parent's
+            # lock, and the event loop could not create or remove a container until the disk had discarded the block.
             directory = os.open(discarded, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
             try:
                 remove_tree(discarded)

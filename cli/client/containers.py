@@ -8,7 +8,7 @@ from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, Runtim
 from pyswarm.cli.client.standalone import connect_standalone
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.containers.container_rows import StoredContainer, published_at
+from pyswarm.cli.view.containers.container_rows import StoredContainer, published_ports
 from pyswarm.common.clients.container_lookup import lookup_container, resolve_bounds
 from pyswarm.common.docker_api import container_list
 from pyswarm.common.docker_api.container_state import ContainerView, join_records
@@ -99,7 +99,7 @@ class ContainersClient:
         volumes = await self._runtime.volumes()
         with suppress(NotFound):  # it may have been removed since
             image = (await self._runtime.image_config(message.image_id)).get("config") or {}
-        if known.is_own:
+        if known.is_standalone:
             async with connect_standalone(self._settings) as standalone:
                 return inspect_json(ContainerView(message, await standalone.get(message.id)), image)
         return container_json(message, name=known.name, state=known.state, volumes=volumes, image=image)
@@ -284,8 +284,8 @@ def _container(message: pb.Container, standalone: local_pb2.StandaloneContainer 
         message.health.status,
         message.image_id,
         tuple((mount.source, mount.target) for mount in config.mounts if mount.type != types_pb2.TMPFS),
-        is_own=is_standalone_config(config),
-        ports=tuple(published_at(view.standalone)),
+        is_standalone=is_standalone_config(config),
+        ports=tuple(published_ports(view.standalone)),
     )
 
 

@@ -25,23 +25,23 @@ def version(settings: Settings, format_: str) -> None:
         "Os": platform.system().lower(),
         "Arch": platform.machine(),
     }
-    server, reason = run(_server(settings))
-    versions = {"Client": client, "Server": {"Version": server} if server else None}
+    server_version, error = run(_server_version(settings))
+    versions = {"Client": client, "Server": {"Version": server_version} if server_version else None}
     if format_ == "json":
         click.echo(json.dumps(versions))
     elif format_:
         echo_template(format_, versions)
     else:
-        click.echo(render_fields([("Client", client), ("Server", {"Version": server or f"unknown: {reason}"})]))
+        click.echo(render_fields([("Client", client), ("Server", {"Version": server_version or f"unknown: {error}"})]))
 
 
-async def _server(settings: Settings) -> tuple[str, str]:
-    """Return (version, "") of the manager, else of this node's runtime, or ("", why it is not known)."""
+async def _server_version(settings: Settings) -> tuple[str, str]:
+    """Return (version, error message), of which one is empty. Without a manager, ask this node's runtime."""
     from pyswarm.cli.client.control import connect
 
     try:
         async with connect(settings) as client:
             return (await client.info()).server_version, ""
     except SwarmError as error:
-        own_version = await runtime_version(settings)
-        return own_version, "" if own_version else error.message
+        local_version = await runtime_version(settings)
+        return local_version, "" if local_version else error.message

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.compose.containers.companions import companion_entries, map_container_tables
 from pyswarm.cli.compose.containers.mounts import MountSources
-from pyswarm.cli.compose.containers.variables import ReadText, with_files_read
+from pyswarm.cli.compose.containers.variables import ReadText, with_env_files_inlined
 from pyswarm.cli.compose.dependencies import with_awaited_running_once, without_cycles
 from pyswarm.cli.compose.document import (
     FilePosition,
@@ -166,7 +166,7 @@ def merged_text(
     interpolation = None if environment is None else Interpolation(environment)
     tree = with_networks_for_docker(without_overridden(reduce(merge_tables, _documents(files, interpolation))))
     if environment is not None:
-        tree = map_container_tables(tree, lambda container: with_files_read(container, environment, read_text))
+        tree = map_container_tables(tree, lambda each: with_env_files_inlined(each, environment, read_text))
     return text_of(tree, has_variables=interpolation is None)
 
 

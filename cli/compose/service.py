@@ -1,4 +1,4 @@
-"""One entry of `services:` → a ServiceSpec."""
+"""Convert one entry of `services:` to a ServiceSpec."""
 
 from collections.abc import Collection, Mapping
 
@@ -27,7 +27,7 @@ from pyswarm.proto.model.spec import ContainerSpec, EndpointSpec, LogDriver, Ser
 
 
 class StackContext(ContainerContext, frozen=True):
-    """What a service's entry refers to: the names of all `services`, and the `networks` that each is on."""
+    """Adds the names of the stack's `services`, and the `networks` of each service, by service name."""
 
     services: Collection[str]
     networks: Mapping[str, tuple[NetworkReference, ...]]
@@ -42,12 +42,12 @@ def service_of(service: Section, name: str, context: StackContext, warnings: War
         )
     deployment = deployment_of(service, warnings)
     main = _main_container(service, context, warnings)
-    companions = companions_of(service, main, context, warnings, has_one_task=_has_one_task(deployment))
+    companions = companions_of(service, main, context, warnings, has_one_task=_has_at_most_one_task(deployment))
     labels = labels_of(service.section("deploy"), context.stack)
     task = TaskSpec(
         container_spec=main,
         companions=companions,
-        # Without companions the name is not shown anywhere, and would only keep the tasks off older agents.
+        # Without companions the name is unused, and setting it would exclude nodes with an older agent.
         main_container=service.text("main_container") if companions else "",
         fs_group="" if service.get("fs_group") is None else str(service.integer("fs_group")),
         resources=deployment.resources,
@@ -76,8 +76,8 @@ def service_of(service: Section, name: str, context: StackContext, warnings: War
         ),
     )
     deploy = service.section("deploy")
-    update, rollback = (deploy.section(key).get("order") is None for key in ("update_config", "rollback_config"))
-    return with_default_order(spec, for_update=update, for_rollback=rollback)
+    no_order = {key: deploy.section(key).get("order") is None for key in ("update_config", "rollback_config")}
+    return with_default_order(spec, for_update=no_order["update_config"], for_rollback=no_order["rollback_config"])
 
 
 def _main_container(service: Section, context: StackContext, warnings: Warnings) -> ContainerSpec:
@@ -106,7 +106,7 @@ def _credential_spec(section: Section, warnings: Warnings) -> str:
         raise failure(section.location, f"{section.path}: {error.message}", error.remedy) from error
 
 
-def _has_one_task(deployment: Deployment) -> bool:
+def _has_at_most_one_task(deployment: Deployment) -> bool:
     mode = deployment.mode
     if mode.replicated_job is not None:
         return mode.replicated_job.total_completions <= 1

@@ -1,4 +1,4 @@
-"""Turn the state of backups and cluster volumes into findings (pure). None is an error: the node itself works."""
+"""Report on backups and cluster volumes (pure). Findings are at most warnings, because the node itself still works."""
 
 from collections.abc import Iterator, Sequence
 
@@ -22,7 +22,7 @@ def backup_findings(overview: BackupOverview, *, now: float) -> Iterator[Finding
 
 
 def cluster_volume_findings(overview: BackupOverview, nodes_without_btrfs: Sequence[str]) -> Iterator[Finding]:
-    """A cluster without cluster volumes has no findings, whatever its nodes lack."""
+    """Yield nothing if there are no cluster volumes, even if some nodes lack btrfs."""
     volumes = [info for report in overview.volumes if (info := report.cluster_info)]
     for info in volumes:
         for problem in info.status.problems:
@@ -35,7 +35,7 @@ def cluster_volume_findings(overview: BackupOverview, nodes_without_btrfs: Seque
         yield Finding(
             "btrfs",
             "warning" if is_waiting else "note",
-            f"these nodes cannot hold cluster volumes: {_first_names(nodes_without_btrfs)}",
+            f"these nodes cannot hold cluster volumes: {_abbreviated_list(nodes_without_btrfs)}",
             "They need this version of pyswarm, a kernel with btrfs, and `apt install btrfs-progs`.",
         )
 
@@ -45,7 +45,7 @@ def older_agent_findings(node_names: Sequence[str]) -> Iterator[Finding]:
         yield Finding(
             "agents",
             "warning",
-            f"these nodes run an older version of pyswarm: {_first_names(node_names)}",
+            f"these nodes run an older version of pyswarm: {_abbreviated_list(node_names)}",
             "Upgrade them. Until then, a task there starts empty if its `local` volume has vanished, and an update "
             "can converge although its ports are not served.",
         )
@@ -67,5 +67,5 @@ def pool_findings(pool: Pool) -> Iterator[Finding]:
         yield Finding("pool", "ok", f"cluster volumes with a copy on this node: {pool.volumes}")
 
 
-def _first_names(names: Sequence[str]) -> str:
+def _abbreviated_list(names: Sequence[str]) -> str:
     return ", ".join(names[:5]) + (", ..." if names[5:] else "")

@@ -12,7 +12,7 @@ SLOTS_SHOWN_MAX = 20
 WAITS_SHOWN_MAX = 5
 """The most wait reasons to show when slots are not listed individually."""
 
-_BAR = 50
+_BAR_WIDTH = 50
 _STEPS: Mapping[TaskState, int] = {
     TaskState.NEW: 1,
     TaskState.PENDING: 2,
@@ -28,11 +28,11 @@ _STEPS_MAX = 9
 
 
 def bars(progresses: Sequence[ServiceProgress], *, width: int, height: int) -> list[str]:
-    """Return the lines to show on a terminal of that size; never more lines or wider ones than it has."""
-    with_slots = [line for progress in progresses for line in _block(progress, len(progresses) > 1)]
-    if len(with_slots) >= height:
-        with_slots = [_summary(progress, len(progresses) > 1) for progress in progresses][: height - 1]
-    return [line[: width - 1] for line in with_slots]
+    """Return the lines to show, cut to the terminal's size. If the bars do not fit, show one line per service."""
+    lines = [line for progress in progresses for line in _service_lines(progress, len(progresses) > 1)]
+    if len(lines) >= height:
+        lines = [_summary_line(progress, len(progresses) > 1) for progress in progresses][: height - 1]
+    return [line[: width - 1] for line in lines]
 
 
 def change_lines(before: ServiceProgress | None, now: ServiceProgress) -> list[str]:
@@ -45,25 +45,25 @@ def change_lines(before: ServiceProgress | None, now: ServiceProgress) -> list[s
         if slot.error and slot.error not in errors:
             errors.add(slot.error)
             lines.append(f"{now.name}.{slot.name}: {slot.error}")
-    earlier = {slot.wait for slot in before.slots} if before is not None else set()
-    waits = {slot.wait: slot.name for slot in reversed(now.slots) if slot.wait and slot.wait not in earlier}
+    earlier_waits = {slot.wait for slot in before.slots} if before is not None else set()
+    waits = {slot.wait: slot.name for slot in reversed(now.slots) if slot.wait and slot.wait not in earlier_waits}
     lines += [f"{now.name}.{name}: {wait}" for wait, name in reversed(waits.items())][:WAITS_SHOWN_MAX]
     if now.outcome is Convergence.CONVERGED:
         is_new = before is None or before.outcome is not Convergence.CONVERGED
         lines += [f"verify: {now.note}"] if is_new else []
-    elif now.outcome is Convergence.WORKING and now.note and not _same_note(before, now):
+    elif now.outcome is Convergence.WORKING and now.note and not _is_note_repeated(before, now):
         lines.append(f"{now.name}: {now.note}")
     return lines
 
 
-def _same_note(before: ServiceProgress | None, now: ServiceProgress) -> bool:
-    """A countdown is printed only once."""
+def _is_note_repeated(before: ServiceProgress | None, now: ServiceProgress) -> bool:
+    """Whether the note was already printed. All steps of a countdown count as one note."""
     is_countdown = now.note.startswith("Waiting ")
     return before is not None and (before.note == now.note or (is_countdown and before.note.startswith("Waiting ")))
 
 
-def _block(progress: ServiceProgress, is_named: bool) -> list[str]:
-    lines = [_overall(progress, is_named)]
+def _service_lines(progress: ServiceProgress, show_name: bool) -> list[str]:
+    lines = [_overall_line(progress, show_name)]
     if progress.desired <= SLOTS_SHOWN_MAX and len(progress.slots) <= SLOTS_SHOWN_MAX:
         lines += [_slot_line(slot, progress.desired) for slot in progress.slots]
     else:
@@ -75,9 +75,9 @@ def _block(progress: ServiceProgress, is_named: bool) -> list[str]:
     return lines
 
 
-def _summary(progress: ServiceProgress, is_named: bool) -> str:
+def _summary_line(progress: ServiceProgress, show_name: bool) -> str:
     reasons = _common_reasons(progress, 1) or [progress.note] * (progress.outcome is Convergence.WORKING)
-    return "; ".join(filter(None, (_overall(progress, is_named), *reasons)))
+    return "; ".join(filter(None, (_overall_line(progress, show_name), *reasons)))
 
 
 def _common_reasons(progress: ServiceProgress, count: int) -> list[str]:
@@ -85,8 +85,8 @@ def _common_reasons(progress: ServiceProgress, count: int) -> list[str]:
     return [f"{tasks} of them: {reason}" for reason, tasks in reasons.most_common(count)]
 
 
-def _overall(progress: ServiceProgress, is_named: bool) -> str:
-    name = f"{progress.name}: " if is_named else ""
+def _overall_line(progress: ServiceProgress, show_name: bool) -> str:
+    name = f"{progress.name}: " if show_name else ""
     return f"{name}overall progress: {progress.done} out of {progress.desired} tasks"
 
 
@@ -95,6 +95,6 @@ def _slot_line(slot: Slot, desired: int) -> str:
     state = "waiting" if slot.state is None else slot.state.name.lower()
     if reasons := "; ".join(filter(None, (slot.error, slot.wait))):
         return f"{name}: {state:<9} {reasons}"
-    filled = _BAR * _STEPS.get(slot.state or TaskState.NEW, 0) // _STEPS_MAX
+    filled = _BAR_WIDTH * _STEPS.get(slot.state or TaskState.NEW, 0) // _STEPS_MAX
     bar = "=" * max(0, filled - 1) + (">" if filled else "")
-    return f"{name}: {state:<9} [{bar:<{_BAR}}]"
+    return f"{name}: {state:<9} [{bar:<{_BAR_WIDTH}}]"

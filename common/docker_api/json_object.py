@@ -6,14 +6,14 @@ A field of the wrong type raises InvalidArgument with the field's path.
 import json
 import math
 from collections.abc import Mapping
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, TypeVar
 
 from pyswarm.proto.errors import InvalidArgument
 
 T = TypeVar("T")
 
 _INTEGER_MAX: Final = 2**63 - 1
-_KINDS: Final[Mapping[type, str]] = {
+_TYPE_NAMES: Final[Mapping[type, str]] = {
     str: "a string", bool: "true or false", int: "a whole number", list: "an array", dict: "an object",
 }  # fmt: skip
 
@@ -21,7 +21,7 @@ _KINDS: Final[Mapping[type, str]] = {
 def parse_json(text: bytes | str, *, what: str = "JSON") -> Any:
     """Return the parsed value, which can always be encoded as JSON and UTF-8 again."""
     try:
-        value = json.loads(text, parse_constant=_finite, parse_float=_finite)
+        value = json.loads(text, parse_constant=_parse_finite_float, parse_float=_parse_finite_float)
         # Python accepts a lone surrogate in JSON, but it cannot be encoded as UTF-8.
         json.dumps(value, ensure_ascii=False).encode()
     except (ValueError, RecursionError) as error:
@@ -30,7 +30,7 @@ def parse_json(text: bytes | str, *, what: str = "JSON") -> Any:
     return value
 
 
-def _finite(text: str) -> float:
+def _parse_finite_float(text: str) -> float:
     if not math.isfinite(number := float(text)):
         raise ValueError(f"{text} is not a finite number")
     return number
@@ -42,18 +42,18 @@ class JsonObject:
     def __init__(self, sent: object, path: str = "") -> None:
         self.sent: Mapping[str, Any] = _checked(sent, dict, path or "the body") or {}
         self._path = path
-        self._folded = {name.lower(): value for name, value in self.sent.items() if value is not None}
+        self._by_lowercase_name = {name.lower(): value for name, value in self.sent.items() if value is not None}
 
     def __contains__(self, name: str) -> bool:
         """Whether the field is present and not `null`."""
-        return name.lower() in self._folded
+        return name.lower() in self._by_lowercase_name
 
     def __bool__(self) -> bool:
-        return bool(self._folded)
+        return bool(self._by_lowercase_name)
 
     def value(self, name: str) -> Any:
         """Return the field, whatever its type, or None."""
-        return self._folded.get(name.lower())
+        return self._by_lowercase_name.get(name.lower())
 
     def text(self, name: str) -> str:
         return self._get(name, str) or ""
@@ -74,13 +74,13 @@ class JsonObject:
         return tuple(_checked(each, int, self.path_of(name)) or 0 for each in self._get(name, list) or ())
 
     def words(self, name: str) -> tuple[str, ...]:
-        """As `texts`, where a lone string may stand for an array of one: `Cmd`, `Entrypoint`."""
+        """Like `texts`, but also accept a single string, as Docker does for `Cmd` and `Entrypoint`."""
         return (self.text(name),) if isinstance(self.value(name), str) else self.texts(name)
 
     def text_map(self, name: str) -> dict[str, str]:
-        """Keys are the user's, and keep their case."""
-        given = self._get(name, dict) or {}
-        return {key: _checked(each, str, self.path_of(name)) or "" for key, each in given.items()}
+        """Return a map of strings, such as `Labels`. Its keys are user data, so they keep their case."""
+        entries = self._get(name, dict) or {}
+        return {key: _checked(each, str, self.path_of(name)) or "" for key, each in entries.items()}
 
     def inner(self, name: str) -> "JsonObject":
         return JsonObject(self.value(name), self.path_of(name))
@@ -90,7 +90,7 @@ class JsonObject:
         return tuple(JsonObject(each, self.path_of(name)) for each in self._get(name, list) or ())
 
     def by_key(self, name: str) -> "dict[str, JsonObject]":
-        """Return the objects of a map whose keys are the user's: `EndpointsConfig`, `ExposedPorts`."""
+        """Return a map of objects, such as `EndpointsConfig` or `ExposedPorts`. Its keys keep their case."""
         return {key: JsonObject(each, self.path_of(name)) for key, each in (self._get(name, dict) or {}).items()}
 
     def path_of(self, name: str) -> str:
@@ -105,10 +105,6 @@ def _checked(value: object, kind: type[T], path: str) -> T | None:
     if value is None:
         return None
     if type(value) is not kind or (isinstance(value, int) and abs(value) > _INTEGER_MAX):
-        _refuse(kind, path)
+        raise InvalidArgument(f"invalid JSON: {path} has a value that is not {_TYPE_NAMES[kind]}")
     assert isinstance(value, kind)
     return value
-
-
-def _refuse(kind: type, place: str) -> NoReturn:
-    raise InvalidArgument(f"invalid JSON: {place} has a value that is not {_KINDS[kind]}")

@@ -16,7 +16,7 @@ def password_login(username: str, password: str) -> Login:
 
 
 def username_of(login: Login) -> str:
-    """Return the part of a login that may be shown. A malformed one shows nothing, since it may be a bare password."""
+    """Return the username for display, or "" if the login is malformed, because it may then be a bare password."""
     if not login.password:
         return TOKEN_USERNAME
     try:
@@ -27,14 +27,14 @@ def username_of(login: Login) -> str:
 
 
 def parse_registry(address: str) -> str:
-    """Return a registry's name as image references spell it. Raises InvalidArgument if it is not valid in one."""
+    """Return the registry's name as it appears in image references. Raises InvalidArgument if it is invalid there."""
     host = normalize_registry(address)
     try:
         is_valid = parse_reference(f"{host}/image").registry == host
     except InvalidReference:
         is_valid = False
     if not is_valid:
-        # A URL may carry a password before the host.
+        # Omit everything up to `@` from the message: it may contain a password.
         raise InvalidArgument(
             f"invalid registry {host.rpartition('@')[2]!r}",
             remedy="Write it as in an image's name, such as registry.example.com or localhost:5000.",

@@ -1,7 +1,7 @@
 """Decide a machine's next step towards founding or joining the cluster. Pure.
 
-There are never two clusters: a term has one outcome, the next term begins only after a "not founded" outcome, and no
-machine joins before a "founded" one. Clocks only decide how long to wait for a dead claimant.
+Managers claim numbered attempts to found it, called terms. There are never two clusters: a term has one outcome, the
+next term begins only if it is "not founded", and machines join only if it is "founded". Clocks only time out claims.
 """
 
 from dataclasses import dataclass, field
@@ -71,7 +71,7 @@ class Wait:
 
 @dataclass(frozen=True)
 class ClaimTerm:
-    """Claim the term."""
+    """Claim the current term, to become the machine that founds the cluster."""
 
 
 @dataclass(frozen=True)
@@ -86,7 +86,7 @@ class FoundCluster:
 
 @dataclass(frozen=True)
 class ConfirmFounded:
-    """The cluster that this machine created is the valid one."""
+    """Keep the cluster that this machine created: its term ended with the outcome "founded"."""
 
 
 @dataclass(frozen=True)
@@ -121,18 +121,20 @@ def decide(observed: Observation, *, now: float) -> Step:
     if observed.status.is_removed:
         return Abandon("this node was removed while it was offline")
     if observed.state.was_member:
-        return _as_member(observed.status, observed.join_info)
+        return _decide_for_member(observed.status, observed.join_info)
     if observed.join_info is not None:
-        return _join(observed, observed.join_info)
-    return _elect(observed, now) if observed.role == "manager" else Wait("no manager has founded the cluster yet")
+        return _decide_join(observed, observed.join_info)
+    return (
+        _decide_founder(observed, now) if observed.role == "manager" else Wait("no manager has founded the cluster yet")
+    )
 
 
-def _as_member(status: NodeStatus, join_info: JoinInfo | None) -> Step:
+def _decide_for_member(status: NodeStatus, join_info: JoinInfo | None) -> Step:
     if not status.role:
         return Wait("this node left the cluster on request, and does not rejoin automatically")
-    is_cut_off = status.role == "worker" and status.problem
+    is_disconnected_worker = status.role == "worker" and status.problem
     if (
-        is_cut_off
+        is_disconnected_worker
         and join_info is not None
         and join_info.addresses
         and set(status.managers).isdisjoint(join_info.addresses)
@@ -141,7 +143,7 @@ def _as_member(status: NodeStatus, join_info: JoinInfo | None) -> Step:
     return NoAction()
 
 
-def _join(observed: Observation, join_info: JoinInfo) -> Step:
+def _decide_join(observed: Observation, join_info: JoinInfo) -> Step:
     if observed.token_digest != join_info.digest or not join_info.addresses:
         return Wait("the managers have not published their token yet")
     if observed.role == "manager" and not join_info.accepts_managers and not observed.status.role:
@@ -149,7 +151,7 @@ def _join(observed: Observation, join_info: JoinInfo) -> Step:
     return Join(join_info.addresses)
 
 
-def _elect(observed: Observation, now: float) -> Step:
+def _decide_founder(observed: Observation, now: float) -> Step:
     term = observed.term
     if term.outcome is not None:
         return Wait("the cluster is founded, and no manager has published its address")

@@ -216,9 +216,8 @@ def is_remote_context(definition: buildkit.Definition) -> bool:
 
 def _single_source(definition: buildkit.Definition, max_ops: int = 2) -> str:
     try:
-        return (
-            buildkit.Op.FromString(definition.def_[0]).source.identifier if 2 <= len(definition.def_) <= max_ops else ""
-        )
+        ops = definition.def_
+        return buildkit.Op.FromString(ops[0]).source.identifier if 2 <= len(ops) <= max_ops else ""
     except DecodeError:
         return ""
 
@@ -230,5 +229,6 @@ def _image_in(name: str, address: str, inputs: Mapping[str, buildkit.Definition]
             f"the context {name} is a target that produces no image", remedy="Add an output of type image to it."
         )
     if not identifier.startswith(IMAGE):
-        raise InvalidArgument(f"the context {name} is LLB, which is not supported", remedy=_USE_BUILDX_BUILDER)
+        message = f"build context {name} is LLB (BuildKit's low-level build graph), which pyswarm cannot run"
+        raise InvalidArgument(message, remedy=_USE_BUILDX_BUILDER)
     return identifier

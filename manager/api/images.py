@@ -29,22 +29,22 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
         writer: Writer,
         consensus: Consensus,
         clock: Clock,
-        edge: Callable[[], Dispatcher | None],
+        dispatcher: Callable[[], Dispatcher | None],
     ) -> None:
         self._store = store
         self._writer = writer
         self._consensus = consensus
         self._clock = clock
-        self._edge = edge
+        self._dispatcher = dispatcher
 
     async def PushClusterImage(self, request: pb.PushClusterImageRequest, context: Any) -> pb.ClusterImageStatus:
-        offer, edge = request.offer, self._edge()
-        if edge is None:
+        offer, dispatcher = request.offer, self._dispatcher()
+        if dispatcher is None:
             raise Unavailable("this manager is not the leader right now", remedy="Try again.")
 
         def push(snapshot: Snapshot) -> Plan:
             if request.only_for_all:
-                decide.check_all_nodes_support(snapshot, offer.architecture, edge.images.legacy_nodes)
+                decide.check_all_nodes_support(snapshot, offer.architecture, dispatcher.images.legacy_nodes)
             return decide.push_image(
                 snapshot,
                 request.name,
@@ -52,7 +52,7 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
                 size_bytes=offer.size_bytes,
                 node_id=request.node_id,
                 now=self._clock.now(),
-                serving=edge.images.serving,
+                serving=dispatcher.images.serving,
                 architecture=offer.architecture[:_ARCHITECTURE_LENGTH_MAX],
             )
 

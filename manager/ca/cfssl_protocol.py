@@ -178,7 +178,7 @@ def _verify_dates(certificate: x509.Certificate, now: float) -> None:
     if not begin.timestamp() <= now <= end.timestamp() - REMAINING_SECONDS_MIN:
         raise ExternalCAFailure(
             f"returned a certificate that is valid from {_format(begin)} to {_format(end)}, "
-            f"and it is {_format(certificate_time(now))} here",
+            f"but this manager's current time is {_format(certificate_time(now))}",
             "Synchronize the clocks of cfssl and the managers, and give the signing profile an expiry of 1h or more.",
         )
 

@@ -300,10 +300,10 @@ async def lead(
     entropy: Entropy,
     consensus: Consensus,
     offload: Offload = run_inline,
-    also: Iterable[Callable[[], Awaitable[None]]] = (),
+    extra_loops: Iterable[Callable[[], Awaitable[None]]] = (),
     may_place: Callable[[], Awaitable[object]] | None = None,
 ) -> None:
-    """Run all of the leader's loops until cancelled; `also` are additional loops.
+    """Run all of the leader's loops, and `extra_loops`, until cancelled.
 
     Long decisions are run through `offload`. No task is placed before `may_place` has returned.
     """
@@ -315,7 +315,7 @@ async def lead(
         group.create_task(roles.run(), name="role-changes")
         group.create_task(clean_up_networks(store, writer), name="network-cleanup")
         group.create_task(keep_volume_owners(store, writer, offload), name="volume-owners")
-        for run in also:
+        for run in extra_loops:
             group.create_task(_until_cancelled(run), name="leader-part")
         if may_place is not None:
             await may_place()

@@ -29,12 +29,12 @@ class LeadersCA:
         self,
         leadership: Leadership,
         *,
-        shown: Callable[[], Source],
+        certificates: Callable[[], Source],
         open_api: Callable[[str], grpc.aio.Channel],
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
         self._leadership = leadership
-        self._certificate_source = shown
+        self._certificate_source = certificates
         self._open_api = open_api
         self._clock = clock
 

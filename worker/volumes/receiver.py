@@ -29,7 +29,7 @@ DIGEST_BYTES_PER_SECOND_MIN: Final = 1e6
 
 
 class _SourceFailed(Exception):
-    """Separates the source's errors from those of this node's runtime. `had_begun`: some chunks had arrived."""
+    """An error of the source node, not of this node's runtime. `had_begun`: some chunks had already arrived."""
 
     def __init__(self, error: SwarmError, *, had_begun: bool) -> None:
         super().__init__(error.message)
@@ -58,9 +58,9 @@ class VolumeReceiver:
                 if failure.had_begun:
                     log.warning("a volume transfer was interrupted", volume=volume.name, reason=error.message)
                     progress_at, interruptions, delay = now(), interruptions + 1, RETRY_FIRST_SECONDS
-            # A refusal may be for a certificate that is being renewed.
-            may_pass = isinstance(error, Unavailable | PermissionDenied)
-            if not may_pass or interruptions >= INTERRUPTIONS_MAX or now() - progress_at >= NO_PROGRESS_SECONDS:
+            # PermissionDenied is retried too: its cause may be a certificate that is being renewed.
+            is_transient = isinstance(error, Unavailable | PermissionDenied)
+            if not is_transient or interruptions >= INTERRUPTIONS_MAX or now() - progress_at >= NO_PROGRESS_SECONDS:
                 raise FailedPrecondition(
                     f"failed to read volume {volume.name} from {self._address()}: {error.message}", remedy=error.remedy
                 ) from error
@@ -72,7 +72,7 @@ class VolumeReceiver:
 
     async def _transfer(self, volume: pb.JobVolume) -> pb.JobVolumeResult:
         job = self._latest()
-        # Each attempt has its own channel, with the node's current certificates. It accepts only the source's.
+        # Each attempt opens a channel with this node's current certificates. The peer must be the source node.
         async with open_node_channel(
             self._address(), channel_credentials(self._certificates), job.peer_node_id
         ) as channel:
@@ -94,7 +94,7 @@ class VolumeReceiver:
         source_errors: list[SwarmError] = []
 
         async def requests() -> AsyncIterator[pb.VolumeChunk]:
-            """gRPC would swallow an exception. The stream ends without a digest instead, which the runtime rejects."""
+            """On an error, end without a digest so that the runtime rejects the data. gRPC would swallow a raise."""
             chunk = first
             yield chunk
             while not chunk.HasField("digest"):

@@ -13,7 +13,7 @@ from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, sto
 from pyswarm.cli.flags.run.options import LIMITS, with_options
 from pyswarm.cli.flags.run.spec import update_body
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.containers.container_rows import published_at
+from pyswarm.cli.view.containers.container_rows import published_ports
 from pyswarm.common.docker_api.container_body.limits import restart_of, tuning_of, updated_limits
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.values.container_name import is_standalone_config
@@ -64,7 +64,7 @@ def port(settings: Settings, name: str, wanted: str) -> None:
             pair
             for one in (*records.containers, *records.tasks)
             if one.id == container_id
-            for pair in published_at(one)
+            for pair in published_ports(one)
         ]
 
     ports = run(find())

@@ -53,7 +53,7 @@ def update(
     context = load_context(named_or_in_use(settings, name))
     if via is not None and not context.is_stored:
         raise InvalidArgument(
-            f"{context.selected.name} cannot hold a tunnel",
+            f"--via needs a stored context, but the credentials come from {context.selected.name}",
             remedy="Store the credentials: `pyswarm context create NAME --credentials - --via ssh://HOST`.",
         )
     tunnel = None if direct else context.via if via is None else parse_ssh_destination(via)

@@ -22,12 +22,12 @@ ReadText = Callable[[str], str]
 
 
 class _Variable(NamedTuple):
-    """`ambiguous_in` names the file from which the value was taken literally, if Compose reads it differently."""
+    """`ambiguous_file` is the env file that the value came from, if Docker Compose would read another value there."""
 
     name: str
     value: str | None
     location: FilePosition
-    ambiguous_in: str = ""
+    ambiguous_file: str = ""
 
 
 def variables_of(
@@ -81,10 +81,10 @@ def secret_variables_of(container: Section, declared: DeclaredPayloads, warnings
     return references
 
 
-def with_files_read(container: Section, environment: Mapping[str, str], read_text: ReadText) -> Table:
+def with_env_files_inlined(container: Section, environment: Mapping[str, str], read_text: ReadText) -> Table:
     """Inline a long-syntax `env_file`, which Docker's `stack deploy` refuses. Raises InvalidStackFile."""
     table, location = container.table, container.location
-    if not _has_long_spelling(table.entries.get("env_file")):
+    if not _uses_long_syntax(table.entries.get("env_file")):
         return table
     values = variables_of(container, environment, UnreadVariables(), read_text, Warnings())
     variables: Node
@@ -104,8 +104,8 @@ def _secret_entries(container: Section) -> dict[str, Table]:
     return {name: value for name, value in entries.items() if isinstance(value, Table)}
 
 
-def _has_long_spelling(node: Node | None) -> bool:
-    return any(isinstance(named, Table) for named in (node.items if isinstance(node, Sequence) else (node,)))
+def _uses_long_syntax(node: Node | None) -> bool:
+    return any(isinstance(item, Table) for item in (node.items if isinstance(node, Sequence) else (node,)))
 
 
 def _from_files(
@@ -114,35 +114,35 @@ def _from_files(
     node = service.get("env_file")
     if node is None:
         return
-    for named in node.items if isinstance(node, Sequence) else (node,):
-        file, is_raw, is_required = _env_file(service, named, warnings)
-        as_in_compose: Mapping[str, str] = {}
+    for item in node.items if isinstance(node, Sequence) else (node,):
+        file, is_raw, is_required = _env_file(service, item, warnings)
+        compose_values: Mapping[str, str] = {}
         try:
             text = read_text(file)
             # Docker's `stack deploy` supports only the short syntax, and reads such a file literally.
-            if not isinstance(named, Table):
-                as_in_compose = _read_as_compose(file, text, environment)
-            entries = parse_env_file(file, text) if is_raw else _pairs(parse_dot_env(file, text, environment))
+            if not isinstance(item, Table):
+                compose_values = _read_as_compose(file, text, environment)
+            entries = parse_env_file(file, text) if is_raw else _as_assignments(parse_dot_env(file, text, environment))
         except InvalidArgument as error:
-            hint = f" To read the file as Docker Compose does, write `- path: {file}`." if as_in_compose else ""
+            hint = f" To read the file as Docker Compose does, write `- path: {file}`." if compose_values else ""
             message = f"{service.name('env_file')}: {error.message}"
-            raise failure(named.location, message, error.remedy + hint) from error
+            raise failure(item.location, message, error.remedy + hint) from error
         except OSError as error:
             if isinstance(error, FileNotFoundError) and not is_required:
                 continue
             raise failure(
-                named.location,
+                item.location,
                 f"{service.name('env_file')}: cannot read {file}: {error.strerror}",
                 "Paths are relative to the stack file's directory.",
             ) from error
         for entry in entries:
             name, equals, value = entry.partition("=")
-            is_ambiguous = as_in_compose.get(name, value) != value
-            yield _Variable(name, value if equals else None, named.location, file if is_ambiguous else "")
+            is_ambiguous = compose_values.get(name, value) != value
+            yield _Variable(name, value if equals else None, item.location, file if is_ambiguous else "")
 
 
 def _read_as_compose(file: str, text: str, environment: Mapping[str, str]) -> Mapping[str, str]:
-    """Return nothing for a file that Compose refuses: such a file has only its literal meaning."""
+    """Return the variables as Docker Compose would read them, or none if it would reject the file."""
     try:
         return parse_dot_env(file, text, environment)
     except InvalidStackFile:
@@ -161,5 +161,5 @@ def _env_file(service: Section, node: Node, warnings: Warnings) -> tuple[str, bo
     return entry.text("path"), is_raw, entry.get("required") is None or entry.flag("required")
 
 
-def _pairs(values: Mapping[str, str]) -> list[str]:
+def _as_assignments(values: Mapping[str, str]) -> list[str]:
     return [f"{name}={value}" for name, value in values.items()]

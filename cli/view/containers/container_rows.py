@@ -45,12 +45,12 @@ class StoredContainer(Struct, frozen=True):
     image_id: str = ""
     mounts: tuple[tuple[str, str], ...] = ()
     """(Source, target): the source is a path of the node or a volume's name."""
-    is_own: bool = False
+    is_standalone: bool = False
     ports: tuple[tuple[str, str], ...] = ()
-    """For a standalone container, in the format of `published_at`."""
+    """For a standalone container, in the format of `published_ports`."""
 
 
-def published_at(record: local_pb2.StandaloneContainer) -> list[tuple[str, str]]:
+def published_ports(record: local_pb2.StandaloneContainer) -> list[tuple[str, str]]:
     """Return each published port of a container ("80/tcp") with its address on the node ("0.0.0.0:8080")."""
     ports = sorted((p.target_port, p.protocol or "tcp", p.host_address or "0.0.0.0", p.host_port) for p in record.ports)
     return [
@@ -103,7 +103,7 @@ def _row(container: StoredContainer, now: float, no_trunc: bool) -> Row:
         "RunningFor": ago(container.created_at, now),
         "State": container.state,
         "Status": status_of(container, now),
-        "Ports": ", ".join(f"{at}->{port}" for port, at in container.ports),
+        "Ports": ", ".join(f"{address}->{port}" for port, address in container.ports),
         "Names": container.name,
         "Mounts": ",".join(source or target for source, target in container.mounts),
         "LocalVolumes": str(sum(not source.startswith("/") for source, _ in container.mounts)),

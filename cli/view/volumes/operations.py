@@ -1,4 +1,4 @@
-"""What commands say about an operation on volumes: before it starts, in each phase, and when it has ended (pure)."""
+"""Render the messages about a volume operation: its confirmation notice, its phases and its result (pure)."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
@@ -92,7 +92,7 @@ def _result_line(operation: VolumeOperation, volume: OperationVolume, destinatio
 
 
 def retained_copy_lines(operation: VolumeOperation, report: VolumeReport, nodes: Mapping[str, Node]) -> Iterator[str]:
-    """Name the copies that the operation has left of the volume's previous data. `nodes` has all nodes, by id."""
+    """Yield a line for each retained copy of the volume's previous data. `nodes` has all nodes, by id."""
     ids = {id for volume in operation.volumes for id in (volume.old_copy_id, volume.displaced_copy_id)}
     name = report.volume.name
     for copy in (each for each in report.retained_copies if each.id in ids):
@@ -143,6 +143,7 @@ def restore_notice(plan: RestorePlan, *, to_node: str, now: float) -> Iterator[s
         destination = f" The restored volume will be on {to_node}." if to_node else ""
         yield f"This replaces the data of volume {name} on {node} with {source}.{destination}"
         yield "Its tasks are stopped for the switch. The current data is kept as a retained copy."
+        # The managers refuse such a restore only after a task has reported that the data is gone, so warn here.
         if not id and (copy := _copy_newer_than_backups(report.volume)):
             yield (
                 f"Warning: {describe_entry(copy, now)} is newer than that backup. If the volume has lost its data, "
@@ -171,7 +172,7 @@ def not_restored_warning(report: VolumeReport) -> str:
 
 
 def _copy_newer_than_backups(volume: ManagedVolume) -> VolumeCopy | None:
-    """Warn of a newer copy. The managers refuse to skip it only after a task has reported that the data is gone."""
+    """Return the newest retained copy on another node than the volume's, if it is newer than every backup."""
     backed_up_at = max((backup.created_at for backup in volume.backups), default=0.0)
     copies = (each for each in volume.copies if each.state is CopyState.RETAINED and each.node_id != volume.node_id)
     newest = max(copies, key=lambda copy: copy.created_at, default=None)
@@ -185,7 +186,7 @@ def _is_data_missing(report: VolumeReport) -> bool:
 
 
 def _describe_source(report: VolumeReport, id: str, now: float) -> str:
-    """The repository decides which is the latest: it may have newer backups than a restored cluster knows of."""
+    """Describe entry `id`, or the latest backup: the repository may have a newer one than a restored cluster lists."""
     if id:
         entry = select_history_entry(report.volume, id)
         return f"backup {id}" if entry is None else describe_entry(entry, now)

@@ -1,4 +1,4 @@
-"""A subscription's regions, resource providers, sizes and quotas. `capacity.py` has the rules of the checks."""
+"""Query a subscription's regions, resource providers, VM sizes and quotas. `capacity.py` evaluates sizes and quotas."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -14,8 +14,8 @@ _NAMESPACES = (COMPUTE, "Microsoft.KeyVault", "Microsoft.ManagedIdentity", NETWO
 
 
 def check_region(group: ResourceGroup, region: str) -> None:
-    listed = group.rest.list_all("list the regions", f"{group.subscription}/locations")
-    regions = sorted(each["name"] for each in listed if at(each, "metadata", "regionType") != "Logical")
+    locations = group.rest.list_all("list the regions", f"{group.subscription}/locations")
+    regions = sorted(each["name"] for each in locations if at(each, "metadata", "regionType") != "Logical")
     if region not in regions:
         raise DeployError(f"Azure has no region {region}", remedy=f"Set --region to one of: {', '.join(regions)}.")
 
@@ -23,14 +23,14 @@ def check_region(group: ResourceGroup, region: str) -> None:
 def unregistered(group: ResourceGroup, namespaces: Sequence[str] = _NAMESPACES) -> list[str]:
     """Return the resource providers that the subscription is not registered for.
 
-    Those report no quotas, and Storage answers that the subscription does not exist.
+    An unregistered provider reports no quotas, and Microsoft.Storage even answers that the subscription does not exist.
     """
 
-    def state(namespace: str) -> Any:
+    def registration_state(namespace: str) -> Any:
         path = f"{group.subscription}/providers/{namespace}"
         return at(group.rest.find(f"read the resource provider {namespace}", path), "registrationState")
 
-    return [namespace for namespace in namespaces if state(namespace) != "Registered"]
+    return [namespace for namespace in namespaces if registration_state(namespace) != "Registered"]
 
 
 def register(group: ResourceGroup, namespaces: Sequence[str]) -> None:
@@ -48,8 +48,8 @@ def check_machines(
     group: ResourceGroup, config: AzureConfig, new: Mapping[Role, int], *, package_name: str
 ) -> list[str]:
     """Raise unless the region offers the sizes of the `new` machines within the quota. Return warnings."""
-    here = {"$filter": f"location eq '{config.region}'"}
-    skus = group.rest.list_all("list the sizes of machines", f"{group.subscription}/providers/{COMPUTE}/skus", here)
+    query = {"$filter": f"location eq '{config.region}'"}
+    skus = group.rest.list_all("list the sizes of machines", f"{group.subscription}/providers/{COMPUTE}/skus", query)
     sizes = capacity.sizes_in(skus)
     for role in new:
         capacity.check_size(sizes, config, role, package_name=package_name)
@@ -66,7 +66,7 @@ def _check_quota(group: ResourceGroup, region: str, namespace: str, needed: Mapp
     try:
         usages = group.rest.list_all(f"read the quota of {namespace}", path)
     except AzureError as error:
-        # The deployment enforces the quota anyway.
+        # Only warn: Azure enforces the quota during the deployment anyway.
         return [error.message]
     if not usages:
         return [f"Azure lists no quota of {namespace} in {region}, so it was not checked"]

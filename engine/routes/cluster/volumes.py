@@ -43,7 +43,7 @@ class ClusterVolumeRequests:
         if (info := await self._client.find(name)) is None:
             raise NotFound(f"volume {name} not found", remedy="Only cluster volumes can be updated.")
         if version != info.volume.version:
-            raise OutOfSequence(f"volume {name} has changed")
+            raise OutOfSequence(f"cannot update volume {name}: its version is {info.volume.version}, not {version}")
         # Clients send back the whole spec, in which a size such as 50G has become a number.
         wanted, current = cluster_options(requested)._asdict(), cluster_options(info.cluster.options)._asdict()
         changed = {field.replace("_", "-") for field in wanted if wanted[field] != current[field]}

@@ -226,8 +226,8 @@ class LocalCAServicer(_Issuer, ca_pb2_grpc.LocalCAServicer):
         cluster = self._cluster()
         if cluster.root_ca.external_cas:
             raise FailedPrecondition(
-                "--host is not available with an external CA, which cannot limit the manager certificate that it "
-                "needs to one day",
+                "--host is not available with an external CA: the option needs a manager certificate that expires "
+                "after one day, and pyswarm cannot set the expiry of that CA's certificates",
                 remedy="Run the command on that manager, or use a context: `pyswarm user create NAME --role admin`.",
             )
         identity = NodeIdentity(self._node_id, Role.MANAGER, cluster.id)

@@ -1,7 +1,7 @@
-"""The topics of all networks and of the mesh, as sums of contributions, and each node's subscriptions (pure).
+"""Maintain a topic (the state that is sent to subscribed nodes) for each network and for the routing mesh (pure).
 
-This module only adds and subtracts. contribution.py computes what each object contributes, and network_table.py detects
-when objects change.
+This module only adds and subtracts the contributions of objects. contribution.py computes what each object contributes,
+and network_table.py detects when objects change.
 """
 
 from collections.abc import Hashable, Iterable, Mapping
@@ -17,7 +17,7 @@ K = TypeVar("K", bound=Hashable)
 
 
 class Topics:
-    """The mesh is always maintained, but sent only while `has_ports`."""
+    """The mesh's topic is always maintained, but is sent to nodes only while an ingress port is published."""
 
     def __init__(self) -> None:
         self._topics = {MESH: Topic(MESH, None)}
@@ -25,8 +25,8 @@ class Topics:
         """By node and topic: the reference count of the node's subscription."""
         self._peers: dict[str, dict[int, int]] = {MESH: {}}
         """By topic and node number: the reference count of the peer."""
-        self._wide = {MESH: WideServices(partial(self._references, MESH))}
-        self._serving: dict[tuple[str, int, int, bool], int] = {}
+        self._wide_services = {MESH: WideServices(partial(self._references, MESH))}
+        self._serving_tasks: dict[tuple[str, int, int, bool], int] = {}
         """Tasks by protocol, port, the number of their node, and whether they serve IPv6."""
         self._engine_addresses: dict[int, str] = {}
         """By node number: the latest address of a node that uses Docker Engine."""
@@ -46,11 +46,11 @@ class Topics:
         return [self._topics[id] for id in ids if id != MESH or self.has_ports]
 
     def callers(self, topic_ids: Iterable[str], service_id: str) -> set[str]:
-        """Return the subscribers of these topics that a stopping task of this service waits for."""
+        """Return the subscribed nodes that may call this service. A stopping task of the service waits for them."""
         callers: set[str] = set()
         for id in topic_ids:
             if id in self._topics:
-                callers |= self._topics[id].subscribers - self._wide[id].replica_only_nodes(service_id)
+                callers |= self._topics[id].subscribers - self._wide_services[id].replica_only_nodes(service_id)
         return callers
 
     def take_woken(self) -> set[str]:
@@ -80,14 +80,14 @@ class Topics:
         topic = self._topics.get(network_id)
         if topic is None:
             self._topics[network_id], self._peers[network_id] = Topic(network_id, settings), {}
-            self._wide[network_id] = WideServices(partial(self._references, network_id))
+            self._wide_services[network_id] = WideServices(partial(self._references, network_id))
         elif topic.settings != settings:
             topic.set_settings(settings)
             self._woken |= topic.subscribers
 
     def close(self, network_id: str) -> None:
         """Forget a network once all its contributions are removed."""
-        del self._topics[network_id], self._peers[network_id], self._wide[network_id]
+        del self._topics[network_id], self._peers[network_id], self._wide_services[network_id]
 
     def count_publishers(self, delta: int) -> None:
         """Count services and tasks that have ports in ingress mode."""
@@ -107,19 +107,19 @@ class Topics:
         is_same_member = old is not None and new is not None and _membership(old) == _membership(new)
         if new is not None:
             if not is_same_member:
-                self._count(new, 1)
+                self._count_membership(new, 1)
             self._count_served(new, 1)
             for network_id, endpoint in new.endpoints.items():
                 self._put(network_id, endpoint.address, endpoint, new.service_id)
         if old is not None:
             for network_id, endpoint in old.endpoints.items():
                 is_kept = new is not None and new.endpoints.get(network_id) == endpoint
-                # The write that frees an address may give it to another.
+                # The store write that frees an address may also assign it to another endpoint, which must stay.
                 if not is_kept and self._topics[network_id].get(endpoint.address) == endpoint:
                     self._put(network_id, endpoint.address, None, old.service_id)
             self._count_served(old, -1)
             if not is_same_member:
-                self._count(old, -1)
+                self._count_membership(old, -1)
         for changed in (old, new):
             if changed is not None:
                 self._put_shares(changed)
@@ -127,7 +127,7 @@ class Topics:
     def _references(self, topic_id: str, node_id: str) -> int:
         return self._subscriptions.get(node_id, {}).get(topic_id, 0)
 
-    def _count(self, contribution: Contribution, delta: int) -> None:
+    def _count_membership(self, contribution: Contribution, delta: int) -> None:
         if contribution.engine_node is not None:
             return
         node_id, peer, service_id = contribution.node_id, contribution.peer, contribution.service_id
@@ -141,7 +141,7 @@ class Topics:
             elif node_id not in topic.subscribers:
                 topic.subscribers.add(node_id)
                 self._woken.add(node_id)
-            self._woken |= self._wide[id].count(node_id, service_id, delta)
+            self._woken |= self._wide_services[id].count(node_id, service_id, delta)
             if peer is None:
                 continue
             if not _add(self._peers[id], peer.number, delta):
@@ -157,27 +157,27 @@ class Topics:
         if delta > 0 and contribution.engine_node is not None:
             self._engine_addresses[node.number] = node.address
         elif delta > 0:
-            self._engine_addresses.pop(node.number, None)  # the number may have been another node's
+            self._engine_addresses.pop(node.number, None)  # an Engine node may have had this number before
         for protocol, port in contribution.served:
-            _add(self._serving, (protocol, port, node.number, contribution.has_ipv6), delta)
+            _add(self._serving_tasks, (protocol, port, node.number, contribution.has_ipv6), delta)
 
     def _put_shares(self, contribution: Contribution) -> None:
         if (node := contribution.peer or contribution.engine_node) is None:
             return
         for protocol, port in contribution.served:
             key = (protocol, port, node.number)
-            with_ipv6 = self._serving.get((*key, True), 0)
-            tasks = with_ipv6 + self._serving.get((*key, False), 0)
+            with_ipv6 = self._serving_tasks.get((*key, True), 0)
+            tasks = with_ipv6 + self._serving_tasks.get((*key, False), 0)
             share = Share(*key, tasks, with_ipv6 > 0, self._engine_addresses.get(node.number, "")) if tasks else None
             self._put(MESH, key, share, contribution.service_id)
 
     def _put(self, topic_id: str, key: Key, entry: Entry | None, service_id: str = "") -> None:
-        """`service_id` is that of the task whose change this is, if any."""
+        """Set or delete an entry, and mark the nodes to notify. `service_id` is the changed task's service, if any."""
         topic = self._topics[topic_id]
         if not topic.put(key, entry):
             return
         woken = topic.up_to_date
-        if wide := self._wide[topic_id]:
+        if wide := self._wide_services[topic_id]:
             woken, deferred = wide.split(topic.up_to_date, service_id)
             self._deferred |= deferred
         self._woken |= woken

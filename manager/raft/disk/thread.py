@@ -1,12 +1,12 @@
 """The disk thread, which writes the journal so that a slow disk does not block the event loop.
 
-Jobs run one at a time, in submission order. `append` and `post` are the hot path: they cost one thread handoff each
-way, whereas an executor future costs as much CPU as everything else that a member does for a write. For infrequent
-work, this is an ordinary executor. The simulator has a separate implementation.
+Jobs run one at a time, in submission order. `append` and `post` are the hot path: they use callbacks, because an
+executor future costs as much CPU as all of a member's other work for a write. Infrequent jobs use the ordinary
+Executor interface. The simulator has a separate implementation.
 
 A Python thread competes with the event loop for the GIL. Where the C extension is built, frames are written by a thread
-that never takes it (_disk_writer.c). A follower, which has nothing more urgent to do, waits briefly for that write and
-can usually acknowledge at once.
+that never takes the GIL (_disk_writer.c). A follower has nothing more urgent to do, so it waits briefly for that write
+and can usually acknowledge at once.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ one, the loop is blocked for no longer than this.
 
 
 class DiskThread(Executor):
-    """A daemon thread, so that a hung disk does not keep the process alive."""
+    """Runs jobs in a daemon thread, so that a hung disk does not keep the process alive."""
 
     def __init__(self, name: str = "raft-disk") -> None:
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
@@ -79,8 +79,8 @@ class DiskThread(Executor):
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Stop after all submitted jobs are done."""
-        assert not wait, "the loop would stand still"
-        assert not cancel_futures, "what was given is done"
+        assert not wait, "waiting would block the event loop"
+        assert not cancel_futures, "submitted jobs cannot be cancelled"
         self._jobs.put(None)
 
     def _enqueue(self, job: Job) -> None:
@@ -88,7 +88,8 @@ class DiskThread(Executor):
 
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
-            job()()
+            notify = job()
+            notify()
 
 
 class NativeDiskThread(DiskThread):

@@ -229,7 +229,7 @@ class Simulation:
             entropy=self.entropy,
             consensus=self.consensus,
             offload=self._decide_in_thread,
-            also=[self.edge.run],
+            extra_loops=[self.edge.run],
         )
         self._leading = asyncio.create_task(leading)
         self._leading.add_done_callback(self._ended)

@@ -119,7 +119,7 @@ class LiveManager:
             clock=SYSTEM_CLOCK,
             entropy=SYSTEM_ENTROPY,
             consensus=self.consensus,
-            also=[self._agents],
+            extra_loops=[self._agents],
         )
         tasks = [asyncio.create_task(leading)]
         started.set_result(stop)

@@ -68,7 +68,7 @@ async def leading() -> AsyncIterator[Leader]:
     await leader.writer.write((Create(replace(a_cluster(version=0), format=FORMAT)), Create(a_node(version=0))))
     parts = {"store": leader.store, "writer": leader.writer, "clock": leader.clock, "consensus": leader.consensus}
     async with asyncio.TaskGroup() as group:
-        loops = group.create_task(lead(entropy=SYSTEM_ENTROPY, also=[leader.autoscaler.run], **parts))
+        loops = group.create_task(lead(entropy=SYSTEM_ENTROPY, extra_loops=[leader.autoscaler.run], **parts))
         yield leader
         loops.cancel()
 

@@ -23,7 +23,7 @@ _LISTEN_PROBE_SECONDS = 0.25
 
 
 class EngineNetwork:
-    """`address_of` asks the Engine for a container's address. The relay listens on `host`, by default everywhere."""
+    """`address_of` asks the Engine for a container's address. The relay listens on `host`, or on all addresses."""
 
     binds_ports_at_create = True
 
@@ -34,10 +34,10 @@ class EngineNetwork:
         self._requests: dict[str, NetworkRequest] = {}
 
     async def start(self, expected: Mapping[NetworkRequest, Ports]) -> None:
-        """Listen again for the tasks that were ready. A port that was taken meanwhile is reported, and retried."""
+        """Reopen the ports of tasks that were ready before a restart. A port now in use is reported and retried."""
         for request, ports in expected.items():
-            self._remember(request)
-            await self._relay.add(request.id, _relayed(request, ports), waits_for_ports=True)
+            self._register(request)
+            await self._relay.add(request.id, _ingress_targets(request, ports), waits_for_ports=True)
 
     async def run(self) -> None:
         await self._relay.run()
@@ -52,10 +52,10 @@ class EngineNetwork:
     # -- the managers
 
     def take(self, update: NetworkUpdate) -> None:
-        """The node is on no cluster network and forwards to no other node, so no update concerns it."""
+        """Ignore the update: this node is on no cluster network and forwards to no other node."""
 
     async def in_force(self) -> None:
-        """There is never an update to wait for."""
+        """Return at once, because this node applies no network updates."""
 
     def routed_ports(self, _service_id: str, /) -> Collection[int]:
         return ()
@@ -70,13 +70,13 @@ class EngineNetwork:
     # -- tasks
 
     async def join(self, request: NetworkRequest) -> Joined:
-        """The Engine assigns the address only when it starts the container, and resolves `host-gateway` itself."""
+        """Return no address: the Engine assigns one when the container starts, and resolves `host-gateway` itself."""
         if request.addresses:
             raise FailedPrecondition(
                 f"network {request.addresses[0].network_name} is not available on a node that uses Docker Engine",
                 remedy="Take the service off the network, or constrain it to other nodes.",
             )
-        self._remember(request)
+        self._register(request)
         if request.built_in == HOST:
             return Joined(HOST, gateway=LOOPBACK)
         return Joined(NONE) if request.built_in == NONE else Joined("", gateway=HOST_GATEWAY)
@@ -100,13 +100,13 @@ class EngineNetwork:
             owners = [request.id for request in self._requests.values() if port in request.host_ports]
             if protocol == "tcp" and not owners:
                 await self._relay.check(number)
-            # The Engine holds the ports of a container that an earlier agent has started already.
+            # Skip the bind test if the port's container already runs (after an agent restart): the Engine has it.
             elif protocol in ("tcp", "udp") and not any([await self._addresses.get(id) for id in owners]):
                 bind_port(protocol, number, self._host).close()
 
     async def publish(self, task_id: str, ports: Ports) -> None:
         if ports:
-            await self._relay.add(task_id, _relayed(self._requests[task_id], ports))
+            await self._relay.add(task_id, _ingress_targets(self._requests[task_id], ports))
 
     async def unpublish(self, task_id: str) -> None:
         await self._relay.remove(task_id)
@@ -119,13 +119,13 @@ class EngineNetwork:
         return address, socket.socket()
 
     async def has_connection(self, _address: str, _pid: int, /) -> bool:
-        return False  # its tasks are on no overlay network
+        return False  # this node's tasks are on no overlay network
 
     async def listeners(self, _task_id: str, /, *, pid: int) -> Listeners | None:  # noqa: ARG002
-        return None  # the Engine shows no socket tables
+        return None  # the Engine's API does not list a container's sockets
 
     async def is_listening(self, task_id: str, ports: Collection[int], *, pid: int) -> bool:  # noqa: ARG002
-        """The Engine shows no socket tables, so the task sees one connection that sends nothing."""
+        """Probe by connecting and closing at once, because the Engine's API does not list a container's sockets."""
         if not (address := await self._addresses.get(task_id)):
             return True
         for number in sorted(ports):
@@ -137,12 +137,12 @@ class EngineNetwork:
             return True
         return False
 
-    def _remember(self, request: NetworkRequest) -> None:
+    def _register(self, request: NetworkRequest) -> None:
         self._requests[request.id] = request
         self._addresses.add(request.id)
 
 
-def _relayed(request: NetworkRequest, ports: Ports) -> dict[int, int]:
+def _ingress_targets(request: NetworkRequest, ports: Ports) -> dict[int, int]:
     """Return the target of each port in ingress mode, by published number."""
     ingress = [port for port in ports if port not in request.host_ports]
     for protocol, number, _ in ingress:

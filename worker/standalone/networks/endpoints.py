@@ -150,7 +150,7 @@ class StandaloneNetworks:
 
     async def leave(self, id: str) -> None:
         """Release a container's network resources. Does nothing if it has none."""
-        if self.provider.is_settled and self._sandbox(id) is None:
+        if self.provider.knows_all_sandboxes and self._sandbox(id) is None:
             return
         async with self.provider.locked() as network:
             sandbox = network.standalone.present.get(id)

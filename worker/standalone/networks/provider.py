@@ -1,6 +1,6 @@
 """Provide the node's `Networks`, with or without a cluster, to one caller at a time.
 
-In a cluster the agent starts and runs it. Otherwise it is created when a container needs it, and maintained by `run`.
+In a cluster the agent starts and runs that object. Otherwise this module does, once a container first needs it.
 """
 
 import asyncio
@@ -27,28 +27,28 @@ class NetworkProvider:
         self._settings = settings
         self._is_in_cluster = is_in_cluster
         self.current: Networks | None = None
-        self._changing = asyncio.Lock()
+        self._replace_lock = asyncio.Lock()
         self._is_usable = asyncio.Event()
-        """Shared by successive networks, because the one that a caller waits for may be replaced."""
-        self._waiting = 0
+        """Shared by successive `Networks` objects, because `current` may be replaced while a caller waits."""
+        self._waiter_count = 0
         self._run_task: asyncio.Task[None] | None = None
-        self._to_run: asyncio.Queue[Networks] = asyncio.Queue(maxsize=1)
+        self._run_queue: asyncio.Queue[Networks] = asyncio.Queue(maxsize=1)
 
     @property
     def has_sandbox_files(self) -> bool:
-        """Whether there are files of containers that hold network resources."""
+        """Whether the disk has a sandbox file, which records a container's network resources."""
         return any(list_matching(self._paths.own_networks, "*.json"))
 
     @property
-    def is_settled(self) -> bool:
-        """Whether `current` knows all containers that hold network resources, or there are none."""
+    def knows_all_sandboxes(self) -> bool:
+        """Whether the sandbox files have been loaded into `current`, or there are none to load."""
         return self.current is not None or not self.has_sandbox_files
 
     async def run(self) -> None:
         """Maintain the network of a node without a cluster, until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
-                network = await self._to_run.get()
+                network = await self._run_queue.get()
                 self._run_task = group.create_task(network.run(), name="keep-own-network")
 
     @asynccontextmanager
@@ -65,8 +65,8 @@ class NetworkProvider:
             network.standalone_lock.release()
 
     async def enter_cluster(self, data_path: DataPath) -> "Networks":
-        """Return the network of a cluster's node, which its agent starts."""
-        async with self._changing:
+        """Replace the network with one for a cluster member, and return it. The agent must start it."""
+        async with self._replace_lock:
             await self._close()
             self._is_in_cluster = True
             self.current = self._create(data_path)
@@ -74,29 +74,29 @@ class NetworkProvider:
 
     async def leave_cluster(self) -> None:
         """Continue without a cluster, once the agent has ended."""
-        async with self._changing:
+        async with self._replace_lock:
             is_needed = self.current is not None and bool(self.current.standalone.present)
             await self._close()
             self._is_in_cluster = False
-            if is_needed or self._waiting:
+            if is_needed or self._waiter_count:
                 await self._start_without_cluster()
 
     async def close(self) -> None:
-        async with self._changing:
+        async with self._replace_lock:
             await self._close()
 
     async def _acquire(self) -> "Networks":
         while True:
-            async with self._changing:
+            async with self._replace_lock:
                 if self.current is None and not self._is_in_cluster:
                     await self._start_without_cluster()
                 network = self.current
             if network is None or not network.is_usable.is_set():
-                self._waiting += 1
+                self._waiter_count += 1
                 try:
                     await self._is_usable.wait()
                 finally:
-                    self._waiting -= 1
+                    self._waiter_count -= 1
                 continue
             await network.standalone_lock.acquire()
             if network is self.current and network.is_usable.is_set():
@@ -104,7 +104,7 @@ class NetworkProvider:
             network.standalone_lock.release()
 
     def _create(self, data_path: DataPath) -> "Networks":
-        from pyswarm.worker.network.networks import Networks  # a node without containers pays nothing
+        from pyswarm.worker.network.networks import Networks  # imported only when a network is needed
 
         return Networks(
             self._paths, self._settings, data_path, is_in_cluster=self._is_in_cluster, is_usable=self._is_usable
@@ -118,15 +118,15 @@ class NetworkProvider:
             await network.close()
             raise
         self.current = network
-        self._to_run.put_nowait(network)
+        self._run_queue.put_nowait(network)
 
     async def _close(self) -> None:
         if (network := self.current) is None:
             return
         async with network.standalone_lock:
             network.is_usable.clear()
-            if not self._to_run.empty():
-                self._to_run.get_nowait()
+            if not self._run_queue.empty():
+                self._run_queue.get_nowait()
             if self._run_task is not None:
                 self._run_task.cancel()
                 await asyncio.wait({self._run_task})
