@@ -46,7 +46,7 @@ def copy_origin(copy: VolumeCopy) -> StateReason:
 
 @cache
 def naming_phrases() -> re.Pattern[str]:
-    """Return the pattern that finds the names of other objects in text that comes without arguments."""
+    """Return the pattern that finds the names of other objects in the text of old records and of agents."""
     return re.compile(
         r"\b(?:(?:by|of) (?:the following )?services?:?|in use by (?:networks?|tasks?|containers?)|belongs to stack"
         r"|subnet of network|overlaps that of|service(?= [\w-]++ may still write)"

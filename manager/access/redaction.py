@@ -1,12 +1,13 @@
 """Remove from visible objects and messages what a user may not read (pure). view.py decides which objects are visible.
 
-Messages are composed without regard to their reader. A state's reason has the name of another object as an argument,
-and its sentence is made anew without it. In text without arguments, `mask` finds names by the phrases before them. Both
-keep only names that belong to the scope, so the result does not depend on whether the other object exists.
+A state's reason has the name of another object as an argument, and its sentence is made anew without it. `mask` is for
+stored text without arguments. Errors and warnings hide names where they insert them (manager/hidden_names.py). All keep
+only names that belong to the scope, so the result does not depend on whether the other object exists.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cache
 from typing import Final, TypeVar, cast
 
 from msgspec.structs import replace
@@ -17,6 +18,8 @@ from pyswarm.common.specs.log_settings import SECRET_OPTIONS
 from pyswarm.common.specs.volume_options import LOCAL, is_cluster_mount
 from pyswarm.manager.access.scope import Scope
 from pyswarm.manager.access.values import without_substituted_values
+from pyswarm.manager.hidden_names import HIDDEN, VOLUME_ERROR
+from pyswarm.manager.store.conflict import Conflict
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import (
     STACK_LABEL,
@@ -31,19 +34,17 @@ from pyswarm.proto.model.objects import (
     Service,
     Task,
 )
-from pyswarm.proto.model.reasons import OWNER_ARGUMENT, StateReason
+from pyswarm.proto.model.reasons import OWNER_ARGUMENT, ReasonCode, StateReason
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec, map_containers
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import BackupTarget, ClusterVolume, JobRetry, ManagedVolume, VolumeOperation
 
 Stored = TypeVar("Stored", bound=Object)
 
-HIDDEN: Final = "(hidden)"
-
-VOLUME_ERROR: Final = "an admin can see the cause with `pyswarm volume history`"
-"""Replaces the errors of volume jobs for scoped users: they may name any volume, container or file of a set."""
 _PUBLIC_VOLUME_OPTIONS: Final = ("type", "device")
 """The local driver's third option, `o`, holds the password of a CIFS share."""
+_QUOTED_CODES: Final = (ReasonCode.WRITER, ReasonCode.WRITER_DOWN, ReasonCode.EXCLUSIVE_MOUNT)
+"""The reasons with an owner that other messages quote."""
 
 
 def redact(subject: Stored, role: UserRole, scope: Scope | None) -> Stored:
@@ -61,27 +62,43 @@ def redact(subject: Stored, role: UserRole, scope: Scope | None) -> Stored:
 
 
 def mask(text: str, scope: Scope) -> str:
-    """Return a message with the names that are outside the scope replaced."""
-
-    def masked(match: re.Match[str]) -> str:
-        names = dict.fromkeys(name if _is_shown(name, scope) else HIDDEN for name in match["names"].split(", "))
-        return match[0].removesuffix(match["names"]) + ", ".join(names)
-
-    return naming_phrases().sub(masked, text)
+    """Return text that quotes stored states or agents, with the names that are outside the scope replaced."""
+    return _mask_matches(text, scope, (*_owner_patterns(), naming_phrases()))
 
 
 def mask_error(error: SwarmError, scope: Scope) -> None:
-    """Mask an error in place. A remedy that names a hidden object is one that only an admin could follow."""
-    names = (name for match in naming_phrases().finditer(error.message) for name in match["names"].split(", "))
-    hidden = [name for name in names if not _is_shown(name, scope)]
-    if any(name in error.remedy for name in hidden):
+    """Finish a decider's error in place. A remedy that names a hidden object is one that only an admin could follow."""
+    if HIDDEN in error.remedy:
         error.remedy = "Something outside your stacks uses it: ask an admin."
-    if hidden:
-        error.message = mask(error.message, scope)
-        error.args = (error.message,)
+    if isinstance(error, Conflict) and error.kind == "service" and not error.expected:  # that service has the name
+        error.message = error.message.replace(error.id, HIDDEN)
+    error.message = _mask_matches(error.message, scope, _owner_patterns())
+    error.args = (error.message,)
 
 
-def _is_shown(name: str, scope: Scope) -> bool:
+def _mask_matches(text: str, scope: Scope, patterns: Iterable[re.Pattern[str]]) -> str:
+    def masked(match: re.Match[str]) -> str:
+        names = dict.fromkeys(name if is_shown(name, scope) else HIDDEN for name in match["names"].split(", "))
+        return match[0].removesuffix(match["names"]) + ", ".join(names)
+
+    for pattern in patterns if text else ():
+        text = pattern.sub(masked, text)
+    return text
+
+
+def _owner_patterns() -> Iterator[re.Pattern[str]]:
+    return (_owner_pattern(code.sentence) for code in _QUOTED_CODES)
+
+
+@cache
+def _owner_pattern(sentence: str) -> re.Pattern[str]:
+    """Return the pattern that finds the owner in a quoted reason, by the words that its sentence has around it."""
+    head, _, tail = sentence.partition(f"{{{OWNER_ARGUMENT}}}")
+    before, after = re.escape(head.rpartition("}")[2]), re.escape(tail.partition("{")[0])
+    return re.compile(rf"{before}(?<![\w-])(?P<names>[\w-]++(?:\.[\w-]++)*+)(?={after})")
+
+
+def is_shown(name: str, scope: Scope) -> bool:
     return scope.has_name(name) or scope.has_stack(name) or scope.shares_network(name)
 
 
@@ -174,7 +191,7 @@ def _masked_state(reason: StateReason | None, text: str, scope: Scope) -> tuple[
     if reason is None or not reason.is_known:
         return None, mask(text, scope)
     args = {name: mask(value, scope) for name, value in reason.args.items()}  # some quote other messages
-    if OWNER_ARGUMENT in args and not _is_shown(args[OWNER_ARGUMENT], scope):
+    if OWNER_ARGUMENT in args and not is_shown(args[OWNER_ARGUMENT], scope):
         hidden = replace(reason, args={**args, OWNER_ARGUMENT: HIDDEN})
         return hidden, str(hidden)
     return replace(reason, args=args), mask(text, scope)

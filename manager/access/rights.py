@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Final, TypeVar, cast
 
 from msgspec import Struct
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.access import redaction
 from pyswarm.manager.access.scope import Labelled, Scope
+from pyswarm.manager.hidden_names import name_filter
 from pyswarm.manager.routes.writes import with_requested_specs
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import AsSent, Object, Service
@@ -41,14 +43,24 @@ class Rights(Struct, frozen=True):
         return subject if self.is_admin else redaction.redact(subject, self.role, self.scope)
 
     def mask(self, text: str) -> str:
-        """Return a message without the names of other stacks' objects."""
+        """Return text that quotes stored states or agents without the names of other stacks' objects."""
         return text if self.scope is None else redaction.mask(text, self.scope)
 
     @contextmanager
-    def masking_errors(self) -> Iterator[None]:
-        """Mask the errors of deciders, which need the whole cluster's state: a port may be taken by any service."""
+    def hiding_names(self) -> Iterator[None]:
+        """Make this caller the reader of the messages that are composed in the block."""
+        token = name_filter.set(None if self.scope is None else partial(redaction.is_shown, scope=self.scope))
         try:
             yield
+        finally:
+            name_filter.reset(token)
+
+    @contextmanager
+    def masking_errors(self) -> Iterator[None]:
+        """Hide names in the errors and warnings of deciders, which see all stacks: any service may have a port."""
+        try:
+            with self.hiding_names():
+                yield
         except SwarmError as error:
             if self.scope is not None:
                 redaction.mask_error(error, self.scope)

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from pyswarm.common.values.network_address import derive_ipv6
 from pyswarm.common.values.subnets import AnySubnet, parse_subnet
+from pyswarm.manager.hidden_names import shown
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument, ResourceExhausted
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_SUBNET_SIZE, NetworkSpec, Subnet
@@ -31,11 +32,12 @@ _IPV6: Final = 1 << 128
 
 
 class _Span(NamedTuple):
-    """The addresses from `first` to `last`, and a description of their owner."""
+    """The addresses from `first` to `last`, and a description of their owner, with `{network}` for that name."""
 
     first: int
     last: int
     description: str = ""
+    network: str = ""
 
 
 class _Spans:
@@ -85,10 +87,11 @@ class SubnetAllocator:
     def reserve(self, spec: NetworkSpec) -> None:
         """Take the subnets that `spec` names; raise AlreadyExists for one that overlaps another network's."""
         for named in spec.subnets:
-            span = _span(parse_subnet(named.subnet), f"{named.subnet} of network {spec.name}")
+            span = _span(parse_subnet(named.subnet), f"{named.subnet} of network {{network}}", spec.name)
             if (other := self._taken.overlapping(span)) is not None:
+                owner = other.description.replace("{network}", shown(other.network))
                 raise AlreadyExists(
-                    f"network {spec.name}: subnet {named.subnet} overlaps {other.description}",
+                    f"network {spec.name}: subnet {named.subnet} overlaps {owner}",
                     remedy="Specify another subnet, or omit it to have a free one allocated.",
                 )
             self._taken.add(span)
@@ -142,7 +145,7 @@ class SubnetAllocator:
                 f"network {spec.name}: no subnet of /{self._size} is left in {', '.join(map(str, self._pools))}",
                 remedy="Remove unused networks (`pyswarm network prune`), or name a subnet outside the pools.",
             )
-        self._taken.add(_span(subnet, f"{subnet} of network {spec.name}"))
+        self._taken.add(_span(subnet, f"{subnet} of network {{network}}", spec.name))
         return subnet
 
     def _best_first(self, lengths: Iterable[int]) -> Iterator[Iterator[AnySubnet]]:
@@ -164,7 +167,7 @@ class SubnetAllocator:
             yield self._free_in(pool, length)
 
     def _free_in(self, pool: AnySubnet, length: int, avoided: _Spans | None = None) -> Iterator[AnySubnet]:
-        first, last, _ = _span(pool)
+        first, last, *_ = _span(pool)
         size = 1 << pool.max_prefixlen - length
         while first <= last:
             span = _Span(first, first + size - 1)
@@ -235,12 +238,12 @@ def _span_of_network(text: str, name: str, *, is_being_removed: bool) -> _Span:
     removal = ", which was removed and releases it when its last tasks have ended" if is_being_removed else ""
     subnet = _parse_or_none(text)
     assert subnet is not None, "stored subnets were written here"
-    return _span(subnet, f"{text} of network {name}{removal}")
+    return _span(subnet, f"{text} of network {{network}}{removal}", name)
 
 
-def _span(subnet: AnySubnet, description: str = "") -> _Span:
+def _span(subnet: AnySubnet, description: str = "", network: str = "") -> _Span:
     first = int(subnet.network_address) + (0 if isinstance(subnet, IPv4Network) else _IPV6)
-    return _Span(first, first + (1 << subnet.max_prefixlen - subnet.prefixlen) - 1, description)
+    return _Span(first, first + (1 << subnet.max_prefixlen - subnet.prefixlen) - 1, description, network)
 
 
 @lru_cache(maxsize=PARSE_CACHE_SIZE)

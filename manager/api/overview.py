@@ -110,4 +110,4 @@ def _restriction(snapshot: Snapshot, rights: Rights, service: Service) -> str:
     from pyswarm.manager.access.services import ServiceRules
 
     refusal = next(ServiceRules(rights, snapshot).of_touching(service), None)
-    return "" if refusal is None else rights.mask(refusal.message)
+    return "" if refusal is None else refusal.message

@@ -27,6 +27,7 @@ from pyswarm.common.specs.volume_options import is_named_volume, is_node_local_v
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.common.values.base36 import ID_LENGTH, encode_base36
 from pyswarm.common.values.volume_name import check_volume_name
+from pyswarm.manager.hidden_names import shown
 from pyswarm.manager.scheduler.cluster_users import ClusterUsers, is_created, slot_numbers
 from pyswarm.manager.scheduler.volume_locations import VolumeLocations
 from pyswarm.manager.scheduler.volume_placement import name_list
@@ -231,7 +232,7 @@ class _Deployment:
         if len(services) > 1:
             raise FailedPrecondition(
                 f"one task at a time can use cluster volume {name}, but it would be mounted by services "
-                f"{', '.join(services)}",
+                f"{shown(*services)}",
                 remedy="Make one a sidecar of the other, scale one to 0, or use an NFS volume.",
             )
 
@@ -241,7 +242,7 @@ class _Deployment:
             other = self._volumes.get(other_name) or find_cluster_volume(self._before, other_name)
             if other is None:
                 continue
-            begin = f"cluster volumes {name} and {other_name} are mounted together"
+            begin = f"cluster volumes {name} and {shown(other_name)} are mounted together"
             if keys := differing_set_options(cluster_of(volume).options, cluster_of(other).options):
                 raise FailedPrecondition(
                     f"{begin}, but differ in {', '.join(keys)}",
@@ -250,7 +251,7 @@ class _Deployment:
             if volume.node_id and other.node_id not in ("", volume.node_id):
                 raise FailedPrecondition(
                     f"{begin}, but are on nodes {volume.node_name} and {other.node_name}",
-                    remedy=f"Run `pyswarm volume move {other_name} --to {volume.node_name}` first.",
+                    remedy=f"Run `pyswarm volume move {shown(other_name)} --to {volume.node_name}` first.",
                 )
 
     def _check_other_drivers(self, written: Sequence[Service], *, has_new: bool) -> list[VolumeStep]:
@@ -266,7 +267,7 @@ class _Deployment:
                 if (change := withdraw_conversion(self._before, volume, self._users)) is None:
                     raise FailedPrecondition(
                         f"{name} is a cluster volume, but would be mounted with another driver by service "
-                        f"{service.spec.name}",
+                        f"{shown(service.spec.name)}",
                         remedy="Give the mount the type `cluster` or the driver `cluster`, or use another name.",
                     )
                 withdrawn[name] = VolumeStep(volume, "updated", change)

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.manager.allocator.network_usage import may_still_run, tasks_on
+from pyswarm.manager.hidden_names import shown
 from pyswarm.manager.ownership.dependents import Dependents
 from pyswarm.manager.ownership.references import Dependent, Need
 from pyswarm.manager.routes.ownership import MANAGED_REMEDY
@@ -56,18 +57,19 @@ def current_use(snapshot: Snapshot, network: Network) -> NetworkUse | None:
     name, staying = network.spec.name, list(_staying(snapshot, network, Need.NOW))
     holders = [dependent.holder for dependent, _ in staying]
     if derived := [each.spec.name for each in holders if isinstance(each, Network)]:
-        return NetworkUse(listed("network", derived), f"Remove that network first: `pyswarm network rm {derived[0]}`.")
+        remedy = f"Remove that network first: `pyswarm network rm {shown(derived[0])}`."
+        return NetworkUse(listed("network", derived), remedy)
     if services := sorted({each.spec.name for each in holders if isinstance(each, Service)}):
         flag = "--force" if network.id == PROXY_NETWORK_ID else f"--network-rm {name}"
-        remedy = f"Remove it from the service first: `pyswarm service update {flag} {services[0]}`."
+        remedy = f"Remove it from the service first: `pyswarm service update {flag} {shown(services[0])}`."
         return NetworkUse(listed("service", services), remedy)
     if connected := [container_name(snapshot, task) for _, tasks in staying for task in tasks]:
-        remedy = f"Disconnect it first: `pyswarm network disconnect {name} {connected[0]}`."
+        remedy = f"Disconnect it first: `pyswarm network disconnect {name} {shown(connected[0])}`."
         return NetworkUse(listed("task", connected), remedy)
     if standalone := [each.name for each in holders if isinstance(each, Attachment)]:
-        remedy = f"Stop it first, or on its node: `pyswarm network disconnect {name} {standalone[0]}`."
+        remedy = f"Stop it first, or on its node: `pyswarm network disconnect {name} {shown(standalone[0])}`."
         return NetworkUse(listed("container", standalone), remedy, has_endpoints=True)
-    others = (f"{KIND_OF[type(each)].name} {each.id}" for each in holders)
+    others = (f"{KIND_OF[type(each)].name} {shown(each.id)}" for each in holders)
     return next((NetworkUse(user, f"Change or remove {user} first.") for user in others), None)
 
 
@@ -140,7 +142,7 @@ def container_name(snapshot: Snapshot, task: Task) -> str:
 def listed(kind: str, names: Sequence[str]) -> str:
     """Return "service a", or "services a, b and 3 more"."""
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-    return f"{kind}{'s' if len(names) > 1 else ''} {', '.join(islice(names, NAMED_MAX))}{more}"
+    return f"{kind}{'s' if len(names) > 1 else ''} {shown(*islice(names, NAMED_MAX))}{more}"
 
 
 def _last_task(snapshot: Snapshot, network: Network) -> Task | None:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.platforms import admits_platform, has_same_images, kept_platforms, with_platforms
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
+from pyswarm.manager.hidden_names import shown
 from pyswarm.manager.operations.cluster_volumes import cluster_volume_steps
 from pyswarm.manager.operations.network_references import with_networks
 from pyswarm.manager.operations.networks import NetworkStep
@@ -273,7 +274,7 @@ def _service_step(
         created = new_service(ahead, spec, new_id)
         return created_service(ahead, created), StackChange(created.id, spec.name, "created")
     if existing.stack != name:
-        owner = f"stack {existing.stack}" if existing.stack else "no stack"
+        owner = f"stack {shown(existing.stack)}" if existing.stack else "no stack"
         raise AlreadyExists(
             f"a service called {spec.name} already exists and belongs to {owner}",
             remedy="Choose another name for the service or the stack.",

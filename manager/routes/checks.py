@@ -10,6 +10,7 @@ from typing import Final
 
 from pyswarm.common.values.routes import format_address, is_wildcard, route_key
 from pyswarm.manager.allocator.network_usage import networks_of
+from pyswarm.manager.hidden_names import shown
 from pyswarm.manager.operations.secrets import newest_secret
 from pyswarm.manager.routes.certificates.pem import inspect_pem
 from pyswarm.manager.routes.haproxy.config import ROUTE_BYTES_MAX, route_bytes
@@ -62,7 +63,7 @@ def check_proxy_can_run(snapshot: Snapshot) -> None:
     if (holder := _port_holder(snapshot)) is not None:
         port, name = holder
         raise AlreadyExists(
-            f"routes need port {port}/tcp for their proxy, so it cannot also be published by service {name}",
+            f"routes need port {port}/tcp for their proxy, so it cannot also be published by service {shown(name)}",
             remedy="Give that service a route in place of that port, such as HOST:PORT/https, or publish another port.",
         )
 
@@ -125,11 +126,11 @@ def _check_owners(routes: Sequence[ServiceRoute], written_ids: Collection[str]) 
             rivals.append((f"is covered by {wildcard}, which is routed", owners[wildcard]))
         for relation, by_stack in rivals:
             if other := next((each for each in by_stack.values() if each.stack != service.stack), None):
-                owner = f"stack {other.stack}" if other.stack else "no stack"
+                name, owner = shown(other.spec.name), f"stack {shown(other.stack)}" if other.stack else "no stack"
                 raise AlreadyExists(
-                    f"service {service.spec.name}: host {host or '*'} {relation} by service {other.spec.name}, "
+                    f"service {service.spec.name}: host {host or '*'} {relation} by service {name}, "
                     f"which belongs to {owner}",
-                    remedy=f"Stacks cannot share a host. Use another one, or remove the route from {other.spec.name}.",
+                    remedy=f"Stacks cannot share a host. Use another one, or remove the route from {name}.",
                 )
 
 
@@ -148,9 +149,10 @@ def _check_duplicates(routes: Sequence[ServiceRoute], written_ids: Collection[st
         if service.id not in written_ids:
             continue
         if other.id != service.id:
+            name = shown(other.spec.name)
             raise AlreadyExists(
-                f"service {service.spec.name}: {format_address(route)} is already routed by service {other.spec.name}",
-                remedy=f"Use another host or path, or remove the route from {other.spec.name}.",
+                f"service {service.spec.name}: {format_address(route)} is already routed by service {name}",
+                remedy=f"Use another host or path, or remove the route from {name}.",
             )
         if name_key(first.route.certificate) != name_key(route.certificate):
             raise InvalidArgument(
@@ -182,7 +184,7 @@ def _check_certificates(
 
 
 def _check_certificate(route: Route, service: Service, secret: Secret | None) -> None:
-    subject = f"secret {route.certificate}, the certificate of service {service.spec.name} for {route.host},"
+    subject = f"secret {route.certificate}, the certificate of service {shown(service.spec.name)} for {route.host},"
     if secret is None:
         raise NotFound(
             f"{subject} does not exist",

@@ -25,6 +25,7 @@ from pyswarm.manager.store.transition import Event
 from pyswarm.manager.tasks.conditions import cannot_have_started
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.objects import Revision, Service, Task
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import TaskState
 
@@ -229,7 +230,7 @@ class ExclusiveFilter:
             for holder in self._table.rivals(claim, node.id):
                 blocked = blocking_claim(Writer("", "", 0, (claim,)), holder)
                 if blocked is not None and blocked.is_exclusive:
-                    return f"exclusive {blocked.label} in use by service {holder.service}"
+                    return str(ReasonCode.EXCLUSIVE_MOUNT.of(storage=blocked.label, owner=holder.service))
         return ""
 
 

@@ -10,6 +10,7 @@ from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.common.values.units import format_bytes
+from pyswarm.manager.hidden_names import shown
 from pyswarm.manager.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.scheduler.anti_affinity import label_value
 from pyswarm.manager.scheduler.cluster_placement import local_data_nodes
@@ -123,19 +124,19 @@ class ClusterNodes:
             yield unready_state(node)
         users = self.active_users(volumes)
         for user in users:
-            spec = user.service.spec
+            spec, name = user.service.spec, shown(user.service.spec.name)
             if not satisfies(node, spec.task_template.placement.constraints):
-                yield f"cannot run tasks of service {spec.name}: {CONSTRAINTS[0]}"
+                yield f"cannot run tasks of service {name}: {CONSTRAINTS[0]}"
             # Data on a lost node must not keep a volume from being restored or failed over.
             local = [each for each in self.local_data(user) if not is_lost(self._snapshot.node(each.node_id))]
             if local and all(each.node_id != node.id for each in local):
-                yield f"lacks the `local` volume {local[0].volume} of service {spec.name}, which must be moved first"
+                yield f"lacks the `local` volume {shown(local[0].volume)} of service {name}, which must be moved first"
         for revision in {user.service.id: self._revision(user) for user in users}.values():
             # A job's affinity is usually for the service that arrives together with the volumes.
             is_follower = len(users) > 1 and revision.service_id != _main_user(users).service.id
             affinities = None if is_follower else affinity_filter_for(self._snapshot, revision, self._table)
             if why_not := refusal(self._table.infos[node.id], revision, affinities, is_tied=True):
-                yield f"cannot run tasks of service {revision.service_name}: {why_not}"
+                yield f"cannot run tasks of service {shown(revision.service_name)}: {why_not}"
 
     def _load_function(self, volumes: Sequence[ManagedVolume]) -> Callable[[Node], tuple[float, ...]]:
         """Order nodes as the scheduler does for the volumes' service: by its strategy and spread preferences."""

@@ -41,6 +41,7 @@ class ReasonCode(StrEnum):
         "waits for {storage}: service {owner} may still write it on node {node}, which is down; once that machine is "
         "off for good, run `pyswarm node rm --force {node}`",
     )
+    EXCLUSIVE_MOUNT = "exclusive-mount", "exclusive {storage} in use by service {owner}"  # only quoted in refusals
     STOPPED_FOR_VOLUME = "stopped-for-volume", "held by a volume operation: volume {volume} {activity}"
 
     # What an agent reports about a task

@@ -41,7 +41,8 @@ def explain(
     """
     if not name:
         raise InvalidArgument("nothing to explain", remedy="Name a task, a service or a node.")
-    explanation = _explain(view_of(snapshot, rights), snapshot, name, commits, autoscale_status)
+    with rights.hiding_names():
+        explanation = _explain(snapshot, name, commits, rights, autoscale_status)
     if (service := snapshot.service(explanation.id)) is not None and service.spec.endpoint_spec.routes:
         from pyswarm.manager.routes.status import with_route_facts  # most clusters have no route
 
@@ -50,9 +51,10 @@ def explain(
 
 
 def _explain(
-    view: Snapshot, snapshot: Snapshot, name: str, commits: Commits, autoscale_status: AutoscaleStatusOf
+    snapshot: Snapshot, name: str, commits: Commits, rights: Rights, autoscale_status: AutoscaleStatusOf
 ) -> Explanation:
-    """Look the name up in the caller's `view`. Where a task fits depends on all stacks in the `snapshot`."""
+    """Look the name up in the caller's view. Where a task fits depends on all stacks in the `snapshot`."""
+    view = view_of(snapshot, rights)
     service = view.service(name) or view.service_by_name(name)
     if service is not None:
         return explain_service(snapshot, service, commits, autoscale_status(service.id))
@@ -60,7 +62,8 @@ def _explain(
     if task is not None:
         return explain_task(snapshot, task, commits)
     try:
-        return explain_node(view, one_node(view, name), commits)
+        node = rights.redact(one_node(view, name))
+        return explain_node(view, node, commits if rights.scope is None else _commits_of(node.id, commits, rights))
     except NotFound:
         pass
     try:
@@ -73,6 +76,13 @@ def _explain(
             f"no task, service or node is called {name}",
             remedy=f"It is a stack: `pyswarm stack ps {name}` lists its tasks." if is_stack else remedy,
         ) from None
+
+
+def _commits_of(node_id: str, commits: Commits, rights: Rights) -> Commits:
+    return [
+        (version, tuple(replace(e, object=rights.redact(e.object)) for e in events if e.object.id == node_id))
+        for version, events in commits
+    ]
 
 
 def _masked(explanation: Explanation, rights: Rights) -> Explanation:

@@ -125,12 +125,11 @@ class StackMethods:
             plan, outcome = decide(snapshot)
             return plan
 
-        rights = caller_rights()
         async with self._writer.serialized():
-            with rights.masking_errors():
+            with caller_rights().masking_errors():
                 version, _ = await self._writer.update(decided)
         return pb.ApplyStackResponse(
-            changes=map(_change_message, outcome), version=version, warnings=_warnings(outcome, rights)
+            changes=map(_change_message, outcome), version=version, warnings=_warnings(outcome)
         )
 
 
@@ -149,7 +148,7 @@ def _plan_message(
         services=[_planned(snapshot, after, affected[id], forecasts[id], rights) for id in affected],
         others=[_change_message(c) for c in outcome if c.id not in affected],
         version=snapshot.version,
-        warnings=_warnings(outcome, rights),
+        warnings=_warnings(outcome),
     )
 
 
@@ -177,5 +176,5 @@ def _change_message(change: StackChange) -> pb.StackChange:
     return pb.StackChange(id=change.id, name=change.name, action=change.action, kind=change.kind)
 
 
-def _warnings(outcome: Sequence[StackChange], rights: Rights) -> list[str]:
-    return [rights.mask(warning) for change in outcome for warning in change.warnings]
+def _warnings(outcome: Sequence[StackChange]) -> list[str]:
+    return [warning for change in outcome for warning in change.warnings]

@@ -7,14 +7,14 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from pyswarm.manager.access.redaction import HIDDEN
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.dispatcher.assignments import service_volumes_on
 from pyswarm.manager.dispatcher.required_volumes import required_volumes_on
+from pyswarm.manager.hidden_names import HIDDEN
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
-from pyswarm.proto.errors import PermissionDenied
+from pyswarm.proto.errors import PermissionDenied, SwarmError
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1 import node_storage_pb2_grpc
 from pyswarm.proto.v1.runtime_pb2 import Volume
@@ -36,10 +36,14 @@ class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
                 "a user who is limited to stacks may not see the disk usage of whole nodes",
                 remedy="`pyswarm volume ls --nodes` shows the sizes of your stacks' volumes.",
             )
-        with rights.masking_errors():
+        try:
             report = pb.NodeStorageReport.FromString(
                 await self._query_node(request.node_id, request.SerializeToString())
             )
+        except SwarmError as error:  # an agent's text
+            if (masked := rights.mask(error.message)) != error.message:
+                error.message, error.remedy, error.args = masked, "Ask an admin.", (masked,)
+            raise
         if request.totals:
             return pb.NodeStorageReport(totals=report.totals)
         # A node can have thousands of volumes, which is too slow for the event loop.

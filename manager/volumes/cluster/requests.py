@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from pyswarm.common.specs.cluster_volumes import SET_OPTIONS
 from pyswarm.common.values.volume_name import check_volume_name
+from pyswarm.manager.hidden_names import shown
 from pyswarm.manager.ownership.dependents import Dependents
 from pyswarm.manager.ownership.references import Need
 from pyswarm.manager.ownership.volume_names import VolumeUse
@@ -101,7 +102,7 @@ def update(
 def set_policy(snapshot: Snapshot, volume: ManagedVolume, fields: Mapping[str, Any], *, now: float) -> Plan:
     if fields.get("is_live"):
         raise InvalidArgument(
-            f"cluster volume {volume.name} needs no live backups: they read a snapshot while its tasks run",
+            f"cluster volume {volume.name} cannot have live backups: it is always backed up from a snapshot",
             remedy="Leave that option out.",
         )
     options = {option: fields[field] for field, option in _POLICY_OPTIONS.items() if field in fields}
@@ -117,15 +118,15 @@ def remove(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
     users = users_of_cluster_volume(snapshot, volume)
     if services := [each.spec.name for each in users if isinstance(each, Service)]:
         raise FailedPrecondition(
-            f"volume {name} is in use by service {', '.join(services)}", remedy="Remove the service or its mount first."
+            f"volume {name} is in use by service {shown(*services)}", remedy="Remove the service or its mount first."
         )
     if users and isinstance(users[0], Task):
         raise FailedPrecondition(
-            f"volume {name} is in use by task {users[0].id}", remedy="Try again when the task has stopped."
+            f"volume {name} is in use by task {shown(users[0].id)}", remedy="Try again when the task has stopped."
         )
     lookup.check_idle(snapshot, name, volume.node_id)
     if users:
-        user = f"{KIND_OF[type(users[0])].name} {users[0].id}"
+        user = f"{KIND_OF[type(users[0])].name} {shown(users[0].id)}"
         raise FailedPrecondition(f"volume {name} is in use by {user}", remedy="Try again when the operation has ended.")
     marked = marked_for_removal(volume)
     change = Update(marked) if cluster_of(marked).pending_jobs else Delete("volume", volume.id, volume.version)
