@@ -358,9 +358,7 @@ class ManagerDaemon:
             statuses=self._counters.requests,
             clock=self._clock,
         )
-        duplicates = DuplicateFilter(
-            lambda: self._dispatcher.nodes.identities if self._dispatcher is not None else None
-        )
+        duplicates = DuplicateFilter(lambda: self._dispatcher.nodes.identities if self._dispatcher else None)
         api = build_server(
             auth(ListenerKind.MUTUAL), servicers.mutual, interceptors=[api_forwarder, duplicates, audit.interceptor]
         )

@@ -124,9 +124,9 @@ def decide(observed: Observation, *, now: float) -> Step:
         return _decide_for_member(observed.status, observed.join_info)
     if observed.join_info is not None:
         return _decide_join(observed, observed.join_info)
-    return (
-        _decide_founder(observed, now) if observed.role == "manager" else Wait("no manager has founded the cluster yet")
-    )
+    if observed.role == "manager":
+        return _decide_founder(observed, now)
+    return Wait("no manager has founded the cluster yet")
 
 
 def _decide_for_member(status: NodeStatus, join_info: JoinInfo | None) -> Step:

@@ -62,9 +62,7 @@ class SharedNamespaces:
 
     def release_unused(self) -> None:
         """Unpin the namespaces that no running container shares. Call after a container has left its networks."""
-        for owner_id in [
-            each for each in self._kept if self._provider.knows_all_sandboxes and not self._is_shared(each)
-        ]:
+        for owner_id in [id for id in self._kept if self._provider.knows_all_sandboxes and not self._is_shared(id)]:
             from pyswarm.worker.network.kernel import namespaces
 
             namespaces.remove(self._directory / owner_id)
