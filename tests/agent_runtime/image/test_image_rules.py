@@ -102,7 +102,7 @@ REFUSED = [
     pytest.param({"config": {"User": 5}}, InvalidArgument, "`User` is not a text", id="members of other kinds: texts"),
     pytest.param({"rootfs": {"type": "cake"}}, InvalidArgument, "unknown type 'cake'", id="`rootfs`"),
     pytest.param({"rootfs": None}, InvalidArgument, "`rootfs`", id="`rootfs`: none"),
-    pytest.param({"os": "windows"}, FailedPrecondition, "made for windows", id="`os`"),
+    pytest.param({"os": "windows"}, FailedPrecondition, "built for windows", id="`os`"),
 ]  # fmt: skip
 
 

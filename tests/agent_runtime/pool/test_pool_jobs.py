@@ -231,6 +231,6 @@ async def test_after_an_early_thaw_only_a_single_volumes_snapshot_counts(
     monkeypatch.setattr(btrfs, "snapshot", slow_snapshot)
     snapshotter = Snapshotter(node.pool, frozen, freeze_seconds_max=0)
     await snapshotter.take({data: data.snapshot("single")})
-    with pytest.raises(FailedPrecondition, match="in 3 attempts"):
+    with pytest.raises(FailedPrecondition, match="after 3 attempts"):
         await snapshotter.take({each: each.snapshot("set") for each in (data, log)})
     assert [*data.snapshots.iterdir(), *log.snapshots.iterdir()] == [data.snapshot("single")]

@@ -64,7 +64,7 @@ def test_it_is_added_to_and_removed_from_running_machines(azure: FakeAzure, admi
 
 def test_its_address_counts_against_the_quota_once(azure: FakeAzure, admin: Administrator) -> None:
     azure.world.address_quota["PublicIPAddresses"] = 5
-    with pytest.raises(DeployError, match="6 more of PublicIPAddresses"):
+    with pytest.raises(DeployError, match="6 more PublicIPAddresses"):
         admin.provider(**BALANCED).check(DESIRED)
     admin.provider(**BALANCED).apply(replace(DESIRED, workers=1))
     assert admin.provider(**BALANCED).check(replace(DESIRED, workers=1)) == []

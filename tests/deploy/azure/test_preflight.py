@@ -69,12 +69,12 @@ def test_the_quota_of_public_addresses_must_cover_the_missing_machines(
     azure: FakeAzure, admin: Administrator, quota: str
 ) -> None:
     azure.world.address_quota[quota] = 3
-    with pytest.raises(DeployError, match=f"5 more of {quota} are needed, and 0 of 3"):
+    with pytest.raises(DeployError, match=f"5 more {quota} are needed, and 0 of 3"):
         admin.provider().check(DESIRED)
     small = replace(DESIRED, workers=0)
     admin.provider().apply(small)
     assert admin.provider().check(small) == []
-    with pytest.raises(DeployError, match=r"1 more of .* 3 of 3"):
+    with pytest.raises(DeployError, match=r"1 more .* 3 of 3"):
         admin.provider().check(replace(DESIRED, workers=1))
 
 
@@ -84,7 +84,7 @@ def test_a_new_subscription_is_registered_before_its_quota_is_checked(azure: Fak
     assert ["not registered for Microsoft.Compute" in each for each in provider.check(desired)] == [True]
     assert provider.plan(desired)[0].startswith("register the subscription")
     assert world.unregistered == NAMESPACES
-    with pytest.raises(DeployError, match="10 more of cores"):
+    with pytest.raises(DeployError, match="10 more cores"):
         provider.apply(desired)
     assert (world.unregistered, world.groups) == (set(), {})
 

@@ -248,11 +248,11 @@ def test_a_url_with_a_secret_or_of_another_cloud_is_refused(admin: Administrator
 def test_the_quota_must_cover_the_missing_machines(azure: FakeAzure, admin: Administrator) -> None:
     azure.world.quota["standardDSv5Family"] = 10
     admin.provider(spot="true").check(replace(DESIRED, workers=4))
-    with pytest.raises(DeployError, match="10 more of lowPriorityCores vCPUs are needed, and 0 of 9"):
+    with pytest.raises(DeployError, match="10 more lowPriorityCores vCPUs are needed, and 0 of 9"):
         admin.provider(spot="true").check(replace(DESIRED, workers=5))
     admin.provider().apply(DESIRED)
     admin.provider().check(DESIRED)
-    with pytest.raises(DeployError, match=r"2 more of standardDSv5Family .* 10 of 10 are in use\nRequest an increase"):
+    with pytest.raises(DeployError, match=r"2 more standardDSv5Family .* 10 of 10 are in use\nRequest an increase"):
         admin.provider().check(replace(DESIRED, workers=3))
 
 

@@ -253,7 +253,9 @@ def test_no_address_has_two_holders_in_any_order_of_writes_and_leaders_and_none_
         assert max(held.values(), default=1) == 1
         if what == "settle":
             for task in (task for task in snapshot.tasks() if task.state is TaskState.PENDING):
-                (change,) = schedule(snapshot, [replace(task, status=replace(task.status, err=""))], now=1.0).changes
+                (change,) = schedule(
+                    snapshot, [replace(task, status=replace(task.status, err="", reason=None))], now=1.0
+                ).changes
                 assert isinstance(change, Update)
                 assert isinstance(change.object, Task)
                 assert not change.object.addresses, f"{task.id} waits, and could be placed"

@@ -97,7 +97,7 @@ def test_a_waiting_task_would_not_be_placed_if_it_were_retried(steps: list[tuple
         for task in world.snapshot.tasks():
             if task.state is TaskState.PENDING:
                 (change,) = schedule(
-                    world.snapshot, [replace(task, status=replace(task.status, err=""))], now=1.0
+                    world.snapshot, [replace(task, status=replace(task.status, err="", reason=None))], now=1.0
                 ).changes
                 assert isinstance(change, Update)
                 assert change.object.status.state is TaskState.PENDING, f"{task.id} of {task.service_id} would fit"  # type: ignore[union-attr]

@@ -121,6 +121,7 @@ StoredLogin: registry repository
 Subnet: subnet ip_range gateway aux_addresses
 Task: service_id node_id why stop_why addresses
 TaskSpec: main_container fs_group
+StateReason: code args
 TaskStatus: message err node_condition
 Tuning: cpuset_cpus cpuset_mems swappiness cgroup_parent
 Ulimit: name

@@ -109,7 +109,7 @@ def test_a_blocked_port_is_reported_with_the_nodes_and_the_direction(pair: Pair)
 
 def test_a_path_for_small_packets_only_is_reported_until_the_network_has_a_lower_mtu(pair: Pair):
     pair.lose("ip length > 1400")
-    lost = "only small packets pass from n1 to n2 on udp 4789: those of 1450 bytes are lost"
+    lost = "only small packets pass from n1 to n2 on udp 4789: packets of 1450 bytes are lost"
     assert pair.problems_after(25) == [[lost], []]
     assert MTU_OPTION in pair.probers[0].problems()[0].remedy
     pair.set_views(lambda number: views_of(number, *PEERS, mtu=1350))
