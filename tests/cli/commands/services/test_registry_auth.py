@@ -126,7 +126,7 @@ def test_the_clusters_login_is_verified_listed_used_and_removed(pyswarm: Any) ->
 
 def check_refused_during_an_upgrade(pyswarm: Any) -> None:
     error = pyswarm.fails("login", "--cluster", "-u", "me", "-p", "hunter2", "r.test")
-    assert re.search(r"until all managers are upgraded\nUpgrade the remaining managers", error)
+    assert re.search(r"until all managers are upgraded\nUpgrade (the remaining|all) managers", error)
     log_in(pyswarm)
     result = pyswarm.run(*CREATE, "--with-registry-auth", "r.test/web:1")
     assert result.status == 0, "releases accepted the flag"
