@@ -16,7 +16,6 @@ from pyswarm.common.platforms import require_linux
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab, LabNotFound
 from pyswarm.deploy.lab.machine import CommandFailed
-from pyswarm.deploy.lab.routes import prepare_routes
 
 _name = click.option("--name", default="lab", show_default=True, help="Name of the lab.")
 
@@ -68,7 +67,7 @@ def up(name: str, managers: int | None, workers: int | None, bare: bool) -> None
         )
     cluster.start_network()
     cluster.form_cluster(click.echo)
-    prepare_routes(cluster, click.echo)
+    demo.prepare_routes(cluster, click.echo)
     if not bare:
         demo.show(cluster, click.echo)
     # A package runs this program from its libexec directory, through a launcher on the PATH.

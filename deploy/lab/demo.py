@@ -1,12 +1,14 @@
-"""The demo that `pyswarm lab up` runs on a new cluster: an image, a stack, its page, and suggested next commands."""
+"""The demo that `pyswarm lab up` runs on a new cluster: an image, a stack, its page, routes and next commands."""
 
+import json
 import subprocess
 import sys
 from pathlib import Path
 
 import pyswarm.deploy.lab.images as images
 from pyswarm.deploy.lab.lab import Lab, Report
-from pyswarm.deploy.lab.topology import REGISTRY, REGISTRY_PORT
+from pyswarm.deploy.lab.machine import CommandFailed
+from pyswarm.deploy.lab.topology import ACME_DIRECTORY, REGISTRY, REGISTRY_PORT
 
 STACK = "web"
 PORT = 8080
@@ -104,3 +106,28 @@ def next_steps(lab: Lab, command: str) -> str:
     ]
     width = max(len(row[0]) for row in rows)
     return "\n".join(f"  {typed:<{width}}   {meaning}" for typed, meaning in rows)
+
+
+def prepare_routes(lab: Lab, report: Report) -> None:
+    """Make the proxy use the lab's registry and no public ACME server, and keep what the user has set.
+
+    No proxy runs until the first route.
+    """
+    if images.HAPROXY.exists():
+        push_proxy_image(lab)
+    else:
+        report("Routes need HAProxy: run `apt-get install haproxy`, then run this command again.")
+    try:
+        _replace_defaults(lab, report)
+    except CommandFailed as error:
+        # Routes are optional in a lab started by an earlier release. Its network cannot reach the public defaults.
+        report(f"Routes are not set up in this lab: {error}")
+
+
+def _replace_defaults(lab: Lab, report: Report) -> None:
+    spec = json.loads(lab.manager_command("proxy", "inspect"))[0]["Spec"]
+    flags = [] if spec["Image"] else ["--image", f"{REGISTRY}/{PROXY_TAG}"]
+    flags += [] if spec["ACME"]["Directory"] else ["--acme-directory", ACME_DIRECTORY]
+    if flags:
+        report(f"m1: pyswarm proxy update {' '.join(flags)}")
+        lab.manager_command("proxy", "update", *flags)
