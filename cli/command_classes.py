@@ -4,7 +4,7 @@ Click's boolean flags take no value, and an optional value would swallow the nex
 rewritten before Click parses them.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
 _VALUES = {"true": True, "t": True, "1": True, "false": False, "f": False, "0": False}
 _ALIASES = {"list": "ls", "remove": "rm"}
+
+Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
 class Command(click.Command):
@@ -114,3 +116,15 @@ def _short_option_value_index(word: str, options: dict[str, click.Option]) -> in
             if not option.is_flag:
                 return position
     return 0
+
+
+def all_of(*options: Decorator) -> Decorator:
+    """Combine options into one decorator, which keeps their order."""
+
+    def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
+        # Click lists options in the order of decorators from top to bottom, which is the reverse of application.
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return decorate

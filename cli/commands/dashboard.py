@@ -1,29 +1,21 @@
 """`pyswarm dashboard`. The implementation is in cli/dashboard, so that help and completion do not import aiohttp."""
 
-from collections.abc import Callable
-from typing import Any
-
 import click
 
-from pyswarm.cli.command_classes import Command
+from pyswarm.cli.command_classes import Command, all_of
 from pyswarm.cli.settings import Settings, pass_settings
 
-
-def dashboard_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    options = (
-        click.option(
-            "--port",
-            type=click.IntRange(0, 65535),
-            default=0,
-            metavar="N",
-            help="Port on 127.0.0.1 (default: a free one)",
-        ),
-        click.option("--read-only", is_flag=True, help="Disable all actions and the terminal"),
-        click.option("--no-browser", is_flag=True, help="Only print the link"),
-    )
-    for option in reversed(options):
-        command = option(command)
-    return command
+dashboard_options = all_of(
+    click.option(
+        "--port",
+        type=click.IntRange(0, 65535),
+        default=0,
+        metavar="N",
+        help="Port on 127.0.0.1 (default: a free one)",
+    ),
+    click.option("--read-only", is_flag=True, help="Disable all actions and the terminal"),
+    click.option("--no-browser", is_flag=True, help="Only print the link"),
+)
 
 
 @click.command(

@@ -13,7 +13,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.images.build_cache import prune_cache
 from pyswarm.cli.commands.images.prune import remove_images
 from pyswarm.cli.commands.networks.network import remove_unused_networks
-from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, parse_filters
+from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, parse_filters, prune_filter_option
 from pyswarm.cli.commands.volumes.volume import remove_volumes, unused_volumes
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -22,18 +22,10 @@ from pyswarm.common.docker_api.prune import COMMON_FILTERS, build_cache_request,
 from pyswarm.common.values.human import size
 from pyswarm.proto.errors import SwarmError
 
-_filter_option = click.option(
-    "--filter",
-    "filters",
-    multiple=True,
-    metavar="KEY=VALUE",
-    help="Provide filter values: until=TIME, label=NAME[=VALUE]",
-)
-
 
 @click.command("prune", cls=Command, help="Remove all stopped containers and their logs.")
 @click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
-@_filter_option
+@prune_filter_option
 @pass_settings
 def prune_containers(settings: Settings, force: bool, filters: Sequence[str]) -> None:
     wanted = parse_filters(filters, COMMON_FILTERS)
@@ -72,7 +64,7 @@ async def _remove_containers(settings: Settings, wanted: Filters) -> tuple[int, 
 @click.option("-a", "--all", "everything", is_flag=True, help="Remove all unused images, not just dangling ones")
 @click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
 @click.option("--volumes", is_flag=True, help="Prune anonymous volumes")
-@_filter_option
+@prune_filter_option
 @pass_settings
 def prune_system(settings: Settings, everything: bool, force: bool, volumes: bool, filters: Sequence[str]) -> None:
     require_local_node(settings)

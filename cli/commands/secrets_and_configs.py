@@ -47,14 +47,6 @@ Create = Callable[[ControlClient, str, dict[str, str], bytes, str], Awaitable[Pa
 Remove = Callable[[ControlClient, str], Awaitable[None]]
 
 
-async def _find_secrets(client: ControlClient, names: Sequence[str]) -> Sequence[Payload]:
-    return await client.secrets(names)
-
-
-async def _find_configs(client: ControlClient, names: Sequence[str]) -> Sequence[Payload]:
-    return await client.configs(names)
-
-
 async def _create_secret(client: ControlClient, name: str, labels: dict[str, str], data: bytes, driver: str) -> Payload:
     spec = SecretSpec(name, labels, data, driver)
     validate_payload(spec)
@@ -200,5 +192,5 @@ async def _rotate(settings: Settings, kind: str, name: str, data: bytes, *, deta
         await follow_unless_detached(client, goals, detach=detach, quiet=quiet)
 
 
-secret = _group("secret", SECRET_COLUMNS, _find_secrets, _create_secret, ControlClient.remove_secret)
-config = _group("config", CONFIG_COLUMNS, _find_configs, _create_config, ControlClient.remove_config)
+secret = _group("secret", SECRET_COLUMNS, ControlClient.secrets, _create_secret, ControlClient.remove_secret)
+config = _group("config", CONFIG_COLUMNS, ControlClient.configs, _create_config, ControlClient.remove_config)

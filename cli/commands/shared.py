@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from pyswarm.cli.command_classes import all_of
 from pyswarm.cli.failure import error_text
 from pyswarm.cli.output import write_raw
 from pyswarm.cli.view.table import Column, Row, render_list
@@ -25,51 +26,56 @@ T = TypeVar("T")
 TEXT_BYTES_MAX: Final = 4 * 1024**2
 """Size limit for stack files and env files."""
 
-
-def all_of(*options: Callable[[Command], Command]) -> Callable[[Command], Command]:
-    """Combine options that several commands share into one decorator, which keeps their order."""
-
-    def decorate(command: Command) -> Command:
-        for option in reversed(options):
-            command = option(command)
-        return command
-
-    return decorate
-
-
-def format_option(command: Command) -> Command:
-    return click.option(
-        "--format",
-        "format_",
+format_option = click.option(
+    "--format",
+    "format_",
+    default="",
+    metavar="json|TEMPLATE",
+    help="Format output using a Go template, or as JSON lines",
+)
+quiet_option = click.option("-q", "--quiet", is_flag=True, help="Only display IDs")
+filter_option = click.option(
+    "-f",
+    "--filter",
+    "filters",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Filter output based on conditions provided",
+)
+prune_filter_option = click.option(
+    "--filter",
+    "filters",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Provide filter values: until=TIME, label=NAME[=VALUE]",
+)
+no_trunc_option = click.option("--no-trunc", is_flag=True, help="Do not truncate output")
+address_options = all_of(
+    click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address advertised to other nodes"),
+    click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Listen address (default 0.0.0.0)"),
+    click.option(
+        "--data-path-addr", default="", metavar="IP|INTERFACE", help="Address or interface to use for data path traffic"
+    ),
+)
+"""The addresses of a node that creates, joins or restores a cluster."""
+log_time_options = all_of(
+    click.option(
+        "--since",
         default="",
-        metavar="json|TEMPLATE",
-        help="Format output using a Go template, or as JSON lines",
-    )(command)
+        metavar="TIME",
+        help="Show logs since a timestamp (2026-01-02T13:23:37Z) or relative time (42m)",
+    ),
+    click.option(
+        "--until", default="", metavar="TIME", help="Show logs before a timestamp or relative time, then exit"
+    ),
+    click.option("-t", "--timestamps", is_flag=True, help="Show timestamps"),
+)
 
 
 def object_format_option(command: Command) -> Command:
     """Like `format_option`, with `-f` as its short form. In list commands `-f` is `--filter`."""
     text = "Format output using a Go template, or as JSON"
     return click.option("-f", "--format", "format_", default="", metavar="json|TEMPLATE", help=text)(command)
-
-
-def quiet_option(command: Command) -> Command:
-    return click.option("-q", "--quiet", is_flag=True, help="Only display IDs")(command)
-
-
-def filter_option(command: Command) -> Command:
-    return click.option(
-        "-f",
-        "--filter",
-        "filters",
-        multiple=True,
-        metavar="KEY=VALUE",
-        help="Filter output based on conditions provided",
-    )(command)
-
-
-def no_trunc_option(command: Command) -> Command:
-    return click.option("--no-trunc", is_flag=True, help="Do not truncate output")(command)
 
 
 def details_option(command: Command) -> Command:

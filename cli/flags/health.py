@@ -1,17 +1,16 @@
 """Service options for health checks, readiness checks and graceful stop, and how they change a spec."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import click
 from msgspec.structs import replace
 
+from pyswarm.cli.command_classes import Decorator
 from pyswarm.cli.flags.types import COUNT, DURATION
 from pyswarm.cli.flags.words import words_of
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, without_unused_headers
-
-Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
 def _timing(prefix: str, what: str) -> tuple[Decorator, ...]:

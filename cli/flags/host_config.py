@@ -1,16 +1,15 @@
 """Service options for DNS, extra hosts, supplementary groups, sysctls and ulimits."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-import click
 from msgspec.structs import replace
 
+from pyswarm.cli.command_classes import Decorator
 from pyswarm.cli.flags.merge import merged
+from pyswarm.cli.flags.types import repeatable_option
 from pyswarm.common.validation.host_settings import parse_host, parse_sysctls, parse_ulimit
 from pyswarm.proto.model.spec import ContainerSpec
-
-Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 _OPTIONS = (
     ("dns", "ADDRESS", "custom DNS server", "ADDRESS"),
@@ -23,16 +22,12 @@ _OPTIONS = (
 )
 
 
-def _repeatable(name: str, metavar: str, text: str) -> Decorator:
-    return click.option(f"--{name}", multiple=True, metavar=metavar, help=text)
-
-
 CREATE_HOST_CONFIG_OPTIONS: tuple[Decorator, ...] = tuple(
-    _repeatable(n, form, f"Set a {what}") for n, form, what, _ in _OPTIONS
+    repeatable_option(n, form, f"Set a {what}") for n, form, what, _ in _OPTIONS
 )
 UPDATE_HOST_CONFIG_OPTIONS: tuple[Decorator, ...] = (
-    *(_repeatable(f"{n}-add", form, f"Add or update a {what}") for n, form, what, _ in _OPTIONS),
-    *(_repeatable(f"{n}-rm", key, f"Remove a {what}") for n, _, what, key in _OPTIONS),
+    *(repeatable_option(f"{n}-add", form, f"Add or update a {what}") for n, form, what, _ in _OPTIONS),
+    *(repeatable_option(f"{n}-rm", key, f"Remove a {what}") for n, _, what, key in _OPTIONS),
 )
 
 

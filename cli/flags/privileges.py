@@ -9,8 +9,9 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
+from pyswarm.cli.command_classes import Decorator
 from pyswarm.cli.flags.merge import merged
-from pyswarm.cli.flags.types import BYTES, COUNT, Parsed
+from pyswarm.cli.flags.types import BYTES, COUNT, Parsed, repeatable_option
 from pyswarm.common.rules.windows import parse_isolation
 from pyswarm.common.specs.device_text import merged_limits, parse_devices, parse_gpus
 from pyswarm.common.specs.gpu_reservations import requested_gpu_count, with_gpus_reserved
@@ -21,7 +22,6 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import CDI, Confinement, DeviceLimits, DeviceRequest, Tuning
 from pyswarm.proto.model.spec import TaskSpec
 
-Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 Flags = Mapping[str, Any]
 
 _NAMESPACE_MODE = Parsed("mode", lambda text: "" if text == "private" else text)
@@ -66,10 +66,6 @@ _LISTS = (
 )
 
 
-def _repeatable(name: str, metavar: str, text: str) -> Decorator:
-    return click.option(f"--{name}", multiple=True, metavar=metavar, help=text)
-
-
 SHARED_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = (
     click.option("--privileged/--no-privileged", default=None, help="Give extended privileges to the containers"),
     click.option(
@@ -82,14 +78,14 @@ SHARED_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = (
     click.option(
         "--oom-kill-disable/--no-oom-kill-disable", default=None, help="Disable the OOM killer (cgroup v1 only)"
     ),
-    *(_repeatable(name, "PATH:NUMBER", f"{text} (0: no limit)") for name, (_, text) in _RATES.items()),
+    *(repeatable_option(name, "PATH:NUMBER", f"{text} (0: no limit)") for name, (_, text) in _RATES.items()),
 )
 CREATE_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = tuple(
-    _repeatable(name, form, f"Add a {what}") for name, form, what, _ in _LISTS
+    repeatable_option(name, form, f"Add a {what}") for name, form, what, _ in _LISTS
 )
 UPDATE_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = (
-    *(_repeatable(f"{name}-add", form, f"Add or update a {what}") for name, form, what, _ in _LISTS),
-    *(_repeatable(f"{name}-rm", key, f"Remove a {what}") for name, _, what, key in _LISTS),
+    *(repeatable_option(f"{name}-add", form, f"Add or update a {what}") for name, form, what, _ in _LISTS),
+    *(repeatable_option(f"{name}-rm", key, f"Remove a {what}") for name, _, what, key in _LISTS),
 )
 
 

@@ -3,11 +3,11 @@
 An option that was not given is None (or empty), so that an update changes only what was named.
 """
 
-from collections.abc import Callable
 from typing import Any
 
 import click
 
+from pyswarm.cli.command_classes import Decorator, all_of
 from pyswarm.cli.flags.health import HEALTH_OPTIONS
 from pyswarm.cli.flags.host_config import CREATE_HOST_CONFIG_OPTIONS, UPDATE_HOST_CONFIG_OPTIONS
 from pyswarm.cli.flags.privileges import CREATE_PRIVILEGE_OPTIONS, SHARED_PRIVILEGE_OPTIONS, UPDATE_PRIVILEGE_OPTIONS
@@ -37,8 +37,6 @@ from pyswarm.proto.model.spec import MODES
 _FILE_USE = "NAME or source=…,target=…,uid=…,gid=…,mode=…,propagation=rolling|in-place,signal=…"
 """How a secret or config is given to tasks (`parse_file_use`)."""
 _NETWORK_USE = "NAME or name=…,alias=…,driver-opt=KEY=VALUE"
-
-Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
 def _repeatable(*names: str, text: str, metavar: str = "TEXT") -> Decorator:
@@ -300,16 +298,5 @@ _UPDATE: tuple[Decorator, ...] = (
 )
 
 
-def create_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    return _decorated(command, (*_CREATE, *_SHARED))
-
-
-def update_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    return _decorated(command, (*_UPDATE, *_SHARED))
-
-
-def _decorated(command: Callable[..., Any], decorators: tuple[Decorator, ...]) -> Callable[..., Any]:
-    # Click lists options in the order of decorators from top to bottom, which is the reverse of application.
-    for decorator in reversed(decorators):
-        command = decorator(command)
-    return command
+create_options = all_of(*_CREATE, *_SHARED)
+update_options = all_of(*_UPDATE, *_SHARED)

@@ -5,6 +5,7 @@ from typing import Any, Generic, TypeVar
 
 import click
 
+from pyswarm.cli.command_classes import Decorator
 from pyswarm.common.specs.canary import parse_canary
 from pyswarm.common.values.units import parse_bytes, parse_duration, parse_nano_cpus
 from pyswarm.proto.errors import InvalidArgument
@@ -116,3 +117,7 @@ UPDATE_FAILURE_ACTION = OneOf(
         "retry": FailureAction.RETRY,
     },
 )
+
+
+def repeatable_option(name: str, metavar: str, text: str) -> Decorator:
+    return click.option(f"--{name}", multiple=True, metavar=metavar, help=text)

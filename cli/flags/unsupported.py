@@ -3,12 +3,11 @@
 Ignoring one would leave a service that does not match the request.
 """
 
-from collections.abc import Callable
 from typing import Any
 
 import click
 
-Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
+from pyswarm.cli.command_classes import Decorator
 
 
 def unsupported_option(*names: str, remedy: str, is_flag: bool = False) -> Decorator:

@@ -10,11 +10,10 @@ import click
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.terminal import raw_terminal, terminal_size
-from pyswarm.cli.command_classes import Command
+from pyswarm.cli.command_classes import Command, all_of
 from pyswarm.cli.commands.containers.pending import find_when_started
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.containers.stdio_stream import check_attachable, stream_stdio
-from pyswarm.cli.commands.shared import all_of
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.values.detach_keys import DEFAULT_KEYS, DetachKeys, parse_keys
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -16,6 +16,7 @@ from pyswarm.cli.commands.shared import (
     echo_objects,
     filter_option,
     format_option,
+    log_time_options,
     no_trunc_option,
     object_format_option,
     parse_filters,
@@ -151,14 +152,7 @@ def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
     metavar="N|all",
     help="Number of lines to show from the end of the logs (default all)",
 )
-@click.option(
-    "--since",
-    default="",
-    metavar="TIME",
-    help="Show logs since a timestamp (2026-01-02T13:23:37Z) or relative time (42m)",
-)
-@click.option("--until", default="", metavar="TIME", help="Show logs before a timestamp or relative time, then exit")
-@click.option("-t", "--timestamps", is_flag=True, help="Show timestamps")
+@log_time_options
 @details_option
 @click.argument("name", metavar="CONTAINER")
 @pass_settings

@@ -20,9 +20,8 @@ import click
 
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
-from pyswarm.cli.command_classes import Command
+from pyswarm.cli.command_classes import Command, all_of
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
-from pyswarm.cli.commands.shared import all_of
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1.runtime_pb2 import FileStat

@@ -11,11 +11,11 @@ import click
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.terminal import raw_terminal, terminal_size
-from pyswarm.cli.command_classes import Command, without_separator
+from pyswarm.cli.command_classes import Command, all_of, without_separator
 from pyswarm.cli.commands.containers.pending import find_when_started
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
-from pyswarm.cli.commands.shared import all_of, read_text
+from pyswarm.cli.commands.shared import read_text
 from pyswarm.cli.flags.env_file import parse_env_file
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.values.detach_keys import DEFAULT_KEYS, DetachKeys, parse_keys

@@ -6,8 +6,8 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.command_classes import Command
-from pyswarm.cli.flags.unsupported import Decorator, unsupported_option
+from pyswarm.cli.command_classes import Command, Decorator
+from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.settings import Settings, pass_settings
 
 _ATTESTATIONS = "pyswarm builds images without attestations."

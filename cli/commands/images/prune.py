@@ -8,7 +8,7 @@ from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime, report_event
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import echo_each_failure, parse_filters
+from pyswarm.cli.commands.shared import echo_each_failure, parse_filters, prune_filter_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
@@ -25,13 +25,7 @@ from pyswarm.proto.errors import SwarmError
 @click.command(cls=Command, help="Remove unused images.")
 @click.option("-a", "--all", "everything", is_flag=True, help="Remove all unused images, not just dangling ones")
 @click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
-@click.option(
-    "--filter",
-    "filters",
-    multiple=True,
-    metavar="KEY=VALUE",
-    help="Provide filter values: until=TIME, label=NAME[=VALUE]",
-)
+@prune_filter_option
 @pass_settings
 def prune(settings: Settings, everything: bool, force: bool, filters: Sequence[str]) -> None:
     wanted = parse_filters(filters, IMAGE_FILTERS)

@@ -17,7 +17,7 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import decode_token, echo_stderr, read_bytes
+from pyswarm.cli.commands.shared import address_options, decode_token, echo_stderr, read_bytes
 from pyswarm.cli.flags.ca import external_ca_option, restored_ca_options
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.membership import restored, stranded_volumes_text
@@ -135,11 +135,7 @@ def prompt_for_key() -> str:
 @click.option("--target", "target_url", metavar="URL", help="Restore from this backup target instead of a FILE")
 @click.option("--credentials-file", metavar="FILE", help="With --target: file with the store's NAME=VALUE variables")
 @click.option("--snapshot", default="", metavar="ID", help="With --target: the backup to restore (default: the latest)")
-@click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address advertised to other nodes")
-@click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Listen address (default 0.0.0.0)")
-@click.option(
-    "--data-path-addr", default="", metavar="IP|INTERFACE", help="Address or interface to use for data path traffic"
-)
+@address_options
 @external_ca_option
 @click.argument("file", metavar="[FILE]", required=False)
 @pass_settings

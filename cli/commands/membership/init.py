@@ -12,7 +12,7 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.membership.if_needed import check_existing_node, check_flags_match, is_given
-from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.commands.shared import address_options, echo_stderr
 from pyswarm.cli.flags.ca import external_ca_option, new_ca_options
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
@@ -33,11 +33,7 @@ _POSITIVE = click.IntRange(min=1)
 
 
 @click.command(cls=Command, help="Initialize a cluster with this node as its first manager.")
-@click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address advertised to other nodes")
-@click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Listen address (default 0.0.0.0)")
-@click.option(
-    "--data-path-addr", default="", metavar="IP|INTERFACE", help="Address or interface to use for data path traffic"
-)
+@address_options
 @click.option(
     "--data-path-port", type=_POSITIVE, metavar="PORT", help="UDP port to use for data path traffic (default 4789)"
 )

@@ -12,7 +12,7 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.membership.if_needed import check_connected, check_existing_node, is_given
-from pyswarm.cli.commands.shared import decode_token, echo_stderr, read_bytes
+from pyswarm.cli.commands.shared import address_options, decode_token, echo_stderr, read_bytes
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.settings import Settings, pass_settings
@@ -31,11 +31,7 @@ TOKEN_BYTES_MAX = 4096
 )
 @click.option("--token", default=None, metavar="TOKEN", help="Token for entry into the cluster; it determines the role")
 @click.option("--token-file", default=None, metavar="FILE|-", help="Read the token from a file, or standard input")
-@click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address advertised to other nodes")
-@click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Listen address (default 0.0.0.0)")
-@click.option(
-    "--data-path-addr", default="", metavar="IP|INTERFACE", help="Address or interface to use for data path traffic"
-)
+@address_options
 @click.option("--availability", type=AVAILABILITY, default="active", help="Availability of the node (default active)")
 @click.option(
     "--label", multiple=True, metavar="NAME=VALUE", help="Set an engine label on this node: engine.labels.NAME"

@@ -21,6 +21,7 @@ from pyswarm.cli.commands.shared import (
     format_option,
     no_trunc_option,
     parse_filters,
+    prune_filter_option,
     quiet_option,
 )
 from pyswarm.cli.flags.networks import new_network
@@ -210,13 +211,7 @@ def _check_removable(name: str) -> None:
 
 @network.command(help="Remove all unused networks.")
 @click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
-@click.option(
-    "--filter",
-    "filters",
-    multiple=True,
-    metavar="KEY=VALUE",
-    help="Provide filter values: until=TIME, label=NAME[=VALUE]",
-)
+@prune_filter_option
 @pass_settings
 def prune(settings: Settings, force: bool, filters: Sequence[str]) -> None:
     wanted = parse_filters(filters, COMMON_FILTERS)

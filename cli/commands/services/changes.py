@@ -61,7 +61,7 @@ def update_service(
     echo_warnings(preference_warnings(map(parse_preference, flags["placement_pref_add"])))
     changes = {name: lambda row: changed_spec(row.service.spec, flags, os.environ, current_replicas=row.desired)}
     run_and_follow(
-        _update(settings, changes, _echo_name, when=when, with_logins=with_registry_auth, detach=detach, quiet=quiet),
+        _update(settings, changes, click.echo, when=when, with_logins=with_registry_auth, detach=detach, quiet=quiet),
         status_command=f"pyswarm service ps {name}",
     )
 
@@ -83,10 +83,6 @@ def roll_back_service(settings: Settings, detach: bool, quiet: bool, name: str) 
 
 def _scaling(count: int) -> Callable[[ServiceRow], ServiceSpec]:
     return lambda row: scaled(row.service.spec, count)
-
-
-def _echo_name(name: str) -> None:
-    click.echo(name)
 
 
 async def _update(

@@ -9,7 +9,7 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.task_lookup import one_task
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import details_option, echo_stderr, no_trunc_option
+from pyswarm.cli.commands.shared import details_option, echo_stderr, log_time_options, no_trunc_option
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
@@ -35,14 +35,7 @@ from pyswarm.proto.v1.logs_pb2 import LogOptions
     metavar="N|all",
     help="Number of lines to show from the end of each task's log (default all)",
 )
-@click.option(
-    "--since",
-    default="",
-    metavar="TIME",
-    help="Show logs since a timestamp (2026-01-02T13:23:37Z) or relative time (42m)",
-)
-@click.option("--until", default="", metavar="TIME", help="Show logs before a timestamp or relative time, then exit")
-@click.option("-t", "--timestamps", is_flag=True, help="Show timestamps")
+@log_time_options
 @details_option
 @click.option("--container", default="", metavar="NAME", help="Show only this container of each task (default all)")
 @click.option("--raw", is_flag=True, help="Print only the lines, without a task prefix")

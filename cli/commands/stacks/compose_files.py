@@ -3,7 +3,6 @@
 import os
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -19,8 +18,7 @@ from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 _PROGRESSIVE = {"created": "Creating", "updated": "Updating", "converted": "Converting", "removed": "Removing"}
 
 
-def prune_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    return click.option("--prune", is_flag=True, help="Prune services that are no longer referenced")(command)
+prune_option = click.option("--prune", is_flag=True, help="Prune services that are no longer referenced")
 
 
 def environment_with(env_files: Sequence[str]) -> Mapping[str, str]:

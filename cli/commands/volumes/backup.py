@@ -4,8 +4,8 @@ from collections.abc import Sequence
 
 import click
 
-from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import all_of, echo_warnings
+from pyswarm.cli.command_classes import Command, all_of
+from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.volumes.operations import call, detach_option, node_option, run_operation
 from pyswarm.cli.flags.cluster_volumes import OPTION_FLAGS, parse_cluster_options
 from pyswarm.cli.settings import Settings, pass_settings

@@ -6,8 +6,8 @@ import click
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime
-from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import all_of, echo_warnings
+from pyswarm.cli.command_classes import Command, all_of
+from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.volumes.operations import call
 from pyswarm.cli.flags.cluster_volumes import OPTION_FLAGS, parse_cluster_options
 from pyswarm.cli.flags.unsupported import unsupported_option

@@ -5,12 +5,12 @@ from typing import Any, Final, NamedTuple
 
 import click
 
+from pyswarm.cli.command_classes import Decorator, all_of
 from pyswarm.cli.flags.types import BYTES, COUNT, CPUS, DURATION, SWAP, WHOLE
 from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.common.docker_api.times import nanoseconds
 
-Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 Json = dict[str, Any]
 
 
@@ -239,12 +239,7 @@ UNSUPPORTED: Final = (
 
 
 def with_options(options: Sequence[Option], more: Sequence[Decorator] = ()) -> Decorator:
-    def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
-        for decorator in reversed([*map(_click_option, options), *more]):
-            command = decorator(command)
-        return command
-
-    return decorate
+    return all_of(*map(_click_option, options), *more)
 
 
 def body_fields(options: Iterable[Option], flags: Mapping[str, Any]) -> Json:

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.command_classes import Command
+from pyswarm.cli.command_classes import Command, all_of
 from pyswarm.deploy.machines import records
 from pyswarm.deploy.machines.cloud_options import UNSUPPORTED_REMEDIES
 from pyswarm.deploy.machines.commands import shared
@@ -63,9 +63,7 @@ def _command(provider: str, spec: ProviderSpec) -> click.Command:
     options += [*map(_flag, spec.options), shared.dry_run_option, shared.yes_option, shared.timeout_option]
     supported = {option.name for option in spec.options}
     options += [_refused_flag(provider, option) for option in UNSUPPORTED_REMEDIES if option.name not in supported]
-    function: Any = run
-    for option in reversed(options):
-        function = option(function)
+    function = all_of(*options)(run)
     text = f"{PROVIDERS[provider].help}. {_RESUME_HELP}"
     return click.command(provider, cls=Command, help=text, epilog=shared.example(f"up {provider} {spec.example}"))(
         function
