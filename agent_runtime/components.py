@@ -145,7 +145,7 @@ async def assemble(
     persistent_volumes = PersistentVolumes(preparer, inventory, private=Path(host.secrets))
     locks = ContainerLocks(inventory, tasks)
     mounted = MountedVolumes(volumes, KernelMounter(), Plugins(str(paths.volumes)), tasks)
-    launcher = Launcher(preparer, mounted, spawner, SYSTEM_CLOCK, tasks)
+    launcher = Launcher(preparer, mounted, spawner, SYSTEM_CLOCK)
     endings = ExitHandler(
         inventory=inventory,
         state=state,

@@ -11,7 +11,6 @@ import gc
 import signal
 import sys
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -138,8 +137,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         for task in (heap_trimmer, *monitors):
             task.cancel()
         log.info("stopping; containers keep running")
-        with suppress(FileNotFoundError):
-            paths.runtime_socket.unlink()
+        paths.runtime_socket.unlink(missing_ok=True)
         await server.stop(_SERVER_STOP_GRACE_SECONDS)
         service.close()
         await builder.close()

@@ -57,6 +57,11 @@ def read_stat(directory: int | str | os.PathLike[str]) -> ProcessStat | None:
         return None
 
 
+def live_start_ticks(pid: int) -> int | None:
+    stat = read_stat(pid)
+    return None if stat is None or stat.has_exited else stat.start_ticks
+
+
 class MountInfo(NamedTuple):
     """One line of a mountinfo file."""
 

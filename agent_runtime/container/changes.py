@@ -69,8 +69,6 @@ class StartAborted(ResetForRestart, frozen=True):
 
 
 class Renamed(StateChange, frozen=True):
-    """It was renamed."""
-
     config: pb.ContainerConfig
 
 

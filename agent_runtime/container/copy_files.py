@@ -9,7 +9,7 @@ import os
 import posixpath
 import stat
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager
 from functools import partial
 from tempfile import TemporaryFile
 from typing import IO
@@ -53,13 +53,9 @@ class FileCopier:
     async def read(self, request: pb.FileRequest) -> AsyncGenerator[bytes]:
         """Yield a tar archive of a file or a directory tree. Raises NotFound, FailedPrecondition."""
         async with self._root(request.id) as root:
-            chunks = _in_chunks(_packed(root, request))
-            try:
-                with _translate_errors(request.id, request.path):
-                    while chunk := await run_to_completion(partial(next, chunks, b"")):
-                        yield chunk
-            finally:
-                chunks.close()
+            with closing(_in_chunks(_packed(root, request))) as chunks, _translate_errors(request.id, request.path):
+                while chunk := await run_to_completion(partial(next, chunks, b"")):
+                    yield chunk
 
     async def write(self, request: pb.WriteFilesRequest, chunks: AsyncIterator[bytes]) -> None:
         """Extract a tar (`request.data`, then `chunks`) into a directory of a container. The whole archive is received

@@ -49,21 +49,13 @@ class CannotStart(Exception):
 
 
 class Launcher:
-    """Call with the container's lock held. `tasks` owns the background tasks."""
+    """Call with the container's lock held."""
 
-    def __init__(
-        self,
-        preparer: Preparer,
-        volumes: MountedVolumes,
-        spawner: SpawnerClient,
-        clock: Clock,
-        tasks: asyncio.TaskGroup,
-    ) -> None:
+    def __init__(self, preparer: Preparer, volumes: MountedVolumes, spawner: SpawnerClient, clock: Clock) -> None:
         self._preparer = preparer
         self._volumes = volumes
         self._spawner = spawner
         self._clock = clock
-        self._tasks = tasks
 
     async def hold(self, entry: Entry) -> None:
         """Prepare a container up to its execve. Errors are only logged here; the start retries and reports them."""

@@ -5,7 +5,7 @@ Peers can read a layer from its spool while it is still arriving. `transfers.py`
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
@@ -57,12 +57,8 @@ class ActiveDownloads:
                 self._changed.set()
             transfer.note_received(size)
 
-        spool = Spool(path, on_size)
-        try:
-            with self._registered(self._layers, diff_id, spool):
-                yield spool
-        finally:
-            spool.close()
+        with closing(Spool(path, on_size)) as spool, self._registered(self._layers, diff_id, spool):
+            yield spool
 
     async def wait_until(self, condition: Callable[[], object], seconds: float | None = None) -> None:
         """Wait until a condition on the downloads holds, or until `seconds` have passed."""

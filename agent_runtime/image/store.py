@@ -8,7 +8,7 @@ next removal collects, as does the next addition that finds the disk full.
 import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
@@ -127,12 +127,9 @@ class ImageStore:
         Raises NotFound, also for a layer that an earlier version unpacked, and WrongDigest for a damaged layer.
         """
         async with self._gc_paused():
-            chunks = rechunked(save_images(self._catalogue, self._layers, wanted))
-            try:
+            with closing(rechunked(save_images(self._catalogue, self._layers, wanted))) as chunks:
                 while chunk := await run_to_completion(partial(next, chunks, b"")):
                     yield chunk
-            finally:
-                chunks.close()
 
     # Adding
 

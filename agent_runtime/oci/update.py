@@ -23,10 +23,6 @@ from pyswarm.proto.errors import InvalidArgument
 _UNITS = {"": 1, "b": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30}
 
 
-def _integer(text: str) -> int:
-    return int(text)
-
-
 def _bytes(text: str) -> int:
     lower = text.lower()
     unit = lower[-1:] if lower[-1:].isalpha() else ""
@@ -34,14 +30,14 @@ def _bytes(text: str) -> int:
 
 
 FLAGS: dict[str, tuple[str, str, Callable[[str], Any]]] = {
-    "blkio-weight": ("blockIO", "weight", _integer), "cpu-period": ("cpu", "period", _integer),
-    "cpu-quota": ("cpu", "quota", _integer), "cpu-burst": ("cpu", "burst", _integer),
-    "cpu-share": ("cpu", "shares", _integer), "cpu-rt-period": ("cpu", "realtimePeriod", _integer),
-    "cpu-rt-runtime": ("cpu", "realtimeRuntime", _integer), "cpu-idle": ("cpu", "idle", _integer),
+    "blkio-weight": ("blockIO", "weight", int), "cpu-period": ("cpu", "period", int),
+    "cpu-quota": ("cpu", "quota", int), "cpu-burst": ("cpu", "burst", int),
+    "cpu-share": ("cpu", "shares", int), "cpu-rt-period": ("cpu", "realtimePeriod", int),
+    "cpu-rt-runtime": ("cpu", "realtimeRuntime", int), "cpu-idle": ("cpu", "idle", int),
     "cpuset-cpus": ("cpu", "cpus", str), "cpuset-mems": ("cpu", "mems", str),
     "memory": ("memory", "limit", _bytes), "memory-reservation": ("memory", "reservation", _bytes),
     "memory-swap": ("memory", "swap", _bytes), "kernel-memory": ("memory", "kernel", _bytes),
-    "kernel-memory-tcp": ("memory", "kernelTCP", _bytes), "pids-limit": ("pids", "limit", _integer),
+    "kernel-memory-tcp": ("memory", "kernelTCP", _bytes), "pids-limit": ("pids", "limit", int),
 }  # fmt: skip
 """runc's flags, and the field of `resources` that each one sets."""
 

@@ -411,8 +411,7 @@ async def serve_unix(
     gate = gate or AuthInterceptor(ListenerKind.LOCAL, cluster_id=cluster_id)
     server = build_server(gate, add_servicers, interceptors=interceptors)
     temporary = path.with_suffix(".starting")
-    with suppress(FileNotFoundError):
-        temporary.unlink()
+    temporary.unlink(missing_ok=True)
     before = os.umask(0o177)
     try:
         server.add_insecure_port(f"unix:{temporary}")

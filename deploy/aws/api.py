@@ -29,8 +29,6 @@ _NO_CREDENTIALS = (
 
 
 class AwsError(DeployError):
-    """An error response from AWS."""
-
     def __init__(self, action: str, *, kind: str, text: str) -> None:
         remedy = RETRY_REMEDY
         if kind in _BAD_CREDENTIALS:

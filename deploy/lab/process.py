@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyswarm.common.procfs import read_stat
+from pyswarm.common.procfs import live_start_ticks
 
 
 @dataclass(frozen=True)
@@ -22,14 +22,14 @@ class ProcessHandle:
     @classmethod
     def of(cls, pid: int) -> "ProcessHandle":
         """Return the handle of a running process; raises ProcessLookupError when there is none."""
-        ticks = _start_ticks(pid)
+        ticks = live_start_ticks(pid)
         if ticks is None:
             raise ProcessLookupError(pid)
         return cls(pid, ticks)
 
     @property
     def is_running(self) -> bool:
-        return _start_ticks(self.pid) == self.start_ticks
+        return live_start_ticks(self.pid) == self.start_ticks
 
     def send(self, number: signal.Signals) -> bool:
         """Send a signal, and return whether the process still existed."""
@@ -78,11 +78,6 @@ def killed_on_failure(process: "subprocess.Popen[bytes]") -> Iterator[None]:
         process.kill()
         process.wait()
         raise
-
-
-def _start_ticks(pid: int) -> int | None:
-    stat = read_stat(pid)
-    return None if stat is None or stat.has_exited else stat.start_ticks
 
 
 def only_child(pid: int) -> int:

@@ -3,7 +3,6 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-SUBNET = "10.77.0.0/16"
 PREFIX_LENGTH = 16
 GATEWAY = "10.77.0.1"
 REGISTRY_PORT = 5000

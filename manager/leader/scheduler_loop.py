@@ -38,8 +38,6 @@ _NODE_OF = attrgetter("object.node_id")
 
 
 class SchedulerLoop:
-    """Runs the scheduler."""
-
     def __init__(self, *, store: Store, writer: Writer, clock: Clock, offload: Offload = run_inline) -> None:
         self._store = store
         self._writer = writer

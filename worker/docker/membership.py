@@ -163,8 +163,7 @@ async def _leave_once_connected(paths: NodePaths) -> Stop:
 
 
 async def _remove_containers(node: NodeRecord) -> None:
-    client = EngineClient(node.engine_address, request_seconds=ENGINE_SECONDS)
-    try:
+    async with EngineClient(node.engine_address, request_seconds=ENGINE_SECONDS) as client:
         runtime = EngineRuntime(client, await client.info(), node_id=node.node_id)
         failures: list[SwarmError] = []
         for container in await runtime.containers():
@@ -177,16 +176,11 @@ async def _remove_containers(node: NodeRecord) -> None:
                 failures.append(error)
         if failures:
             raise failures[0]
-    finally:
-        await client.close()
 
 
 async def _check_engine(address: str) -> EngineInfo:
-    client = EngineClient(address, request_seconds=ENGINE_SECONDS)
-    try:
+    async with EngineClient(address, request_seconds=ENGINE_SECONDS) as client:
         return await client.check()
-    finally:
-        await client.close()
 
 
 def _remove_identity(paths: NodePaths) -> None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyswarm.common.atomic_file import Sync, atomic_write
-from pyswarm.common.procfs import read_stat
+from pyswarm.common.procfs import live_start_ticks, read_stat
 
 _PARENT_PID_FIELD = 4
 
@@ -24,7 +24,7 @@ class Process:
 
     @classmethod
     def of(cls, pid: int) -> "Process | None":
-        ticks = _start_ticks(pid)
+        ticks = live_start_ticks(pid)
         return None if ticks is None else cls(pid, ticks)
 
     @classmethod
@@ -71,7 +71,7 @@ class Process:
 
     @property
     def is_running(self) -> bool:
-        return _start_ticks(self.pid) == self.start_ticks
+        return live_start_ticks(self.pid) == self.start_ticks
 
     @property
     def is_replaced(self) -> bool:
@@ -156,8 +156,3 @@ async def readable(descriptor: int) -> None:
         await ready
     finally:
         loop.remove_reader(descriptor)
-
-
-def _start_ticks(pid: int) -> int | None:
-    stat = read_stat(pid)
-    return None if stat is None or stat.has_exited else stat.start_ticks

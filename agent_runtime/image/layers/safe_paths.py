@@ -9,7 +9,7 @@ import os
 import stat
 from collections import deque
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import NamedTuple, Self
 
 from pyswarm.agent_runtime.image.layers.file_ops import is_whiteout, make_directory
@@ -58,12 +58,9 @@ def parent_of(root: int, parts: list[str], *, create: bool) -> Iterator[tuple[in
     With `create`, missing directories on the way are made. Raises BadLayer, FileNotFoundError.
     """
     assert parts, "the directory itself has no parent that may be touched"
-    walk = _Walk(root)
-    try:
+    with closing(_Walk(root)) as walk:
         walk.go(parts[:-1], create=create)
         yield walk.current, parts[-1]
-    finally:
-        walk.close()
 
 
 class DirectoryCursor:

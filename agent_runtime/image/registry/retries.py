@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Mapping
-from datetime import datetime
 from email.utils import parsedate_to_datetime
 
 from pyswarm.common.backoff import Backoff
@@ -29,13 +28,10 @@ def retry_after_seconds(headers: Mapping[str, str]) -> float | None:
     if value.isdecimal() and len(value) < 10:
         return float(value)
     try:
-        return max(0.0, (_parse_http_date(value) - _parse_http_date(headers.get("Date", ""))).total_seconds())
+        delay = parsedate_to_datetime(value) - parsedate_to_datetime(headers.get("Date", ""))
+        return max(0.0, delay.total_seconds())
     except (TypeError, ValueError):
         return None
-
-
-def _parse_http_date(text: str) -> datetime:
-    return parsedate_to_datetime(text)
 
 
 class RateLimits:

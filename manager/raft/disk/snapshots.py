@@ -14,7 +14,7 @@ writes but does not sync.
 
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
@@ -142,13 +142,10 @@ class SnapshotWriter:
 
     def verify(self, pause: Callable[[], None]) -> None:
         """Read back the synced file. Raises RaftSnapshotDamaged, in which case it must not be published."""
-        reader = SnapshotReader(self._temporary_path, self._sealer, self._disk)
-        try:
+        with closing(SnapshotReader(self._temporary_path, self._sealer, self._disk)) as reader:
             decode_header(reader.next_frame() or b"")
             for _ in reader.chunks():
                 pause()
-        finally:
-            reader.close()
 
     def publish(self) -> None:
         """Rename the synced file to its final name."""

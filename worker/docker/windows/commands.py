@@ -81,11 +81,8 @@ async def leave(paths: NodePaths) -> None:
 
 
 async def _warn_of_linux_containers(engine_address: str) -> None:
-    client = EngineClient(engine_address)
-    try:
+    async with EngineClient(engine_address) as client:
         info = await client.info()
-    finally:
-        await client.close()
     if not info.is_windows:
         print(
             f"Warning: this Docker Engine runs {info.os_type} containers, which is not supported on Windows: tasks "

@@ -118,8 +118,6 @@ class RemotePath:
 
 
 class EncryptedRemotePath(RemotePath):
-    """The path for encrypted networks."""
-
     _is_encrypted = True
 
     def __init__(
