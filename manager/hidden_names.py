@@ -1,8 +1,8 @@
 """Hide the name of another stack's object at the place where a message inserts it.
 
 A decider sees the whole cluster, and does not know who reads its errors and warnings. It passes every name that may
-belong to another stack through `shown`. The API says who reads (`Rights.hiding_names`). That must change only the text
-of a response: never decide by the result of `shown`, and never store or cache it.
+belong to another stack through `shown`. The API says who reads (`Rights.masking_errors`). That must change only the
+text of a response: never decide by the result of `shown`, and never store or cache it.
 """
 
 from collections.abc import Callable

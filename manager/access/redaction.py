@@ -6,7 +6,7 @@ only names that belong to the scope, so the result does not depend on whether th
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from functools import cache
 from typing import Final, TypeVar, cast
 
@@ -63,7 +63,7 @@ def redact(subject: Stored, role: UserRole, scope: Scope | None) -> Stored:
 
 def mask(text: str, scope: Scope) -> str:
     """Return text that quotes stored states or agents, with the names that are outside the scope replaced."""
-    return _mask_matches(text, scope, (*_owner_patterns(), naming_phrases()))
+    return _mask_matches(text, scope, naming_phrases())
 
 
 def mask_error(error: SwarmError, scope: Scope) -> None:
@@ -72,22 +72,18 @@ def mask_error(error: SwarmError, scope: Scope) -> None:
         error.remedy = "Something outside your stacks uses it: ask an admin."
     if isinstance(error, Conflict) and error.kind == "service" and not error.expected:  # that service has the name
         error.message = error.message.replace(error.id, HIDDEN)
-    error.message = _mask_matches(error.message, scope, _owner_patterns())
+    error.message = _mask_matches(error.message, scope)
     error.args = (error.message,)
 
 
-def _mask_matches(text: str, scope: Scope, patterns: Iterable[re.Pattern[str]]) -> str:
+def _mask_matches(text: str, scope: Scope, *fallback: re.Pattern[str]) -> str:
     def masked(match: re.Match[str]) -> str:
         names = dict.fromkeys(name if is_shown(name, scope) else HIDDEN for name in match["names"].split(", "))
         return match[0].removesuffix(match["names"]) + ", ".join(names)
 
-    for pattern in patterns if text else ():
+    for pattern in (*(_owner_pattern(code.sentence) for code in _QUOTED_CODES), *fallback) if text else ():
         text = pattern.sub(masked, text)
     return text
-
-
-def _owner_patterns() -> Iterator[re.Pattern[str]]:
-    return (_owner_pattern(code.sentence) for code in _QUOTED_CODES)
 
 
 @cache

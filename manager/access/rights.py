@@ -47,24 +47,17 @@ class Rights(Struct, frozen=True):
         return text if self.scope is None else redaction.mask(text, self.scope)
 
     @contextmanager
-    def hiding_names(self) -> Iterator[None]:
-        """Make this caller the reader of the messages that are composed in the block."""
+    def masking_errors(self) -> Iterator[None]:
+        """Hide other stacks' names in the messages that are composed in the block. Deciders see all stacks."""
         token = name_filter.set(None if self.scope is None else partial(redaction.is_shown, scope=self.scope))
         try:
             yield
-        finally:
-            name_filter.reset(token)
-
-    @contextmanager
-    def masking_errors(self) -> Iterator[None]:
-        """Hide names in the errors and warnings of deciders, which see all stacks: any service may have a port."""
-        try:
-            with self.hiding_names():
-                yield
         except SwarmError as error:
             if self.scope is not None:
                 redaction.mask_error(error, self.scope)
             raise
+        finally:
+            name_filter.reset(token)
 
 
 UNRESTRICTED: Final = Rights(UserRole.ADMIN)

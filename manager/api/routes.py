@@ -63,7 +63,7 @@ def _route_list(snapshot: Snapshot, rights: Rights, now: float) -> pb.ListRoutes
     from pyswarm.manager.routes.status import proxy_problem
 
     routes = with_shared_certificates(snapshot, [each for each in all_routes(snapshot) if rights.shows(each.service)])
-    with rights.hiding_names():
+    with rights.masking_errors():
         response = pb.ListRoutesResponse(proxy_problem=rights.mask(proxy_problem(snapshot)) if routes else "")
     problems: dict[tuple[str, int], str] = {}
     for route, service in routes:

@@ -41,7 +41,7 @@ def explain(
     """
     if not name:
         raise InvalidArgument("nothing to explain", remedy="Name a task, a service or a node.")
-    with rights.hiding_names():
+    with rights.masking_errors():
         explanation = _explain(snapshot, name, commits, rights, autoscale_status)
     if (service := snapshot.service(explanation.id)) is not None and service.spec.endpoint_spec.routes:
         from pyswarm.manager.routes.status import with_route_facts  # most clusters have no route
@@ -63,7 +63,8 @@ def _explain(
         return explain_task(snapshot, task, commits)
     try:
         node = rights.redact(one_node(view, name))
-        return explain_node(view, node, commits if rights.scope is None else _commits_of(node.id, commits, rights))
+        own = ((version, e) for version, events in commits for e in events if e.object.id == node.id)
+        return explain_node(view, node, [(at, (replace(e, object=rights.redact(e.object)),)) for at, e in own])
     except NotFound:
         pass
     try:
@@ -76,13 +77,6 @@ def _explain(
             f"no task, service or node is called {name}",
             remedy=f"It is a stack: `pyswarm stack ps {name}` lists its tasks." if is_stack else remedy,
         ) from None
-
-
-def _commits_of(node_id: str, commits: Commits, rights: Rights) -> Commits:
-    return [
-        (version, tuple(replace(e, object=rights.redact(e.object)) for e in events if e.object.id == node_id))
-        for version, events in commits
-    ]
 
 
 def _masked(explanation: Explanation, rights: Rights) -> Explanation:

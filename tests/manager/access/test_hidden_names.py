@@ -94,7 +94,7 @@ def test_a_lost_race_for_a_name_does_not_show_the_id_of_the_other_service() -> N
 
 @pytest.mark.parametrize(("rights", "is_shown"), [(SHOP, False), (UNRESTRICTED, True)])
 def test_only_an_unscoped_user_sees_the_error_of_a_volume_job(rights: Rights, is_shown: bool) -> None:
-    with rights.hiding_names():
+    with rights.masking_errors():
         assert ("blog_data" in shown_volume_error("cannot read blog_data")) == is_shown
 
 
