@@ -6,8 +6,7 @@ only names that belong to the scope, so the result does not depend on whether th
 """
 
 import re
-from collections.abc import Mapping
-from functools import cache
+from collections.abc import Callable, Mapping
 from typing import Final, TypeVar, cast
 
 from msgspec.structs import replace
@@ -43,6 +42,7 @@ Stored = TypeVar("Stored", bound=Object)
 
 _PUBLIC_VOLUME_OPTIONS: Final = ("type", "device")
 """The local driver's third option, `o`, holds the password of a CIFS share."""
+_NAME: Final = re.compile(r"(?P<names>[\w-]++(?:\.[\w-]++)*)")
 _QUOTED_CODES: Final = (ReasonCode.WRITER, ReasonCode.WRITER_DOWN, ReasonCode.EXCLUSIVE_MOUNT)
 """The reasons with an owner that other messages quote."""
 
@@ -81,17 +81,24 @@ def _mask_matches(text: str, scope: Scope, *fallback: re.Pattern[str]) -> str:
         names = dict.fromkeys(name if is_shown(name, scope) else HIDDEN for name in match["names"].split(", "))
         return match[0].removesuffix(match["names"]) + ", ".join(names)
 
-    for pattern in (*(_owner_pattern(code.sentence) for code in _QUOTED_CODES), *fallback) if text else ():
+    for code in _QUOTED_CODES if text else ():
+        text = _mask_owner(text, code.sentence, masked)
+    for pattern in fallback:
         text = pattern.sub(masked, text)
     return text
 
 
-@cache
-def _owner_pattern(sentence: str) -> re.Pattern[str]:
-    """Return the pattern that finds the owner in a quoted reason, by the words that its sentence has around it."""
+def _mask_owner(text: str, sentence: str, masked: Callable[[re.Match[str]], str]) -> str:
+    """Find the owner in a quoted reason by the words that its sentence has around it."""
     head, _, tail = sentence.partition(f"{{{OWNER_ARGUMENT}}}")
-    before, after = re.escape(head.rpartition("}")[2]), re.escape(tail.partition("{")[0])
-    return re.compile(rf"{before}(?<![\w-])(?P<names>[\w-]++(?:\.[\w-]++)*+)(?={after})")
+    before, after = head.rpartition("}")[2], tail.partition("{")[0]
+
+    def masked_if_owner(name: re.Match[str]) -> str:
+        return (
+            masked(name) if text.endswith(before, 0, name.start()) and text.startswith(after, name.end()) else name[0]
+        )
+
+    return _NAME.sub(masked_if_owner, text) if before in text and after in text else text
 
 
 def is_shown(name: str, scope: Scope) -> bool:
