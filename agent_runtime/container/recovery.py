@@ -16,6 +16,7 @@ from enum import Enum, auto
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.state_directory import StoredContainer
 from pyswarm.agent_runtime.kernel.process import open_pidfd
+from pyswarm.common.procfs import read_stat
 
 
 class RecoveredState(Enum):
@@ -35,26 +36,36 @@ class Discovery:
     reason: str = ""
 
 
-def classify(stored: StoredContainer, *, alive: bool, owned: bool, machine: str) -> tuple[RecoveredState, str]:
+def classify(
+    stored: StoredContainer, *, alive: bool, owned: bool, machine: str, init_start_ticks: int = 0
+) -> tuple[RecoveredState, str]:
     """Return the container's recovered state and, for LOST, the error message. Pure."""
     if stored.record.outcome is not None or stored.process is None:
         return RecoveredState.SETTLED, ""
     if stored.exit is not None:
         return RecoveredState.ENDED, ""
-    if stored.process.machine != machine:
-        return RecoveredState.LOST, "the machine went down while it was running"
-    if alive or owned:
+    is_same_machine = stored.process.machine == machine
+    if is_same_machine and (alive or owned):
         return RecoveredState.RUNNING, ""
+    # A node in a container may get its pid namespace's number again, but its init is then younger than the process.
+    if not is_same_machine or stored.process.process.start_ticks < init_start_ticks:
+        return RecoveredState.LOST, "the machine went down while it was running"
     return RecoveredState.LOST, "its exit status was lost: it exited while the runtime and container monitor were down"
 
 
 def discover(stored: list[StoredContainer], *, owned: Set[str], machine: str) -> list[Discovery]:
     """Classify every container, opening a pidfd for each one that is running."""
-    discoveries = []
+    discoveries, init = [], read_stat(1)
     for container in stored:
         undecided = container.record.outcome is None and container.process is not None and container.exit is None
         same_machine = container.process is not None and container.process.machine == machine
         pidfd = open_pidfd(container.process.process) if undecided and same_machine and container.process else None
-        fate, reason = classify(container, alive=pidfd is not None, owned=container.record.id in owned, machine=machine)
+        fate, reason = classify(
+            container,
+            alive=pidfd is not None,
+            owned=container.record.id in owned,
+            machine=machine,
+            init_start_ticks=init.start_ticks if init else 0,
+        )
         discoveries.append(Discovery(container.record, fate, pidfd, reason))
     return discoveries

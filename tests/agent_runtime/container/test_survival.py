@@ -324,6 +324,11 @@ def test_the_recovered_state_of_a_container(
     assert classify(container, alive=alive, owned=owned, machine="now")[0] is fate
 
 
+def test_a_reboot_is_recognized_although_the_pid_namespace_has_its_former_number() -> None:
+    _, reason = classify(stored(), alive=False, owned=False, machine="now", init_start_ticks=2**40)
+    assert "the machine went down" in reason
+
+
 def test_state_survives_a_torn_record(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path)
     record = ContainerRecord("c", pb.ContainerConfig(image="i"), Created(1.0, "sha256:x", ("/l",), {}))
