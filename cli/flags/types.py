@@ -119,5 +119,5 @@ UPDATE_FAILURE_ACTION = OneOf(
 )
 
 
-def repeatable_option(name: str, metavar: str, text: str) -> Decorator:
-    return click.option(f"--{name}", multiple=True, metavar=metavar, help=text)
+def repeatable_option(name: str, metavar: str, help: str) -> Decorator:
+    return click.option(f"--{name}", multiple=True, metavar=metavar, help=help)
