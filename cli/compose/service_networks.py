@@ -29,7 +29,7 @@ from pyswarm.common.values.ports import PORT_MAX
 from pyswarm.common.values.units import whole_number
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST, NONE, NetworkReference, NetworkSpec, PortMapping
 
-_Uses = dict[str, NetworkReference]
+_References = dict[str, NetworkReference]
 """A service's networks by their names in the cluster."""
 
 
@@ -50,27 +50,30 @@ class ServiceNetworks(Struct, frozen=True):
 
 
 def service_networks_of(top: Section, *, stack: str, warnings: Warnings) -> ServiceNetworks:
-    """Return the file's networks and who is attached to them. Raises InvalidStackFile."""
+    """Return the file's networks and the services attached to them. Raises InvalidStackFile."""
     declared = declared_networks(top, stack=stack, warnings=warnings)
     services = top.section("services")
     entries = {name: services.section(name) for name in services.table.entries}
-    uses: dict[str, _Uses] = {}
+    references_by_key: dict[str, _References] = {}
     used: set[str] = set()
     on_default: set[str] = set()
     for name, service in entries.items():
         if mode := _mode(service, warnings):
             # A task without networks is already on bridge, and naming it would replace such tasks needlessly.
-            uses[name] = {} if mode == BRIDGE else {mode: NetworkReference(network_name=mode)}
+            references_by_key[name] = {} if mode == BRIDGE else {mode: NetworkReference(network_name=mode)}
         else:
-            named = _without_bridge(service, dict(_named(service, declared)), declared, warnings)
+            named = _without_bridge(service, dict(_network_sections(service, declared)), declared, warnings)
             used |= named.keys()
             if not _has_networks(service):
                 on_default.add(name)
-            uses[name] = _uses(service, name, named, declared, warnings)
-    _add_links(entries, uses, warnings)
+            references_by_key[name] = _references(service, name, named, declared, warnings)
+    _add_links(entries, references_by_key, warnings)
     external = [n for key, n in declared.items() if key in used and n.is_external and n.name not in BUILT_IN]
     return ServiceNetworks(
-        {name: tuple(own[network] for network in sorted(own)) for name, own in uses.items()},
+        {
+            name: tuple(references[network] for network in sorted(references))
+            for name, references in references_by_key.items()
+        },
         specs_of(declared, used, stack=stack, warnings=warnings),
         {network.name: network.location for network in external},
         is_implied=not any(map(_has_networks, (top, *entries.values()))),
@@ -92,17 +95,17 @@ def _mode(service: Section, warnings: Warnings) -> str:
     mode = service.text("network_mode")
     _check_isolation(mode, service)
     if mode not in BUILT_IN:
-        why = "only bridge, host and none are supported"
+        reason = "only bridge, host and none are supported"
     elif _has_networks(service):
-        why = "the service also has networks"
-    elif not (why := _mode_conflict(mode, service)):
+        reason = "the service also has networks"
+    elif not (reason := _mode_conflict(mode, service)):
         return mode
-    service.ignore("network_mode", why, warnings)
+    service.ignore("network_mode", reason, warnings)
     return ""
 
 
 def _check_isolation(mode: str, service: Section) -> None:
-    """Refuse a mode that cannot be applied, and that keeps the service off the stack's networks."""
+    """Reject an unsupported mode if ignoring it would put the service on the stack's networks."""
     location, path = service.table.keys["network_mode"], service.name("network_mode")
     kind, _, other = mode.partition(":")
     if kind in ("service", "container") and other:
@@ -133,7 +136,7 @@ def _mode_conflict(mode: str, service: Section) -> str:
     return ""
 
 
-def _named(service: Section, declared: Mapping[str, DeclaredNetwork]) -> Iterator[tuple[str, Section]]:
+def _network_sections(service: Section, declared: Mapping[str, DeclaredNetwork]) -> Iterator[tuple[str, Section]]:
     """Yield the key of each network that the service is on, with its options."""
     node, path = service.get("networks"), service.name("networks")
     if not _has_networks(service):
@@ -147,7 +150,7 @@ def _named(service: Section, declared: Mapping[str, DeclaredNetwork]) -> Iterato
         ]
     for key, location, use in entries:
         if key not in declared:
-            raise failure(location, f'{path}: undefined network "{key}"', _remedy(key, declared))
+            raise failure(location, f'{path}: undefined network "{key}"', _undefined_remedy(key, declared))
         yield key, use
 
 
@@ -165,21 +168,21 @@ def _without_bridge(
     return {key: use for key, use in named.items() if key not in built_in or declared[key].name != BRIDGE}
 
 
-def _remedy(key: str, declared: Mapping[str, DeclaredNetwork]) -> str:
+def _undefined_remedy(key: str, declared: Mapping[str, DeclaredNetwork]) -> str:
     if key in BUILT_IN:
         return f"Write `network_mode: {key}`, or declare it at the top level with `external: true`."
     guess = did_you_mean(key, declared)
     return guess if guess.startswith("Did") else "Declare it under networks: at the top level."
 
 
-def _uses(
+def _references(
     service: Section,
     name: str,
     named: Mapping[str, Section],
     declared: Mapping[str, DeclaredNetwork],
     warnings: Warnings,
-) -> _Uses:
-    uses: _Uses = {}
+) -> _References:
+    references_by_key: _References = {}
     for key, use in named.items():
         use.check_keys(NETWORK_USE, warnings)
         network = declared[key].name
@@ -192,20 +195,20 @@ def _uses(
             if network == HOST and service.items("ports"):
                 service.ignore("ports", "on the host network, the container's ports are the node's", warnings)
             return {network: NetworkReference(network_name=network, port_map=tuple(_port_map(use)))}
-        before = uses.get(network, NetworkReference(network_name=network))
-        options = {**before.options, **texts_by_name(use, "driver_opts")}
-        ready_aliases = tuple(dict.fromkeys((*before.ready_aliases, *use.texts("ready_aliases"))))
-        task_aliases = tuple(dict.fromkeys((*before.task_aliases, *use.texts("task_aliases"))))
+        existing = references_by_key.get(network, NetworkReference(network_name=network))
+        options = {**existing.options, **texts_by_name(use, "driver_opts")}
+        ready_aliases = tuple(dict.fromkeys((*existing.ready_aliases, *use.texts("ready_aliases"))))
+        task_aliases = tuple(dict.fromkeys((*existing.task_aliases, *use.texts("task_aliases"))))
         # A headless Kubernetes Service often has its workload's name, which must not also lead to the virtual IP.
         is_name_taken = name in ready_aliases or name in map(without_condition, task_aliases)
-        uses[network] = replace(
-            _with_aliases(before, *use.texts("aliases"), *(() if is_name_taken else (name,))),
+        references_by_key[network] = replace(
+            _with_aliases(existing, *use.texts("aliases"), *(() if is_name_taken else (name,))),
             options=options,
             ready_aliases=ready_aliases,
             task_aliases=task_aliases,
-            port_map=(*before.port_map, *_port_map(use)),
+            port_map=(*existing.port_map, *_port_map(use)),
         )
-    return uses
+    return references_by_key
 
 
 def _port_map(use: Section) -> list[PortMapping]:
@@ -229,39 +232,43 @@ def _with_aliases(use: NetworkReference, *aliases: str) -> NetworkReference:
     return replace(use, aliases=tuple(dict.fromkeys((*use.aliases, *aliases))))
 
 
-def _add_links(services: Mapping[str, Section], uses: dict[str, _Uses], warnings: Warnings) -> None:
+def _add_links(services: Mapping[str, Section], references_by_key: dict[str, _References], warnings: Warnings) -> None:
     """Make the name in `links: [SERVICE:NAME]` an alias of that service, on the networks that the two share.
 
     An alias applies to the whole network, so one that would resolve to two services is left out.
     """
     services_by_alias: dict[tuple[str, str], set[str]] = defaultdict(set)
-    for name, own in uses.items():
-        for network, use in own.items():
+    for name, references in references_by_key.items():
+        for network, use in references.items():
             for alias in (*use.aliases, *use.ready_aliases):
                 services_by_alias[network, alias].add(name)
     links = []
     for name, service in services.items():
         for link in _links(service, warnings):
             target, _, alias = link.text.partition(":")
-            shared = [network for network in uses[name] if network in uses.get(target, ()) and network not in BUILT_IN]
+            shared = [
+                network
+                for network in references_by_key[name]
+                if network in references_by_key.get(target, ()) and network not in BUILT_IN
+            ]
             links.append((service, link, target, alias or target, shared))
             for network in shared:
                 services_by_alias[network, alias or target].add(target)
     added: dict[tuple[str, str], list[str]] = defaultdict(list)
     for service, link, target, alias, shared in links:
         if not shared:
-            why = f"{target} is not a service in this file that shares a network with this one"
+            reason = f"{target} is not a service in this file that shares a network with this one"
         elif alias != target and any(alias_problems([alias])):
-            why = f'"{alias}" is not a valid DNS name'
+            reason = f'"{alias}" is not a valid DNS name'
         elif alias != target and any(len(services_by_alias[network, alias]) > 1 for network in shared):
-            why = f"{alias} would resolve to several services on one network"
+            reason = f"{alias} would resolve to several services on one network"
         else:
             for network in shared:
                 added[target, network].append(alias)
             continue
-        warnings.ignore(link.location, f"{link.text} in {service.name('links')}", why)
+        warnings.ignore(link.location, f"{link.text} in {service.name('links')}", reason)
     for (target, network), aliases in added.items():
-        uses[target][network] = _with_aliases(uses[target][network], *aliases)
+        references_by_key[target][network] = _with_aliases(references_by_key[target][network], *aliases)
 
 
 def _links(service: Section, warnings: Warnings) -> list[Scalar]:

@@ -25,7 +25,7 @@ DeclaredVolume = tuple[str, VolumeSpec | None, bool]
 """The volume's name on the nodes, its spec, and whether it is exclusive."""
 
 Volumes = Mapping[str, DeclaredVolume]
-"""By the keys in the file."""
+"""The declared volumes, by their keys in the file."""
 
 
 def volumes_of(top: Section, *, stack: str, warnings: Warnings) -> Volumes:
@@ -49,7 +49,7 @@ def _volume(section: Section, key: str, stack: str, warnings: Warnings) -> Decla
     if is_external:
         _check_external(entry, warnings)
         return name, EXISTING_VOLUME if entry.text("driver") == CLUSTER else None, entry.flag(EXCLUSIVE_KEY)
-    spec = _spec(entry)
+    spec = _volume_spec(entry)
     return name, None if spec == VolumeSpec() else spec, entry.flag(EXCLUSIVE_KEY)
 
 
@@ -63,8 +63,7 @@ def _check_external(entry: Section, warnings: Warnings) -> None:
         entry.ignore("labels", "an external volume keeps its own labels", warnings)
 
 
-def _spec(entry: Section) -> VolumeSpec:
-    """Return a volume's spec. Raises InvalidStackFile."""
+def _volume_spec(entry: Section) -> VolumeSpec:
     options, labels = ({name: text or "" for name, text, _ in entry.pairs(key)} for key in ("driver_opts", "labels"))
     driver = entry.text("driver")
     try:

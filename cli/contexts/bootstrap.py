@@ -25,26 +25,26 @@ _LABEL_CHARACTERS_MAX: Final = 40
 
 
 async def download_roots(dialer: Dialer, addresses: Sequence[Address], digest: str, *, remedy: str) -> str:
-    """Return the root bundle of the first manager that has the one with this digest. Raises SwarmError.
+    """Return the first root bundle with this digest that a manager serves. Raises SwarmError.
 
-    The download is not authenticated; only the digest makes its result trustworthy. `remedy` is for a mismatch.
+    The download is not authenticated, so only the digest makes it trustworthy. A mismatch is reported with `remedy`.
     """
     remaining = [address.bootstrap for address in addresses]
     failure: SwarmError | None = None
     while remaining:
         try:
-            peeked, presented = await dialer.dial_first(remaining, _presented_certificate)
+            probed, server_pem = await dialer.dial_first(remaining, _presented_certificate)
         except NoManagerAnswered as error:
             raise failure or error from None
-        await peeked.close()
-        remaining.remove(peeked.address)
+        await probed.close()
+        remaining.remove(probed.address)
         # gRPC always verifies the chain, so the presented certificate is the trust anchor for this one call.
-        connection, roots_pem = await dialer.dial(peeked.address, _RootRequest(presented))
+        connection, roots_pem = await dialer.dial(probed.address, _RootRequest(server_pem))
         await connection.close()
         if same_token(root_digest(roots_pem), digest):
             return roots_pem
         failure = FailedPrecondition(
-            f"the root certificate of the cluster at {peeked.address.host} does not have the expected digest",
+            f"the root certificate of the cluster at {probed.address.host} does not have the expected digest",
             remedy=remedy,
         )
     assert failure is not None
@@ -52,7 +52,7 @@ async def download_roots(dialer: Dialer, addresses: Sequence[Address], digest: s
 
 
 async def certify(dialer: Dialer, context: Context, *, invitation: str = "") -> users_pb2.CertifyUserResponse:
-    """Get a certificate for the context's key, which `invitation` registers if it is given. Raises SwarmError."""
+    """Get a certificate for the context's key. An `invitation` registers the key first. Raises SwarmError."""
     label = platform.node().partition(".")[0][:_LABEL_CHARACTERS_MAX]
     key = users_pb2.KeyRequest(csr_pem=csr_for(context.key_pem), label=label if label.isprintable() else "")
     request = users_pb2.CertifyUserRequest(key=key, invitation=invitation)
@@ -81,14 +81,14 @@ async def certify(dialer: Dialer, context: Context, *, invitation: str = "") -> 
     raise failure
 
 
-def learn_cluster(context: Context, cluster: users_pb2.ClusterContact, user: users_pb2.User, answered: Address) -> None:
+def learn_cluster(context: Context, cluster: users_pb2.ClusterContact, user: users_pb2.User, address: Address) -> None:
     """Store what an authenticated manager has reported."""
     context.learn(
         roots_pem=cluster.root_ca_pem or context.roots_pem,
         managers=tuple(cluster.manager_addrs),
         cluster_id=cluster.cluster_id,
         user=user.spec.name,
-        preferred=str(answered),
+        preferred=str(address),
     )
 
 
@@ -125,6 +125,6 @@ async def _presented_certificate(connection: Connection) -> str:
     except (OSError, UnicodeError) as error:
         cause = getattr(error, "strerror", "") or str(error) or "the connection was closed"
         raise Unreachable(f"cannot reach {address}: {cause}", remedy=remedy) from error
-    presented = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+    certificate_der = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
     writer.transport.abort()
-    return ssl.DER_cert_to_PEM_cert(presented)
+    return ssl.DER_cert_to_PEM_cert(certificate_der)

@@ -11,7 +11,7 @@ from pyswarm.common.pki.csr import check_issued
 from pyswarm.proto.errors import Internal
 
 RETRY_RENEWAL_SECONDS: Final = 3600.0
-"""While the certificate is still valid, a failed renewal delays at most one command in this time."""
+"""While the certificate is still valid, a failed renewal is not retried for this long."""
 
 _MARGIN_SECONDS: Final = 60.0
 
@@ -24,15 +24,15 @@ class Renewal(Enum):
 
 
 def renewal_need(certificate_pem: str, *, key_pem: str, roots_pem: str, failed_at: float, now: float) -> Renewal:
-    """`failed_at` is the time of the last failed renewal."""
+    """Decide whether the certificate must be renewed. `failed_at` is the time of the last failed renewal."""
     try:
         check_issued(certificate_pem, key_pem=key_pem, root_pem=roots_pem)
     except Internal:  # there is none yet, or its root was retired
         return Renewal.REQUIRED
-    begins, ends = validity_of(certificate_pem)
-    if now > ends - _MARGIN_SECONDS:
+    not_before, not_after = validity_of(certificate_pem)
+    if now > not_after - _MARGIN_SECONDS:
         return Renewal.REQUIRED
-    is_due = now > (begins + ends) / 2 and not 0 <= now - failed_at < RETRY_RENEWAL_SECONDS
+    is_due = now > (not_before + not_after) / 2 and not 0 <= now - failed_at < RETRY_RENEWAL_SECONDS
     return Renewal.DUE if is_due else Renewal.NOT_DUE
 
 

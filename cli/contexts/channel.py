@@ -22,11 +22,11 @@ from pyswarm.proto.errors import NoLeader, OutcomeUnknown, PermissionDenied, Rea
 T = TypeVar("T")
 
 RECONNECTS_MAX: Final = 2
-"""How often one call is repeated after its connection was lost."""
+"""How many times a call is retried after losing its connection."""
 
 
 class FailoverChannel:
-    """Has the methods of a gRPC channel that stubs use. Calls raise SwarmErrors."""
+    """Implements the methods of a gRPC channel that stubs use. Calls raise SwarmError."""
 
     def __init__(self, connector: Connector) -> None:
         self._connector = connector
@@ -35,13 +35,13 @@ class FailoverChannel:
         self._current: Connection | None = None
         self._failed: Address | None = None
         self._calls: Counter[Connection] = Counter()
-        self._followed: Connection | None = None
+        self._watched: Connection | None = None
 
     def trust_roots(self, bundle_pem: str) -> None:
         """Trust the roots that a manager has just sent over this channel."""
         self._context.learn(roots_pem=bundle_pem)
 
-    def unary_unary(self, method: str, *codecs: Any, **named: Any) -> Callable[..., Any]:
+    def unary_unary(self, method: str, *codecs: Any, **kwargs: Any) -> Callable[..., Any]:
         async def call(request: Any, **options: Any) -> Any:
             attempts = _Attempts(method, self._context)
             while True:
@@ -50,20 +50,20 @@ class FailoverChannel:
                         self._context.selected.announce()
                     try:
                         with _reconnecting_after_rotation():
-                            return await connection.channel.unary_unary(method, *codecs, **named)(request, **options)
+                            return await connection.channel.unary_unary(method, *codecs, **kwargs)(request, **options)
                     except (Unreachable, NoLeader) as error:
                         self._abandon(connection)
                         attempts.continue_or_raise(error, connection.address)
 
         return call
 
-    def unary_stream(self, method: str, *codecs: Any, **named: Any) -> Callable[..., AsyncIterator[Any]]:
+    def unary_stream(self, method: str, *codecs: Any, **kwargs: Any) -> Callable[..., AsyncIterator[Any]]:
         async def call(request: Any, **options: Any) -> AsyncIterator[Any]:
             attempts, has_begun = _Attempts(method, self._context), False
             while True:
                 async with self._connection(attempts) as connection:
-                    self._keep_learning(connection)
-                    stream = connection.channel.unary_stream(method, *codecs, **named)(request, **options)
+                    self._watch_roots(connection)
+                    stream = connection.channel.unary_stream(method, *codecs, **kwargs)(request, **options)
                     try:
                         with _reconnecting_after_rotation():
                             async for response in stream:
@@ -80,19 +80,19 @@ class FailoverChannel:
 
         return call
 
-    def stream_unary(self, method: str, *codecs: Any, **named: Any) -> Callable[..., Any]:
+    def stream_unary(self, method: str, *codecs: Any, **kwargs: Any) -> Callable[..., Any]:
         """A stream of requests cannot be sent twice, so such calls do not fail over."""
 
         async def call(requests: Any, **options: Any) -> Any:
             async with self._connection(_Attempts(method, self._context)) as connection:
-                return await connection.channel.stream_unary(method, *codecs, **named)(requests, **options)
+                return await connection.channel.stream_unary(method, *codecs, **kwargs)(requests, **options)
 
         return call
 
-    def stream_stream(self, method: str, *codecs: Any, **named: Any) -> Callable[..., AsyncIterator[Any]]:
+    def stream_stream(self, method: str, *codecs: Any, **kwargs: Any) -> Callable[..., AsyncIterator[Any]]:
         async def call(requests: Any, **options: Any) -> AsyncIterator[Any]:
             async with self._connection(_Attempts(method, self._context)) as connection:
-                async for response in connection.channel.stream_stream(method, *codecs, **named)(requests, **options):
+                async for response in connection.channel.stream_stream(method, *codecs, **kwargs)(requests, **options):
                     yield response
 
         return call
@@ -105,7 +105,7 @@ class FailoverChannel:
         attempts = _Attempts(method, self._context)
         while True:
             async with self._connection(attempts) as connection, AsyncExitStack() as stack:
-                self._keep_learning(connection)
+                self._watch_roots(connection)
                 try:
                     with _reconnecting_after_rotation():
                         stream = await stack.enter_async_context(open_on(connection.channel))
@@ -129,7 +129,7 @@ class FailoverChannel:
 
     @asynccontextmanager
     async def _connection(self, attempts: "_Attempts") -> AsyncIterator[Connection]:
-        """Yield the current connection. One that was abandoned is closed after its last call."""
+        """Yield the current connection. An abandoned connection is closed after its last call."""
         async with self._lock:
             if self._current is None:
                 try:
@@ -150,9 +150,9 @@ class FailoverChannel:
         if connection is self._current:
             self._current, self._failed = None, connection.address
 
-    def _keep_learning(self, connection: Connection) -> None:
-        if connection is not self._followed:
-            self._followed = connection
+    def _watch_roots(self, connection: Connection) -> None:
+        if connection is not self._watched:
+            self._watched = connection
             self._connector.keep_learning(connection)
 
 
@@ -182,7 +182,7 @@ class _Attempts:
 
 @contextmanager
 def _reconnecting_after_rotation() -> Iterator[None]:
-    """Treat a connection that has outlived its root as lost. The next one is made with a new certificate."""
+    """Treat a connection whose root was retired as lost. The next connection uses a new certificate."""
     try:
         yield
     except PermissionDenied as error:

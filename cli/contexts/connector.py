@@ -50,7 +50,7 @@ class Connector:
             raise explain_failure(self.context, error) from None
 
     async def connect_to_other(self, address: Address) -> Connection | None:
-        """Return a connection to any other manager, or None. Not through ssh, where a second login may prompt."""
+        """Return a connection to any other manager, or None. Always None over ssh, where a second login may prompt."""
         others = [other for other in self.context.addresses if other != address]
         if others and self.context.via is None:
             with suppress(NoManagerAnswered, TimeoutError):
@@ -135,7 +135,7 @@ class Connector:
 
 
 def explain_failure(context: Context, failure: NoManagerAnswered) -> SwarmError:
-    """Return the most useful error for a user whom no manager has served."""
+    """Return the most useful error after every manager has failed."""
     for error in failure.failures.values():
         if not isinstance(error, Unreachable):
             return error

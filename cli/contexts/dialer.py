@@ -76,7 +76,7 @@ class Dialer:
     async def dial(
         self, address: Address, probe: Callable[[Connection], Awaitable[T]], *, may_prompt: bool = True
     ) -> tuple[Connection, T]:
-        """Return a connection on which `probe` has succeeded, and its result. Raises what it raises, or Unreachable."""
+        """Connect, and return the connection and the result of `probe`. Raises Unreachable or the probe's error."""
         connection = Connection(address, self._connections.discard)
         self._connections.add(connection)
         seconds = CONNECT_SECONDS if self._via is None else LOGIN_SECONDS if may_prompt else SSH_CONNECT_SECONDS
@@ -162,5 +162,5 @@ async def open_dialer(via: SshDestination | None, notify: Callable[[str], None])
     try:
         yield dialer
     finally:
-        # Keep the block's exception from the task group, which would wrap it in an ExceptionGroup.
+        # Do not pass the block's exception to the task group, which would wrap it in an ExceptionGroup.
         await stack.aclose()

@@ -61,7 +61,7 @@ class Tunnel:
         self._task.cancel()
 
     async def failure(self) -> Unreachable | None:
-        """After the connection has failed: return what ssh reported, or None if the tunnel worked."""
+        """Return the error that ssh reported for a failed connection, or None if the tunnel worked."""
         if self._has_relayed:
             return None
         await asyncio.wait([self._task], timeout=_EXIT_SECONDS)
@@ -116,7 +116,7 @@ class Tunnel:
             self._messages = (self._messages + chunk)[-_MESSAGE_BYTES_MAX:]
 
     async def _show_messages_while_waiting(self) -> None:
-        """A login may wait for the user to touch a security key or open a URL, which ssh says on standard error."""
+        """Show ssh's standard error during a slow login: it may ask the user to touch a security key or open a URL."""
         while True:
             await asyncio.sleep(_SHOW_MESSAGES_AFTER_SECONDS)
             for line in self._messages.decode(errors="replace").splitlines():
@@ -124,7 +124,7 @@ class Tunnel:
 
 
 async def run_over_ssh(destination: SshDestination, script: str) -> str:
-    """Run a shell script there and return its output. Raises SshLoginFailed, FailedPrecondition."""
+    """Run a shell script on `destination` and return its output. Raises SshLoginFailed, FailedPrecondition."""
     # The script travels on standard input, because the account's login shell need not be a POSIX shell.
     process = await _start_ssh("-T", *destination.arguments, "sh")
     try:
@@ -158,12 +158,12 @@ async def _start_ssh(*arguments: str) -> asyncio.subprocess.Process:
 
 
 async def _stop(process: asyncio.subprocess.Process) -> None:
-    """End ssh gently first, so that it restores a terminal on which it is asking for a password."""
+    """Send SIGTERM before SIGKILL, so that ssh can restore the terminal if it is prompting for a password."""
     # Not `terminate`: in Python 3.11 it may reap a process that has just exited, and asyncio then logs a warning.
-    for end in (partial(os.kill, process.pid, signal.SIGTERM), process.kill):
+    for send_signal in (partial(os.kill, process.pid, signal.SIGTERM), process.kill):
         if process.returncode is None:
             with suppress(OSError):  # it has exited
-                end()
+                send_signal()
         with suppress(TimeoutError):
             async with asyncio.timeout(_EXIT_SECONDS):
                 if process.stdin is not None:

@@ -64,7 +64,7 @@ class Context:
         self.selected = selected
         self.config = config
         self.via: SshDestination | None = parse_ssh_destination(config.via) if config.via else None
-        self._given = [parse_address(address) for address in config.credentials.addresses]
+        self._configured = [parse_address(address) for address in config.credentials.addresses]
         self.is_stored = selected.credentials is None
         directory = directory_of(selected.name) if self.is_stored else config_directory() / "learned"
         self.learned_file = directory / f"learned-{hashlib.sha256(msgspec.json.encode(config)).hexdigest()[:32]}.json"
@@ -80,8 +80,8 @@ class Context:
 
     @property
     def addresses(self) -> list[Address]:
-        """The managers in the order to try. Given addresses stay: the advertised ones may be private to the cluster."""
-        addresses = list(self._given)
+        """The managers in the order to try. Configured addresses are kept, as the advertised ones may be private."""
+        addresses = list(self._configured)
         for text in self.learned.managers:
             with suppress(InvalidArgument):
                 addresses.append(parse_address(text))
@@ -92,7 +92,7 @@ class Context:
         if learned == self.learned:
             return
         self.learned = learned
-        with suppress(OSError):  # a read-only context works, and learns the same again in the next command
+        with suppress(OSError):  # a read-only context still works: the next command fetches the data again
             if not self.is_stored:
                 _make_private_directory(self.learned_file.parent)
             _write(self.learned_file, msgspec.json.encode(learned), Sync.CONTENT)
@@ -140,7 +140,7 @@ def create_context(name: str, config: ContextConfig) -> Context:
 
 
 def replace_context(old: Context, config: ContextConfig, learned: Learned) -> None:
-    """Raises OSError."""
+    """Overwrite a stored context. Raises OSError."""
     new = Context(old.selected, config)
     _write(new.learned_file, msgspec.json.encode(learned), Sync.CONTENT)
     _write(directory_of(old.selected.name) / _CONFIG_FILE, msgspec.json.encode(config), Sync.FULL)
@@ -184,16 +184,16 @@ def check_name_is_free(name: str) -> None:
 
 
 def directory_of(name: str) -> Path:
-    """Raises InvalidArgument unless `name` can be a stored context's."""
+    """Return a stored context's directory. Raises InvalidArgument if the name is invalid or reserved."""
     if name.lower() == DEFAULT_CONTEXT:
         raise InvalidArgument(
             f"the context name {DEFAULT_CONTEXT} is reserved for this machine's own node",
             remedy="Name another context; `pyswarm context ls` lists them.",
         )
     if not _is_name(name):
-        shown = "" if name.startswith("SWM") else f' "{name}"'  # a secret in the wrong place
+        quoted = "" if name.startswith("SWM") else f' "{name}"'  # do not print a token that was passed by mistake
         raise InvalidArgument(
-            f"invalid context name{shown}",
+            f"invalid context name{quoted}",
             remedy="Use up to 64 letters, digits and the characters _.+-, beginning with a letter or digit.",
         )
     return config_directory() / "contexts" / name
