@@ -1,4 +1,4 @@
-"""What the leader stores of the nodes' trust reports during a root rotation, and when each node takes its turn (pure).
+"""Record the nodes' trust reports during a root rotation, and stagger the nodes' certificate renewals (pure).
 
 The nodes' side is common/pki/trust_follower.py. manager/ca/rotation.py decides from the reports when a phase ends.
 """
@@ -16,7 +16,7 @@ from pyswarm.proto.model.objects import Node, NodeTrust, RootCA
 from pyswarm.proto.model.states import Reachability, Role
 
 TURNS_PER_SECOND: Final = 20.0
-"""Agents that get a new certificate or drop the old root. Each costs two TLS handshakes, a session and two writes."""
+"""Rate at which agents renew or drop the old root. Each costs two TLS handshakes, a session and two writes."""
 
 HEAD_START_SECONDS: Final = 2.0
 """Agents wait this long while a manager is not done. A follower forwards an agent's next session over its own

@@ -34,7 +34,7 @@ def arriving_images(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, Ser
         if operation.images and operation.destination_node_id == node_id:
             from pyswarm.manager.volumes.sets import services_using
 
-            for service in services_using(snapshot, [each.name for each in operation.volumes], node_id):
+            for service in services_using(snapshot, [part.name for part in operation.volumes], node_id):
                 for image in images_of(service.spec.task_template):
                     if image in operation.images:
                         yield image, service
@@ -46,7 +46,7 @@ def nodes_with_changed_jobs(event: Event, snapshot: Snapshot) -> set[str]:
     for record in (event.old, event.object):
         if isinstance(record, VolumeOperation):
             node_ids.update((record.source_node_id, record.destination_node_id))
-            for volume in filter(None, (snapshot.find(ManagedVolume, each.volume_id) for each in record.volumes)):
+            for volume in filter(None, (snapshot.find(ManagedVolume, part.volume_id) for part in record.volumes)):
                 node_ids.update(nodes_with_data(volume))
         elif isinstance(record, ManagedVolume):
             node_ids.update(nodes_with_data(record))

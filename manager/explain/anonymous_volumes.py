@@ -8,14 +8,14 @@ from pyswarm.proto.model.states import MountType
 
 
 def anonymous_volume_warnings(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[str]:
-    """A job is not expected to find the data of its last run."""
+    """Yield the warning, if any. Jobs are exempt, because they do not expect the data of their last run."""
     targets = [] if spec.mode.is_job else _anonymous_targets(spec)
     if not targets:
         return
     subject = "the anonymous volumes at {} are" if targets[1:] else "the anonymous volume at {} is"
     remedy = f"give the volume a name, as in NAME:{targets[0]} or source=NAME"
     deployed = snapshot.service_by_name(spec.name)
-    if deployed is not None and (in_use := [each for each in _anonymous_targets(deployed.spec) if each in targets]):
+    if deployed is not None and (in_use := [path for path in _anonymous_targets(deployed.spec) if path in targets]):
         remedy = f"save it with `pyswarm service cp {spec.name}:{in_use[0]} DIRECTORY`, then {remedy}"
     yield (
         f"service {spec.name}: {subject.format(', '.join(targets))} deleted with the task, so each restart or update "
@@ -24,7 +24,7 @@ def anonymous_volume_warnings(snapshot: Snapshot, spec: ServiceSpec) -> Iterator
 
 
 def _anonymous_targets(spec: ServiceSpec) -> list[str]:
-    """A `device` is storage that outlives the volume, or a tmpfs that was asked for."""
+    """Skip volumes with a `device` option: they are backed by persistent storage or by an intentional tmpfs."""
     targets = (
         mount.target
         for mount in mounts_of(spec.task_template)

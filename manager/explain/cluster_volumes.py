@@ -1,4 +1,4 @@
-"""What `why` and `stack plan` say about cluster volumes (pure). The real deciders give the answers."""
+"""Explain cluster volumes for `why` and `stack plan`, by running the leader's own decision functions (pure)."""
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
@@ -38,7 +38,7 @@ class VolumeExplanation(NamedTuple):
 
 
 def explain_cluster_volumes(snapshot: Snapshot, revision: Revision, tasks: Sequence[Task]) -> VolumeExplanation:
-    """Explain where the volumes of the live ones among `tasks` are, and what the waiting ones need."""
+    """Explain where the volumes of the live tasks are, and what the pending tasks are waiting for."""
     sample = sorted((task for task in tasks if task.is_live), key=lambda task: (task.state, task.slot))[:TASKS_MAX]
     nodes = ClusterNodes(snapshot)
     facts = [fact for volume in _volumes_of(snapshot, sample) for fact in _facts(snapshot, nodes, volume)]
@@ -52,10 +52,12 @@ def explain_cluster_volumes(snapshot: Snapshot, revision: Revision, tasks: Seque
     volumes = _volumes_of(snapshot, waiting)
     groups: tuple[NodeGroup, ...] = ()
     if not any(snapshot.ids_by(VolumeOperation, "volume", volume.name) for volume in volumes):
-        placed = [VolumeNode(volume.node_id) for volume in volumes if volume.node_id]
-        groups = volume_node_groups(snapshot, revision, placed) if placed else node_groups(snapshot, revision)
+        volume_nodes = [VolumeNode(volume.node_id) for volume in volumes if volume.node_id]
+        groups = (
+            volume_node_groups(snapshot, revision, volume_nodes) if volume_nodes else node_groups(snapshot, revision)
+        )
     is_unusable_data = any(wait.unusable is not None for wait in waits)
-    if groups and not is_unusable_data and all(any(each.refusal for each in group.verdicts) for group in groups):
+    if groups and not is_unusable_data and all(any(verdict.refusal for verdict in group.verdicts) for group in groups):
         advice += remedies(snapshot, revision, groups)
     return VolumeExplanation(facts, groups, tuple(dict.fromkeys(filter(None, advice))))
 
@@ -82,7 +84,7 @@ def _remedies(snapshot: Snapshot, wait: VolumeWait) -> Sequence[str]:
         return (wait.remedy,)
     name, destination = wait.apart
     records = (record_for(snapshot, name, id, node) for id, node in nodes_with_volume(snapshot, name).items())
-    if (unusable := next((each for each in records if is_unusable(snapshot, each)), None)) is not None:
+    if (unusable := next((record for record in records if is_unusable(snapshot, record)), None)) is not None:
         return recovery_steps(snapshot, unusable)
     return (f"Run `pyswarm volume move {name} --to {destination}`.",)
 
@@ -100,7 +102,7 @@ def _facts(snapshot: Snapshot, nodes: ClusterNodes, volume: ManagedVolume) -> It
     for operation in operations:
         if operation.holds_tasks or operation.kind is OperationKind.MOVE:
             yield f"{subject} {hold_of(snapshot, operation, volume.name).activity}"
-    volumes = [each for each in nodes.records_of_set(volume.name) if each.node_id == volume.node_id]
+    volumes = [record for record in nodes.records_of_set(volume.name) if record.node_id == volume.node_id]
     if operations:
         return
     if not volume.node_id:

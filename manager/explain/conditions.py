@@ -54,5 +54,5 @@ def conditions_of_tasks(snapshot: Snapshot, tasks: Iterable[Task]) -> ConditionN
 
 def condition_changes(old: Node, new: Node) -> tuple[list[NodeCondition], list[NodeCondition]]:
     """Return the conditions that were raised, and those that were cleared."""
-    before, after = ({each.type: each for each in node.status.conditions} for node in (old, new))
+    before, after = ({item.type: item for item in node.status.conditions} for node in (old, new))
     return [after[type] for type in after if type not in before], [before[type] for type in before if type not in after]

@@ -46,12 +46,12 @@ class UserEvent(Struct, frozen=True):
 def user_events(events: Sequence[Event], snapshot: Snapshot) -> list[UserEvent]:
     """Return the user-facing events of one commit; `snapshot` is the state after it."""
     # A task that is deleted in the same commit as its service must still be reported by name.
-    gone = {e.object.service_id: e.object.service_name for e in events if isinstance(e.object, Revision)}
+    service_names = {e.object.service_id: e.object.service_name for e in events if isinstance(e.object, Revision)}
     result: list[UserEvent] = []
     for event in events:
         if isinstance(event.object, ManagedVolume):
             result += _volume_events(event, event.object)
-        elif (user_event := _user_event(event, snapshot, gone)) is not None:
+        elif (user_event := _user_event(event, snapshot, service_names)) is not None:
             result.append(user_event)
         if isinstance(event.object, Node) and isinstance(event.old, Node) and event.action == "update":
             result += _condition_events(event.old, event.object)
@@ -62,41 +62,41 @@ def _condition_events(old: Node, new: Node) -> Iterator[UserEvent]:
     """Yield a `node update` for each condition that was raised or cleared."""
     name = new.description.hostname or new.id
     raised, cleared = condition_changes(old, new)
-    for each in raised:
-        attributes = {"name": name, "condition.raised": each.type, "message": each.message, "remedy": each.remedy}
+    for cond in raised:
+        attributes = {"name": name, "condition.raised": cond.type, "message": cond.message, "remedy": cond.remedy}
         yield UserEvent("node", "update", new.id, attributes)
-    for each in cleared:
-        yield UserEvent("node", "update", new.id, {"name": name, "condition.cleared": each.type})
+    for cond in cleared:
+        yield UserEvent("node", "update", new.id, {"name": name, "condition.cleared": cond.type})
 
 
 def _volume_events(event: Event, new: ManagedVolume) -> Iterator[UserEvent]:
     """Yield the results of operations. A `local` volume is not created and removed with its record."""
 
-    def happened(action: str, **attributes: str) -> UserEvent:
+    def make_event(action: str, **attributes: str) -> UserEvent:
         return UserEvent("volume", action, new.name, {"name": new.name, "node": new.node_name, **attributes})
 
-    yield from (happened(action, **attributes) for action, attributes in cluster_events(event))
+    yield from (make_event(action, **attributes) for action, attributes in cluster_events(event))
     old = event.old
     if event.action != "update" or not isinstance(old, ManagedVolume):
         return
     if new.status.attempted_at != old.status.attempted_at:
         error = new.status.error
-        yield happened("backup-failed", error=error) if error else happened("backup")
-    yield from (happened(action, **attributes) for action, attributes in backup_events(old, new))
+        yield make_event("backup-failed", error=error) if error else make_event("backup")
+    yield from (make_event(action, **attributes) for action, attributes in backup_events(old, new))
     if new.verified_at != old.verified_at:
-        yield happened("verify-failed", error=new.verify_error) if new.verify_error else happened("verify")
+        yield make_event("verify-failed", error=new.verify_error) if new.verify_error else make_event("verify")
     if new.relocated_at != old.relocated_at and old.node_id:
-        yield happened("replace", **({"node.old": old.node_name} if old.node_id != new.node_id else {}))
+        yield make_event("replace", **({"node.old": old.node_name} if old.node_id != new.node_id else {}))
 
 
-def _user_event(event: Event, snapshot: Snapshot, gone: Mapping[str, str]) -> UserEvent | None:
+def _user_event(event: Event, snapshot: Snapshot, service_names: Mapping[str, str]) -> UserEvent | None:
     """Translate one event; None for kinds that are not reported and for changes of no interest."""
     if isinstance(event.object, Network):
-        return _of_network(event, event.object)
+        return _network_event(event, event.object)
     if isinstance(event.object, Attachment):
-        return _of_attachment(event, event.object, snapshot)
+        return _attachment_event(event, event.object, snapshot)
     if isinstance(event.object, Scale):
-        return _of_scale(event, event.object, snapshot)
+        return _scale_event(event, event.object, snapshot)
     if event.kind not in KINDS:
         return None
     changed = dict(_changes(event.object, event.old))
@@ -106,7 +106,7 @@ def _user_event(event: Event, snapshot: Snapshot, gone: Mapping[str, str]) -> Us
         event.kind,
         _ACTIONS[event.action],
         event.object.id,
-        {**_identifying_attributes(event.object, snapshot, gone), **changed},
+        {**_identifying_attributes(event.object, snapshot, service_names), **changed},
     )
 
 
@@ -116,17 +116,17 @@ def _has_new_spec(event: Event) -> bool:
     return isinstance(new, Service | Node) and isinstance(old, Service | Node) and new.spec != old.spec
 
 
-def _of_network(event: Event, network: Network) -> UserEvent | None:
+def _network_event(event: Event, network: Network) -> UserEvent | None:
     """To users, a network is removed when its removal begins, and created again when the removal is undone."""
-    was_there = isinstance(event.old, Network) and not event.old.is_going
-    is_there = event.action != "delete" and not network.is_going
-    if was_there == is_there:
+    existed = isinstance(event.old, Network) and not event.old.is_going
+    exists = event.action != "delete" and not network.is_going
+    if existed == exists:
         return None
     attributes = {"name": network.spec.name, "type": network.spec.driver or OVERLAY}
-    return UserEvent("network", "create" if is_there else "remove", network.id, attributes)
+    return UserEvent("network", "create" if exists else "remove", network.id, attributes)
 
 
-def _of_attachment(event: Event, attachment: Attachment, snapshot: Snapshot) -> UserEvent:
+def _attachment_event(event: Event, attachment: Attachment, snapshot: Snapshot) -> UserEvent:
     network = snapshot.find(Network, attachment.network_id)
     name = network.spec.name if network is not None else attachment.network_id
     attributes = {"name": name, "container": attachment.container_id, "address": attachment.address}
@@ -134,7 +134,7 @@ def _of_attachment(event: Event, attachment: Attachment, snapshot: Snapshot) -> 
     return UserEvent("network", action, attachment.network_id, attributes)
 
 
-def _of_scale(event: Event, scale: Scale, snapshot: Snapshot) -> UserEvent | None:
+def _scale_event(event: Event, scale: Scale, snapshot: Snapshot) -> UserEvent | None:
     """To users, a new count is an update of the service, like scaling it by hand."""
     service = snapshot.service(scale.id)
     if service is None or event.action == "delete" or not scale.reason:
@@ -143,13 +143,13 @@ def _of_scale(event: Event, scale: Scale, snapshot: Snapshot) -> UserEvent | Non
     return UserEvent("service", "update", service.id, {"name": service.spec.name, **attributes, "why": scale.reason})
 
 
-def _identifying_attributes(subject: Object, snapshot: Snapshot, gone: Mapping[str, str]) -> Attributes:
+def _identifying_attributes(subject: Object, snapshot: Snapshot, service_names: Mapping[str, str]) -> Attributes:
     if isinstance(subject, Task):
         revision, node = snapshot.revision_of(subject), snapshot.node(subject.node_id)
-        known = revision.service_name if revision is not None else gone.get(subject.service_id)
-        name = known or subject.service_id
-        where = {"node": node.description.hostname or node.id} if node is not None else {}
-        return {"name": f"{name}.{subject.slot or subject.node_id}", "service": name, **where}
+        service_name = revision.service_name if revision is not None else service_names.get(subject.service_id)
+        name = service_name or subject.service_id
+        node_attribute = {"node": node.description.hostname or node.id} if node is not None else {}
+        return {"name": f"{name}.{subject.slot or subject.node_id}", "service": name, **node_attribute}
     if isinstance(subject, Node):
         return {"name": subject.description.hostname or subject.id}
     if isinstance(subject, Service | Secret | Config):
@@ -158,8 +158,8 @@ def _identifying_attributes(subject: Object, snapshot: Snapshot, gone: Mapping[s
 
 
 def _changes(new: Object, old: Object | None) -> Iterator[tuple[str, str]]:
-    """Yield what differs, before and after."""
-    before, after = _watched(old), _watched(new)
+    """Yield the old and new value of each attribute that changed."""
+    before, after = _tracked_attributes(old), _tracked_attributes(new)
     for key, value in after.items():
         if old is not None and before.get(key) != value and (value or before.get(key)):
             if before.get(key):
@@ -169,19 +169,19 @@ def _changes(new: Object, old: Object | None) -> Iterator[tuple[str, str]]:
             yield key, value
 
 
-def _watched(subject: Object | None) -> Attributes:
+def _tracked_attributes(subject: Object | None) -> Attributes:
     if isinstance(subject, Task):
         return {
-            "state": _word(subject.state),
-            "desired": _word(subject.desired_state),
+            "state": _enum_text(subject.state),
+            "desired": _enum_text(subject.desired_state),
             "error": subject.status.err,
             "why": subject.stop_why or subject.why,
         }
     if isinstance(subject, Node):
         return {
-            "state": _word(subject.status.state),
-            "availability": _word(subject.spec.availability),
-            "role": _word(subject.role),
+            "state": _enum_text(subject.status.state),
+            "availability": _enum_text(subject.spec.availability),
+            "role": _enum_text(subject.role),
             "labels": ",".join(f"{key}={value}" for key, value in sorted(subject.spec.labels.items())),
         }
     if isinstance(subject, Service):
@@ -191,9 +191,9 @@ def _watched(subject: Object | None) -> Attributes:
             **({"replicas": str(replicated.replicas)} if replicated is not None and autoscale is None else {}),
             "autoscale": "" if autoscale is None else format_autoscale(autoscale),
             "version": str(subject.spec_version),
-            "updatestate": _word(subject.update_status.state),
+            "updatestate": _enum_text(subject.update_status.state),
             "run": str(subject.job_status.iteration or ""),
-            "runstate": _word(subject.job_status.state),
+            "runstate": _enum_text(subject.job_status.state),
         }
     if isinstance(subject, Stack):
         return {"deploys": str(subject.deploys)}
@@ -202,7 +202,7 @@ def _watched(subject: Object | None) -> Attributes:
     return {}
 
 
-def _word(value: object) -> str:
+def _enum_text(value: object) -> str:
     word = str(getattr(value, "name", "")).lower().replace("_", "-")
     return "" if word == "unset" else word
 

@@ -70,11 +70,11 @@ class Explanation(Struct, frozen=True):
 
 def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanation:
     """Explain a task's state and placement."""
-    waits = _waits(task)
-    revision = _desired_revision(snapshot, task) if waits else snapshot.revision_of(task)
+    is_waiting = _is_waiting(task)
+    revision = _desired_revision(snapshot, task) if is_waiting else snapshot.revision_of(task)
     facts = [f"created because: {task.why}"] if task.why else []
     if task.stop_why:
-        facts.append(f"its desired state is {_word(task.desired_state)} because: {task.stop_why}")
+        facts.append(f"its desired state is {_enum_text(task.desired_state)} because: {task.stop_why}")
     if task.is_live and task.move is not None:
         facts.append(f"to be moved elsewhere because: {task.move.why}")
     if task.start_after and task.desired_state is TaskState.READY:
@@ -82,21 +82,23 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
     groups: tuple[NodeGroup, ...] = ()
     advice: tuple[str, ...] = ()
     service = snapshot.service(task.service_id)
-    if service is not None and service.hold is not None and waits:
+    if service is not None and service.hold is not None and is_waiting:
         advice = _dependency_remedies(service)
     elif revision is not None and has_cluster_mount(revision.task_template):
         from pyswarm.manager.explain.cluster_volumes import explain_cluster_volumes  # most clusters have none
 
         volume_facts, groups, advice = explain_cluster_volumes(snapshot, revision, (task,))
         facts += volume_facts
-    elif revision is not None and (held := operation_remedies(snapshot, revision, (task,))):
-        advice = held
+    elif revision is not None and (hold_advice := operation_remedies(snapshot, revision, (task,))):
+        advice = hold_advice
     elif revision is not None and task.is_live:
         # Evaluate the nodes as if the task were not placed yet.
-        others = snapshot if waits else snapshot.with_changes((Delete("task", task.id),), version=snapshot.version + 1)
-        volume_nodes = awaited_volume_nodes(snapshot, (task,)) if waits else ()
+        others = (
+            snapshot if is_waiting else snapshot.with_changes((Delete("task", task.id),), version=snapshot.version + 1)
+        )
+        volume_nodes = awaited_volume_nodes(snapshot, (task,)) if is_waiting else ()
         groups = volume_node_groups(snapshot, revision, volume_nodes) if volume_nodes else node_groups(others, revision)
-        if waits:
+        if is_waiting:
             advice = (
                 data_remedies(snapshot, revision, volume_nodes) if volume_nodes else remedies(others, revision, groups)
             )
@@ -126,7 +128,7 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
 def explain_service(
     snapshot: Snapshot, service: Service, commits: Commits, autoscale_status: AutoscaleStatus | None = None
 ) -> Explanation:
-    """Return why a service has the tasks that it has, and lacks others."""
+    """Explain a service's state: which tasks it has, and why others are missing."""
     counts = service_counts(snapshot, service)
     tasks = snapshot.tasks_of_service(service.id)
     facts: list[str] = []
@@ -135,11 +137,11 @@ def explain_service(
         facts.append(": ".join(filter(None, update_step_text(status))))
     if service.spec.mode.is_job:
         run = service.job_status
-        summary = f"run {run.iteration} {_word(run.state)}{': ' + run.message if run.message else ''}"
+        summary = f"run {run.iteration} {_enum_text(run.state)}{': ' + run.message if run.message else ''}"
         facts.append(summary if run.iteration else "has not run yet")
     autoscaling = autoscaling_of_service(snapshot, service, autoscale_status)
     facts += [*autoscaling.facts, *_schedule_facts(service), *_move_facts(snapshot, service, tasks)]
-    waiting = [t for t in tasks if _waits(t)]
+    waiting = [t for t in tasks if _is_waiting(t)]
     facts += [
         f"{count} pending: {reason}"
         for reason, count in _most_common_reasons(t.status.err or t.status.message for t in waiting)
@@ -148,7 +150,7 @@ def explain_service(
     facts += [f"{count} failed: {reason}" for reason, count in _most_common_reasons(t.status.err for t in failed)]
     facts += _wait_facts(service, tasks)
     reasons = (task_reason(t.status) for t in tasks if t.is_live)
-    remarks = (each.args["remark"] for each in reasons if each.code == ReasonCode.IMAGE_FALLBACK)
+    remarks = (item.args["remark"] for item in reasons if item.code == ReasonCode.IMAGE_FALLBACK)
     facts += [f"{count} got their image by a fallback: {remark}" for remark, count in _most_common_reasons(remarks)]
     groups: tuple[NodeGroup, ...] = ()
     facts += host_path_facts(snapshot, service)
@@ -159,8 +161,8 @@ def explain_service(
             facts.append(scaling.wait)
             awaited = f"{service.spec.name}.{scaling.awaited}"
             advice.append(f"See what slot {scaling.awaited} waits for: `pyswarm why {awaited}`.")
-    if broken := placement_violations(snapshot, service):
-        facts += broken
+    if violations := placement_violations(snapshot, service):
+        facts += violations
         advice.append(f"{how_to_enforce(service)}.")
     empty = list(empty_slots(snapshot, service, tasks).values())
     facts += _empty_slot_facts(empty) or (restart_limit_fact(service) if failed else [])
@@ -174,8 +176,8 @@ def explain_service(
         volume_facts, groups, volume_advice = explain_cluster_volumes(snapshot, revision, tasks)
         facts += volume_facts
         advice += volume_advice
-    elif revision is not None and (held := operation_remedies(snapshot, revision, waiting)):
-        advice += held
+    elif revision is not None and (hold_advice := operation_remedies(snapshot, revision, waiting)):
+        advice += hold_advice
     elif revision is not None:
         volume_nodes = awaited_volume_nodes(snapshot, waiting)
         groups = (
@@ -200,10 +202,10 @@ def explain_service(
     advice += (*networks.remedies, *autoscaling.remedies)
     names = _node_names(snapshot)
     steps = list(history_of(service, commits, names))
-    stories = histories_of(tasks, commits, names)
+    histories = histories_of(tasks, commits, names)
     for task in tasks:
         name = task_name(snapshot, task)
-        steps += [HistoryStep(s.index, s.at, f"{name} {s.what}", s.cause) for s in stories[task.id]]
+        steps += [HistoryStep(s.index, s.at, f"{name} {s.what}", s.cause) for s in histories[task.id]]
     steps.sort(key=lambda step: (step.index, step.at))
     unserved = f", but a port is not served by {ports.unserving}" if (ports := port_problem(service, tasks)) else ""
     return Explanation(
@@ -219,25 +221,25 @@ def explain_service(
 
 
 def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanation:
-    """Return why a node has the tasks that it has, and which of those that wait it refuses."""
+    """Explain a node's state: which tasks it has, and why it rejects the tasks that are pending."""
     tasks = snapshot.tasks_of_node(node.id)
-    held = [t for t in tasks if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
-    stopping = sum(not t.is_wanted for t in held)
-    facts = [f"holds {len(held)} tasks" + (f", {stopping} of which are to stop" if stopping else "")]
-    reasons = [(t, reason) for t in held if (reason := t.status.err or wait_reason(t))]
+    assigned = [t for t in tasks if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
+    stopping = sum(not t.is_wanted for t in assigned)
+    facts = [f"holds {len(assigned)} tasks" + (f", {stopping} of which are to stop" if stopping else "")]
+    reasons = [(t, reason) for t in assigned if (reason := t.status.err or wait_reason(t))]
     facts += [f"{task_name(snapshot, task)}: {reason}" for task, reason in reasons[:WAITING_MAX]]
-    if is_drained(node) and held:
+    if is_drained(node) and assigned:
         facts.append(f"drained: tasks may stay until {utc_time(drained_by(node))}, if others cannot run in their place")
     if volumes := cluster_volumes_on(snapshot, node.id):
         moving = "; their tasks may stay for as long as volumes are being moved" if is_drained(node) else ""
         facts.append(f"has the cluster volumes {name_list(volumes)}{moving}")
-    # Those that are held back wait for other services, not for a node.
-    waiting = [t for t in snapshot.tasks() if _waits(t) and t.state is TaskState.PENDING]
+    # Tasks that are not PENDING yet are waiting for other services, not for a node.
+    waiting = [t for t in snapshot.tasks() if _is_waiting(t) and t.state is TaskState.PENDING]
     table = NodeTable(snapshot)
-    facts += [line for t in waiting[:WAITING_MAX] if (line := _refuses(snapshot, node, t, table))]
+    facts += [line for t in waiting[:WAITING_MAX] if (line := _refusal_fact(snapshot, node, t, table))]
     if len(waiting) > WAITING_MAX:
         facts.append(f"{len(waiting) - WAITING_MAX} more tasks wait for a node")
-    state = f"{_word(node.status.state)}, availability {_word(node.spec.availability)}"
+    state = f"{_enum_text(node.status.state)}, availability {_enum_text(node.spec.availability)}"
     if node.status.message:
         state += f" ({node.status.message})"
     conditions = conditions_of_node(node)
@@ -259,15 +261,15 @@ def _dependency_remedies(service: Service) -> tuple[str, ...]:
     if service.hold is not None and service.hold.remedy:
         return (service.hold.remedy,)
     return tuple(
-        f"Check the progress of {each.service}: `pyswarm why {each.service}`." for each in service.spec.depends_on
+        f"Check the progress of {dep.service}: `pyswarm why {dep.service}`." for dep in service.spec.depends_on
     )
 
 
 def _desired_revision(snapshot: Snapshot, task: Task) -> Revision | None:
-    """Return the service's current revision, so that a waiting task gets no advice about what is already corrected."""
+    """Return the service's current revision, so that the advice does not cover problems that are already fixed."""
     service = snapshot.service(task.service_id)
-    present = None if service is None else snapshot.revision(revision_id(service.id, service.spec_version))
-    return present if present is not None else snapshot.revision_of(task)
+    current = None if service is None else snapshot.revision(revision_id(service.id, service.spec_version))
+    return current if current is not None else snapshot.revision_of(task)
 
 
 def _empty_slot_facts(slots: Sequence[EmptySlot]) -> list[str]:
@@ -283,7 +285,7 @@ def _empty_slot_facts(slots: Sequence[EmptySlot]) -> list[str]:
 def _wait_facts(service: Service, tasks: Sequence[Task]) -> list[str]:
     """Return what the update and the tasks that have a node are waiting for, or what keeps them from running."""
     reasons = Counter(
-        f"{_word(task.state) if task.is_wanted else 'stopping'}: {reason}"
+        f"{_enum_text(task.state) if task.is_wanted else 'stopping'}: {reason}"
         for task in tasks
         if TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
         and (reason := task.status.err or wait_reason(task, with_detail=True))
@@ -301,8 +303,8 @@ def _schedule_facts(service: Service) -> list[str]:
     if schedule.suspended:
         return ["its schedule is suspended"]
     lines = [f"runs at {schedule.expression} ({schedule.time_zone})"]
-    if followed := max(status.since, status.last_at):
-        lines.append(f"next at {utc_time(next_run_time(schedule, followed))}")
+    if last_checked_at := max(status.since, status.last_at):
+        lines.append(f"next at {utc_time(next_run_time(schedule, last_checked_at))}")
     if status.message:
         lines.append(f"no run at {utc_time(status.last_at)}: {status.message}")
     return lines
@@ -311,15 +313,15 @@ def _schedule_facts(service: Service) -> list[str]:
 def _move_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> list[str]:
     """Describe the tasks that are to be moved, and whether the disruption budget allows it."""
     drained = {node.id for node in snapshot.nodes() if is_drained(node)}
-    leaving = [t for t in tasks if t.is_live and (t.move is not None or t.node_id in drained)]
-    if not leaving or service.spec.mode.replicated is None:
+    moving = [t for t in tasks if t.is_live and (t.move is not None or t.node_id in drained)]
+    if not moving or service.spec.mode.replicated is None:
         return []
     slots = slots_of(service, tasks)
     allowed = disruption_budget(service, len(slots))
     idle = sum(not slot.is_running for slot in slots.values())
     order = "the new one first" if starts_first(service) else "the old one stops first"
     return [
-        f"{len(leaving)} tasks are to be moved, {order}; at most {allowed} slots may be disturbed at once, "
+        f"{len(moving)} tasks are to be moved, {order}; at most {allowed} slots may be disturbed at once, "
         f"and {idle} do not run now"
     ]
 
@@ -341,10 +343,10 @@ def _task_state(snapshot: Snapshot, task: Task) -> str:
     node = snapshot.node(task.node_id)
     where = f" on {node_name(node)}" if node is not None else ""
     reason = task.status.err or wait_reason(task, with_detail=True)
-    return f"{_word(task.state)}{where} (desired state: {_word(task.desired_state)}){f': {reason}' if reason else ''}"
+    return f"{_enum_text(task.state)}{where} (desired state: {_enum_text(task.desired_state)}){f': {reason}' if reason else ''}"
 
 
-def _refuses(snapshot: Snapshot, node: Node, task: Task, table: NodeTable) -> str:
+def _refusal_fact(snapshot: Snapshot, node: Node, task: Task, table: NodeTable) -> str:
     revision = snapshot.revision_of(task)
     if revision is None:
         return ""
@@ -357,7 +359,7 @@ def _refuses(snapshot: Snapshot, node: Node, task: Task, table: NodeTable) -> st
     )
 
 
-def _waits(task: Task) -> bool:
+def _is_waiting(task: Task) -> bool:
     return task.is_live and task.state <= TaskState.PENDING
 
 
@@ -365,5 +367,5 @@ def _most_common_reasons(reasons: Iterable[str]) -> list[tuple[str, int]]:
     return Counter(reason or "no reason yet" for reason in reasons).most_common(3)
 
 
-def _word(value: object) -> str:
+def _enum_text(value: object) -> str:
     return str(getattr(value, "name", "")).lower().replace("_", " ")

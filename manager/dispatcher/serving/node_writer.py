@@ -34,7 +34,7 @@ WRITE_INTERVAL_SECONDS = 0.1
 
 
 class NodeWriter:
-    """Works while `run` does."""
+    """Queues node updates, which are written only while `run` is running."""
 
     def __init__(self, *, store: Store, writer: Writer, clock: Clock) -> None:
         self._store = store
@@ -91,19 +91,18 @@ class NodeWriter:
         self._is_due.set()
 
     def ended(self, node_id: str) -> None:
-        """A node's session is over: it reports everything again in the next. Its last conditions stay stored."""
+        """Forget what a node reported: its next session reports it again. Its last conditions stay stored."""
         self._descriptions.pop(node_id, None)
         self._network_problems.pop(node_id, None)
         self._reported.pop(node_id, None)
 
     def removed(self, node_id: str) -> None:
-        """The node was removed from the cluster."""
         self._observed.pop(node_id, None)
 
     def recheck_format(self) -> None:
-        """The cluster's format may have been raised."""
-        if (present := _format_of(self._store.view)) != self._format:
-            self._format = present
+        """Mark all tracked nodes as dirty if the cluster's format has been raised."""
+        if (current := _format_of(self._store.view)) != self._format:
+            self._format = current
             for node_id in (*self._reported, *self._observed):
                 self.mark_dirty(node_id)
 

@@ -33,7 +33,7 @@ DISCARD_PORT = 9
 async def mark_unheard(
     node_ids: Collection[str], *, store: Store, writer: Writer, unheard: Callable[[Node], Node]
 ) -> None:
-    """Store those of the nodes that are READY in the form that `unheard` returns."""
+    """Replace each of the given nodes that is READY with the record that `unheard` returns for it."""
     while ready := _in_state(NodeState.READY, node_ids, store):
         try:
             await writer.write_batch([Update(unheard(node)) for node in ready])
@@ -44,8 +44,8 @@ async def mark_unheard(
 
 async def probe_until_connected(node_ids: Collection[str], *, store: Store) -> None:
     """Probe each of the nodes until it has opened a session or is marked DOWN."""
-    while unheard := _in_state(NodeState.UNKNOWN, node_ids, store):
-        for number, node in enumerate(unheard):
+    while unknown_nodes := _in_state(NodeState.UNKNOWN, node_ids, store):
+        for number, node in enumerate(unknown_nodes):
             if number % PROBES_PER_YIELD == 0:
                 await asyncio.sleep(0)
             send_probe(node.status.addr)

@@ -33,7 +33,7 @@ Call = tuple[list[Report], asyncio.Future[None]]
 
 
 class ReportWriter:
-    """Works while `run` does."""
+    """Queues status reports, which are written only while `run` is running."""
 
     def __init__(self, *, store: Store, writer: Writer, clock: Clock) -> None:
         self._store = store
@@ -46,7 +46,7 @@ class ReportWriter:
         self._deferred: dict[str, Report] = {}
         """By task: its last report, if that has a field which not all managers can read yet."""
         self._due: dict[str, Report] = {}
-        """The deferred reports that are written again, a part with each write, because the format has been raised."""
+        """Deferred reports to rewrite now that the format has been raised. Each write includes some of them."""
         self._format = 0
 
     async def write(self, reports: list[Report]) -> None:
@@ -64,7 +64,7 @@ class ReportWriter:
         await done
 
     def recheck_format(self) -> None:
-        """The cluster's format may have been raised."""
+        """Wake the writer to retry deferred reports, because the cluster's format may have been raised."""
         if self._deferred:
             self._has_work.set()
 
@@ -86,7 +86,7 @@ class ReportWriter:
                     await asyncio.sleep(0)
 
     def close(self) -> None:
-        """Fail all waiting calls: nothing more is written here."""
+        """Fail all waiting calls, because this manager is no longer the leader."""
         for _, done in (*self._in_flight, *self._waiting):
             if not done.done():
                 done.set_exception(Unavailable("leadership was lost"))
@@ -119,8 +119,8 @@ class ReportWriter:
             outcome = await self._writer.write_batch(plan.changes)
             if not outcome.overtaken:
                 return
-            overtaken = {_task_id(change) for part in outcome.overtaken for change in part.changes}
-            reports = [report for report in reports if report.task_id in overtaken]
+            conflicting_ids = {_task_id(change) for part in outcome.overtaken for change in part.changes}
+            reports = [report for report in reports if report.task_id in conflicting_ids]
         raise outcome.overtaken[0].conflict
 
     def _take_due(self, newer: list[Report]) -> list[Report]:

@@ -46,7 +46,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         if first is None or not first.HasField("open"):
             raise InvalidArgument("the first message on the stream must open the session")
         opening = _PendingSession(dispatcher, caller, first.open)
-        del first  # free it: it lists all that the node holds, and there are thousands of long-lived sessions
+        del first  # free it: it lists all of the node's assignments, and thousands of sessions stay open
         try:
             async with aclosing(opening.messages()) as messages:
                 async for message in messages:
@@ -126,7 +126,7 @@ class _PendingSession:
         finally:
             opening.cancel()  # no effect on a finished task
         if isinstance(opening.exception(), DuplicateIdentity):
-            # In a message: an older manager that forwards the stream does not pass on the kind of an error.
+            # Sent as a message, because an older manager that forwards the stream drops the error's type.
             yield pb.SessionResponse(session=pb.SessionMessage(is_duplicate=True))
         opening.result()
 
@@ -155,7 +155,7 @@ class _PendingSession:
         return Session(self._dispatcher, self._caller, self._holder, self._end, request)
 
     def disconnected(self) -> None:
-        """The stream has ended."""
+        """Record that the stream has ended."""
         if self._holder is not None:
             self._holder.is_connected = False
             self._dispatcher.nodes.identities.wake(self._caller.node_id)

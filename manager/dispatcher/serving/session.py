@@ -114,13 +114,13 @@ class Session:
             self._written.clear()
             await self._written.wait()
 
-    def _spawn(self, part: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a part of the session as a task. If it fails, the session ends with its error."""
-        task = asyncio.create_task(part)
+        task = asyncio.create_task(coroutine)
         self._tasks.add(task)
-        task.add_done_callback(self._done)
+        task.add_done_callback(self._on_task_done)
 
-    def _done(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (failure := task.exception()) is not None:
             self._failure = self._failure or failure
@@ -137,19 +137,19 @@ class Session:
             kind = request.WhichOneof("what")
             if kind == "heartbeat":
                 self._holder.heartbeats += 1
-                self._take_node_status(request.heartbeat)
+                self._record_node_status(request.heartbeat)
                 answer = pb.HeartbeatResponse(period_seconds=self._dispatcher.nodes.period_seconds)
                 await self._send(kind, pb.SessionResponse(heartbeat=answer))
             elif kind == "reports":
                 self._holder.reports += 1
-                self._take_node_status(request.reports)
+                self._record_node_status(request.reports)
                 await is_answered.wait()
                 is_answered.clear()
                 self._spawn(self._report(request.reports.reports, is_answered))
             elif kind == "receipt":
                 self._assigner.received(request.receipt.sequence)
             elif kind == "troubles":
-                reported = (from_message(each, NetworkTrouble) for each in request.troubles.troubles)
+                reported = (from_message(problem, NetworkTrouble) for problem in request.troubles.troubles)
                 self._dispatcher.nodes.node_writer.note_network_problems(
                     self._caller.node_id, sanitize_problems(reported)
                 )
@@ -159,7 +159,7 @@ class Session:
         self._is_agent_gone = True
         self._woken.set()
 
-    def _take_node_status(self, request: pb.HeartbeatRequest | pb.UpdateTaskStatusRequest) -> None:
+    def _record_node_status(self, request: pb.HeartbeatRequest | pb.UpdateTaskStatusRequest) -> None:
         self._dispatcher.nodes.identities.wake(self._caller.node_id)
         self._dispatcher.nodes.clocks.note_time(self._caller.node_id, request.time)
         if usage := request.usage:

@@ -31,34 +31,34 @@ BATCH_SIZE = 200
 
 
 class StateWriter:
-    """Works while `run` does."""
+    """Queues node states, which are written only while `run` is running."""
 
     def __init__(self, *, store: Store, writer: Writer, clock: Clock) -> None:
         self._store = store
         self._writer = writer
         self._clock = clock
-        self._wanted: dict[str, NodeState] = {}
-        """By node, in the order of the decisions."""
+        self._pending: dict[str, NodeState] = {}
+        """The states to write, by node id, in the order in which they were decided."""
         self._is_due = asyncio.Event()
 
     @property
     def uncommitted_evictions(self) -> int:
-        return sum(state is NodeState.DOWN for state in self._wanted.values())
+        return sum(state is NodeState.DOWN for state in self._pending.values())
 
     def set(self, node_id: str, state: NodeState) -> None:
-        self._wanted[node_id] = state
+        self._pending[node_id] = state
         self._is_due.set()
 
     def cancel(self, node_id: str) -> None:
         """Drop a state that is not written yet. A write in flight may still be committed."""
-        self._wanted.pop(node_id, None)
+        self._pending.pop(node_id, None)
 
     async def run(self) -> None:
         """Write until cancelled."""
         while True:
             await self._is_due.wait()
             self._is_due.clear()
-            while self._wanted:
+            while self._pending:
                 changes = self._next_batch()
                 try:
                     # Independent changes: a node that comes back meanwhile invalidates only its own.
@@ -70,26 +70,26 @@ class StateWriter:
     def _next_batch(self) -> list[Change]:
         """Return the changes for a batch of nodes, and forget the nodes that need none."""
         changes: list[Change] = []
-        for node_id, state in tuple(islice(self._wanted.items(), BATCH_SIZE)):
+        for node_id, state in tuple(islice(self._pending.items(), BATCH_SIZE)):
             node = self._store.view.node(node_id)
-            changed = None if node is None else _changed(self._store.view, node, state, now=self._clock.now())
+            changed = None if node is None else _updated_node(self._store.view, node, state, now=self._clock.now())
             if changed is None:
-                del self._wanted[node_id]
+                del self._pending[node_id]
             else:
                 changes.append(Update(changed))
         return changes
 
 
-def _changed(snapshot: Snapshot, node: Node, state: NodeState, *, now: float) -> Node | None:
+def _updated_node(snapshot: Snapshot, node: Node, state: NodeState, *, now: float) -> Node | None:
     """Return the node in `state`, or None if it needs no write."""
     if state is NodeState.DOWN:
         return None if node.status.state is state else in_state(node, state, "heartbeat failure", now=now)
     if is_lost(node) or is_silent(node) == (state is NodeState.UNKNOWN):
         return None
-    why = ReasonCode.SILENT.of() if state is NodeState.UNKNOWN else ""
-    changed = in_state(node, state, str(why), now=now)
+    reason = ReasonCode.SILENT.of() if state is NodeState.UNKNOWN else ""
+    changed = in_state(node, state, str(reason), now=now)
     # The session goes on, so the agent will not report its network problems again.
-    status = replace(changed.status, reason=storable(snapshot, why), network_troubles=node.status.network_troubles)
+    status = replace(changed.status, reason=storable(snapshot, reason), network_troubles=node.status.network_troubles)
     return replace(changed, status=status)
 
 

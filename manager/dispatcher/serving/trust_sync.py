@@ -26,7 +26,7 @@ class TrustSync:
         self._turns = Turns()
 
     async def sync(self, node_id: str, role: Role, request: pb.SyncTrustRequest) -> pb.SyncTrustResponse:
-        """`role` is that of the sender's certificate. Raises NotFound, and any error of the write."""
+        """`role` is the role in the sender's certificate. Raises NotFound, and any error of the write."""
         report = TrustReport(request.bundle_digest, request.issuer_digest)
         snapshots: list[Snapshot] = []
 
@@ -40,9 +40,9 @@ class TrustSync:
         assert snapshot.cluster is not None
         root_ca = snapshot.cluster.root_ca
         response = pb.SyncTrustResponse(bundle_pem=root_ca.bundle_pem, signing_root_pem=root_ca.certificate_pem)
-        wanted = wanted_report(root_ca)
-        only_adds_root = len(root_ca.trusted_pems) > 1 and report.bundle_digest != wanted.bundle_digest
-        if role is not Role.MANAGER and report != wanted and not only_adds_root:
+        expected = wanted_report(root_ca)
+        only_adds_root = len(root_ca.trusted_pems) > 1 and report.bundle_digest != expected.bundle_digest
+        if role is not Role.MANAGER and report != expected and not only_adds_root:
             response.wait_seconds = self._turns.wait_seconds(
                 node_id, now=self._clock.monotonic(), at_least_seconds=head_start_seconds(snapshot)
             )

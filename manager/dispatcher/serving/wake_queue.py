@@ -24,7 +24,7 @@ class WakeQueue:
         self._timer: asyncio.TimerHandle | None = None
 
     def add(self, node_ids: Set[str]) -> None:
-        """Queue these nodes. One that is queued already keeps its place."""
+        """Queue these nodes. A node that is already queued keeps its place."""
         self._queued |= dict.fromkeys(sorted(self._not_queued(node_ids)))
         if self._timer is None:
             self._tick()
