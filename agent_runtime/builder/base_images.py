@@ -24,19 +24,19 @@ class BaseImages:
         self._store = store
         self._session = session
         self._hold = hold
-        self._pulls = pulls
+        self._always_pull = pulls
         self.images: dict[BaseImageRef, LocalImage] = {}
         self.blobs: dict[str, Descriptor] = {}
 
-    async def get(self, wanted: Mapping[BaseImageRef, SourceLocation]) -> None:
+    async def get(self, bases: Mapping[BaseImageRef, SourceLocation]) -> None:
         try:
             async with asyncio.TaskGroup() as tasks:
-                for base, location in wanted.items():
+                for base, location in bases.items():
                     tasks.create_task(self._get(base, location))
         except BaseExceptionGroup as failures:
             raise first_error(failures) from None
 
-    async def _get(self, base: BaseImageRef, place: SourceLocation) -> None:
+    async def _get(self, base: BaseImageRef, location: SourceLocation) -> None:
         async with self._session.step(f"[internal] load metadata for {base.reference}") as step:
             try:
                 async with self._store.writer.gc_paused():
@@ -45,7 +45,7 @@ class BaseImages:
                     await self._hold(tuple(image.config["rootfs"]["diff_ids"]))
             except SwarmError as error:
                 step.failure = error.message
-                raise type(error)(place.show(error.message), remedy=error.remedy) from error
+                raise type(error)(location.show(error.message), remedy=error.remedy) from error
         self.images[base] = image
 
     async def _find_local(self, base: BaseImageRef) -> LocalImage | None:
@@ -53,7 +53,7 @@ class BaseImages:
             return await self._store.resolve(base.reference)  # an image ID, which cannot be pulled
         with suppress(NotFound):
             image = await self._store.resolve(base.reference)
-            if not self._pulls and image.config.get("architecture") in (base.platform.architecture, None, ""):
+            if not self._always_pull and image.config.get("architecture") in (base.platform.architecture, None, ""):
                 return image
         return None
 

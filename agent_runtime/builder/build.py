@@ -59,7 +59,7 @@ class Builder:
             dockerfile = await self._in_thread(partial(parse_dockerfile, text, request.dockerfile or "Dockerfile"))
             bases = BaseImages(self.store, session, hold, pulls=request.pull)
             while True:
-                configs = {base: each.config for base, each in bases.images.items()}
+                configs = {base: image.config for base, image in bases.images.items()}
                 planned = await self._in_thread(partial(plan, dockerfile, options, configs))
                 if isinstance(planned, Plan):
                     break
@@ -67,8 +67,10 @@ class Builder:
             for warning in planned.warnings:
                 await session.send(warning=warning)
             sources.needed = planned.needed
-            tools = partial(BuildEnvironment, request, planned, session, sources)
-            stages = _Stages(lambda tree: tools(tree, scratch, self.directories, self.store.writer, self.parts), bases)
+            new_environment = partial(BuildEnvironment, request, planned, session, sources)
+            stages = _Stages(
+                lambda tree: new_environment(tree, scratch, self.directories, self.store.writer, self.parts), bases
+            )
             result = await stages.run(hold, self.step_locks)
             if request.exports_files:
                 await self._export(result.stack, session, scratch)
@@ -101,11 +103,11 @@ class Builder:
 
 class _Stages:
     def __init__(
-        self, tools: Callable[[Callable[[Origin], Awaitable[Tree]]], BuildEnvironment], bases: BaseImages
+        self, new_environment: Callable[[Callable[[Origin], Awaitable[Tree]]], BuildEnvironment], bases: BaseImages
     ) -> None:
-        self._tools = tools(self._tree)
+        self._environment = new_environment(self._tree)
         self._bases = bases
-        self._stages = self._tools.plan.stages
+        self._stages = self._environment.plan.stages
         self._results: dict[int, ImageState] = {}
         self._finished = {number: asyncio.Event() for number in self._stages}
         self._positions = count(1)
@@ -113,13 +115,13 @@ class _Stages:
 
     async def run(self, hold: Hold, step_locks: KeyedLocks) -> ImageState:
         """Return the result of the target stage. The first step that fails cancels all others."""
-        executor = StepExecutor(self._tools, hold, step_locks)
+        executor = StepExecutor(self._environment, hold, step_locks)
         try:
             async with asyncio.TaskGroup() as tasks:
                 for number, stage in self._stages.items():
-                    running = tasks.create_task(self._stage(number, stage, executor))
-                    if self._tools.request.one_at_a_time:
-                        await running
+                    task = tasks.create_task(self._run_stage(number, stage, executor))
+                    if self._environment.request.one_at_a_time:
+                        await task
         except BaseExceptionGroup as failures:
             raise first_error(failures) from None
         return self._results[[*self._stages][-1]]
@@ -130,13 +132,15 @@ class _Stages:
 
     async def _tree(self, origin: Origin) -> Tree:
         if isinstance(origin, str):
-            return await self._tools.sources.context(origin)
+            return await self._environment.sources.context(origin)
         stack = (await self._result(origin)).stack
         return Tree(
-            self._tools.image_writer.directories(stack), "".join(chain_ids(stack)[-1:]) or "scratch", is_overlay=True
+            self._environment.image_writer.directories(stack),
+            "".join(chain_ids(stack)[-1:]) or "scratch",
+            is_overlay=True,
         )
 
-    async def _stage(self, number: int, stage: Stage, executor: StepExecutor) -> None:
+    async def _run_stage(self, number: int, stage: Stage, executor: StepExecutor) -> None:
         result = ImageState()
         if isinstance(stage.base, BaseImageRef):
             result = state_from_config(self._bases.images[stage.base].config)
@@ -149,7 +153,7 @@ class _Stages:
                     await self._tree(origin)
             position = next(self._positions) if step.written else 0
             details = {"instruction": step.written, "position": position, "instructions": self._total}
-            async with self._tools.session.step(step.name, **details) as progress:
+            async with self._environment.session.step(step.name, **details) as progress:
                 with _with_step_location(step, progress):
                     result = await self._step(step, stage, result, executor, progress)
                 progress.chain_id = "".join(chain_ids(result.stack)[-1:])
@@ -159,7 +163,7 @@ class _Stages:
     async def _step(
         self, step: Step, stage: Stage, result: ImageState, executor: StepExecutor, progress: StepProgress
     ) -> ImageState:
-        epoch = self._tools.plan.epoch
+        epoch = self._environment.plan.epoch
         if step.action is None:
             return after_step(result, step, result.stack, epoch)
         cached = await executor.execute(

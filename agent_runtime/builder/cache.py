@@ -22,15 +22,15 @@ _COLLECTION_SECONDS = 600.0
 
 
 class BuildCache:
-    def __init__(self, making: ImageWriter, directories: BuildDirectories, clock: Clock) -> None:
-        self._making = making
+    def __init__(self, writer: ImageWriter, directories: BuildDirectories, clock: Clock) -> None:
+        self._writer = writer
         self._directories = directories
         self._clock = clock
-        self._removing = asyncio.Lock()
+        self._removal_lock = asyncio.Lock()
         self._collected_at: float | None = None
 
     async def list_records(self) -> pb.BuildCache:
-        return _message((await self._records())[0])
+        return _to_message((await self._records())[0])
 
     async def prune(self, request: pb.PruneBuildCacheRequest) -> pb.BuildCache:
         now = self._clock.now()
@@ -43,7 +43,9 @@ class BuildCache:
                 and (not request.kinds or record.kind in request.kinds)
             )
 
-        return _message(await self._remove(lambda records: select_for_prune(records, is_prunable, request.keep_bytes)))
+        return _to_message(
+            await self._remove(lambda records: select_for_prune(records, is_prunable, request.keep_bytes))
+        )
 
     async def collect(self) -> None:
         """Remove what exceeds the cache's limits, unless a collection ran recently."""
@@ -54,7 +56,7 @@ class BuildCache:
             await self._remove(partial(select_for_gc, now=self._clock.now(), disk_bytes=total, free_bytes=free))
 
     async def _remove(self, choose: Callable[[Sequence[Record]], list[Record]]) -> list[Record]:
-        async with self._removing, AsyncExitStack() as cleanup:
+        async with self._removal_lock, AsyncExitStack() as cleanup:
             records, keys = await self._records()
             to_remove = choose(records)
             if directories := [record.id for record in to_remove if record.kind != STEP]:
@@ -62,56 +64,56 @@ class BuildCache:
                 for name in directories:
                     self._directories.discard(name, scratch)
             for key in keys.get("", ()):
-                self._making.holds.remove(key)
+                self._writer.holds.remove(key)
             for record in to_remove:
                 for key in keys.get(record.id, ()):
-                    self._making.holds.remove(key)
+                    self._writer.holds.remove(key)
             # This also collects the layers of interrupted builds and of steps that were run again.
-            await self._making.collect()
+            await self._writer.collect()
         return to_remove
 
     async def _records(self) -> tuple[list[Record], dict[str, list[str]]]:
         """Return all records, and the steps' cache keys by record id. Unusable keys are listed under the empty id."""
-        known = self._making.catalogue
-        shared = {chain for digest in known.references.digests() for chain in known.info(digest).chains}
-        async with self._making.gc_paused():
+        catalogue = self._writer.catalogue
+        shared = {chain for digest in catalogue.references.digests() for chain in catalogue.info(digest).chains}
+        async with self._writer.gc_paused():
             records, keys = await run_to_completion(partial(self._read, shared), takes_long=True)
-        stacks = {stack for held in self._making.holds.active.values() for stack in held}
-        in_use = {_id(chain) for stack in stacks for chain in chain_ids(stack)} | self._directories.in_use.keys()
+        stacks = {stack for held in self._writer.holds.active.values() for stack in held}
+        in_use = {_record_id(chain) for stack in stacks for chain in chain_ids(stack)} | self._directories.in_use.keys()
         return [replace(record, is_in_use=record.id in in_use) for record in records], keys
 
     def _read(self, shared: set[str]) -> tuple[list[Record], dict[str, list[str]]]:
-        layers = self._making.layers
+        layers = self._writer.layers
         steps: dict[str, Record] = {}
         keys: dict[str, list[str]] = {}
         stacks: dict[str, list[tuple[str, str]]] = {}
-        for key, held, used_at in self._making.holds.all():
-            chains = chain_ids(held.stack) if held else []
-            if held is None or not chains or not all(map(layers.has, chains)):
+        for key, step, used_at in self._writer.holds.all():
+            chains = chain_ids(step.stack) if step else []
+            if step is None or not chains or not all(map(layers.has, chains)):
                 keys.setdefault("", []).append(key)
                 continue
-            name = _id(chains[-1])
+            name = _record_id(chains[-1])
             keys.setdefault(name, []).append(key)
-            stacks[name] = list(zip(chains, held.stack, strict=True))
+            stacks[name] = list(zip(chains, step.stack, strict=True))
             if name not in steps or steps[name].used_at < used_at:
-                size, parent = layers.size(chains[-1], held.stack[-1]), _id("".join(chains[-2:-1]))
+                size, parent = layers.size(chains[-1], step.stack[-1]), _record_id("".join(chains[-2:-1]))
                 steps[name] = Record(
-                    name, STEP, held.description, size, held.created_at, used_at, parent, is_shared=chains[-1] in shared
+                    name, STEP, step.description, size, step.created_at, used_at, parent, is_shared=chains[-1] in shared
                 )
         # Layers of a base image that has been removed are charged to the first step that retains them.
         counted = set(shared)
-        for name, stack in sorted(stacks.items(), key=lambda each: len(each[1])):
-            lower = [layer for layer in stack[:-1] if layer[0] not in counted and _id(layer[0]) not in steps]
+        for name, stack in sorted(stacks.items(), key=lambda item: len(item[1])):
+            lower = [layer for layer in stack[:-1] if layer[0] not in counted and _record_id(layer[0]) not in steps]
             counted.update(chain for chain, _ in lower)
             steps[name] = replace(steps[name], size_bytes=steps[name].size_bytes + sum(starmap(layers.size, lower)))
         return [*steps.values(), *self._directories.records()], keys
 
 
-def _id(chain: str) -> str:
+def _record_id(chain: str) -> str:
     return chain.removeprefix("sha256:")[:ID_LENGTH]
 
 
-def _message(records: Sequence[Record]) -> pb.BuildCache:
+def _to_message(records: Sequence[Record]) -> pb.BuildCache:
     names = ("id", "kind", "description", "size_bytes", "created_at", "used_at", "is_in_use", "is_shared")
     newest_first = sorted(records, key=lambda record: -record.used_at)
-    return pb.BuildCache(records=[pb.BuildCacheRecord(**{n: getattr(each, n) for n in names}) for each in newest_first])
+    return pb.BuildCache(records=[pb.BuildCacheRecord(**{n: getattr(r, n) for n in names}) for r in newest_first])

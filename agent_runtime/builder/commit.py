@@ -1,6 +1,4 @@
-"""`commit`, `import`, `export` and `diff`: create images from a container or a tar archive, and read a container's
-changes.
-"""
+"""Implement `commit`, `import`, `export` and `diff`, which convert between containers, archives and images."""
 
 import asyncio
 import os
@@ -80,17 +78,16 @@ class Committer:
         async with self.directories.scratch() as scratch, aclosing(flattened(layers, scratch)) as chunks:
             async for chunk in chunks:
                 yield chunk
-        # Files that vanish are skipped, so if the container was removed meanwhile, the archive would wrongly look
-        # complete.
+        # Missing files are skipped, so fail if the container was removed meanwhile: the archive may be incomplete.
         self.parts.inventory.entry(container_id)
 
     async def commit(self, request: pb.CommitContainerRequest) -> pb.BuildResult:
         """Raises SwarmError, OSError."""
         names = [image_name(request.name)] if request.name else []
         record = self.parts.inventory.record(request.id)
-        given = normalised_settings(read_json(request.config_json or b"{}", "the config"))
-        unchanged = merged(merged(record.created.image, _container_config(record)), given)
-        config = await asyncio.to_thread(changed_config, unchanged, request.changes)
+        requested = normalised_settings(read_json(request.config_json or b"{}", "the config"))
+        base_config = merged(merged(record.created.image, _container_config(record)), requested)
+        config = await asyncio.to_thread(changed_config, base_config, request.changes)
         async with self.store.writer.hold_layers() as hold, self.directories.scratch() as scratch:
             base = await self.store.resolve(record.created.image_id)
             image_state, blobs = state_from_config(base.config), self.store.writer.blobs_of(base)
@@ -99,7 +96,7 @@ class Committer:
                 raise FailedPrecondition(f"the image would have more than {LAYERS_MAX} layers", remedy=remedy)
             await hold(image_state.stack)
             # Hold the container's lock, so that it is neither started nor removed meanwhile.
-            async with self._paused(record, wanted=not request.no_pause), self.parts.locks.locked(record.id):
+            async with self._paused(record, enabled=not request.no_pause), self.parts.locks.locked(record.id):
                 await run_to_completion(partial(self._pack, record, scratch / "layer"), takes_long=True)
             stack = await LayerWriter(self.store.writer, hold).unpack(image_state.stack, scratch / "layer")
             command = " ".join(record.to_message().command)
@@ -120,8 +117,8 @@ class Committer:
             out.writelines(chunk.data for chunk in packed(upper, changed))
 
     @asynccontextmanager
-    async def _paused(self, record: ContainerRecord, *, wanted: bool) -> AsyncIterator[None]:
-        if not wanted or self.parts.inventory.record(record.id).phase is not Phase.RUNNING:
+    async def _paused(self, record: ContainerRecord, *, enabled: bool) -> AsyncIterator[None]:
+        if not enabled or self.parts.inventory.record(record.id).phase is not Phase.RUNNING:
             yield
             return
         # Lets the next daemon unpause the container if this one is killed meanwhile.

@@ -21,28 +21,28 @@ from pyswarm.proto.errors import InvalidArgument
 
 
 class ResolvedSource(NamedTuple):
-    """A resolved source: a pattern in a file tree."""
+    """A pattern, and the file tree in which it is matched."""
 
     tree: Tree
     pattern: str
     unpacks: bool = False
 
 
-async def resolve_sources(step: Copy, tools: BuildEnvironment) -> list[ResolvedSource]:
-    return [await _resolve_source(source, step, tools) for source in step.sources]
+async def resolve_sources(step: Copy, environment: BuildEnvironment) -> list[ResolvedSource]:
+    return [await _resolve_source(source, step, environment) for source in step.sources]
 
 
-async def _resolve_source(source: Source, step: Copy, tools: BuildEnvironment) -> ResolvedSource:
+async def _resolve_source(source: Source, step: Copy, environment: BuildEnvironment) -> ResolvedSource:
     if source.kind == "files":
-        return ResolvedSource(await tools.tree(step.origin), source.value, step.unpacks is not False)
+        return ResolvedSource(await environment.tree(step.origin), source.value, step.unpacks is not False)
     if source.kind == "git":
-        directory = await tools.sources.git(source.value, step.checksum, keeps_git=step.keeps_git)
+        directory = await environment.sources.git(source.value, step.checksum, keeps_git=step.keeps_git)
         return ResolvedSource(Tree([str(directory)]), "/")
     if source.kind == "web":
         return ResolvedSource(
-            Tree([str(await tools.sources.web(source.value, step.checksum))]), "*", step.unpacks is True
+            Tree([str(await environment.sources.web(source.value, step.checksum))]), "*", step.unpacks is True
         )
-    file = tools.sources.new_path() / source.name
+    file = environment.sources.new_path() / source.name
     file.parent.mkdir()
     file.write_bytes(source.value.encode("utf-8", "surrogateescape"))
     file.chmod(0o644)
@@ -50,26 +50,29 @@ async def _resolve_source(source: Source, step: Copy, tools: BuildEnvironment) -
 
 
 @contextmanager
-def _chosen(reads: Sequence[ResolvedSource], step: Copy, scratch: Path) -> Iterator[list[list[Selection]]]:
-    with ExitStack() as opening:
+def _select(sources: Sequence[ResolvedSource], step: Copy, scratch: Path) -> Iterator[list[list[Selection]]]:
+    with ExitStack() as stack:
         roots: dict[tuple[str, ...], int] = {}
-        for tree in (read.tree for read in reads):
+        for tree in (source.tree for source in sources):
             if tuple(tree.layers) not in roots:
-                roots[tuple(tree.layers)] = opening.enter_context(opened(tree, scratch))
+                roots[tuple(tree.layers)] = stack.enter_context(opened(tree, scratch))
         yield [
             select_files(roots[tuple(tree.layers)], pattern, excludes=step.excludes, keeps_parents=step.keeps_parents)
-            for tree, pattern, _ in reads
+            for tree, pattern, _ in sources
         ]
 
 
-def source_digests(reads: Sequence[ResolvedSource], step: Copy, scratch: Path) -> list[str]:
+def source_digests(sources: Sequence[ResolvedSource], step: Copy, scratch: Path) -> list[str]:
     """Return a digest for each source. Blocks."""
-    with _chosen(reads, step, scratch) as chosen:
-        return [digest_of(each, remembers=read.tree.remembers) for read, each in zip(reads, chosen, strict=True)]
+    with _select(sources, step, scratch) as selections:
+        return [
+            digest_of(selection, remembers=source.tree.remembers)
+            for source, selection in zip(sources, selections, strict=True)
+        ]
 
 
 @contextmanager
-def _root(layers: Sequence[str], scratch: Path, upper: Path) -> Iterator[int]:
+def _open_root(layers: Sequence[str], scratch: Path, upper: Path) -> Iterator[int]:
     """Yield the root to write to. Without lower layers it is the upper directory, which then has no whiteouts."""
     if not layers:
         upper.mkdir()
@@ -80,26 +83,34 @@ def _root(layers: Sequence[str], scratch: Path, upper: Path) -> Iterator[int]:
 
 
 def write_directory(step: Directory, layers: Sequence[str], scratch: Path, upper: Path) -> None:
-    """Blocks."""
-    with _root(layers, scratch, upper) as root:
+    """Create the directory of a WORKDIR step. Blocks."""
+    with _open_root(layers, scratch, upper) as root:
         make_directories(root, step.path, owner_of(root, step.owner))
 
 
-def write_copy(step: Copy, reads: Sequence[ResolvedSource], layers: Sequence[str], scratch: Path, upper: Path) -> None:
-    """Blocks."""
-    with _root(layers, scratch, upper) as root, _chosen(reads, step, scratch) as chosen, ExitStack() as opening:
-        owner, plain = owner_of(root, step.owner), []
-        for read, each in ((read, each) for read, matches in zip(reads, chosen, strict=True) for each in matches):
-            if not (read.unpacks and each.is_file and _is_archive(each)):
-                plain.append(each)
-            elif owner or step.mode or step.excludes or len(reads) > 1 or len(chosen[0]) > 1:
-                staging = opening.enter_context(closing_descriptor(os.open(mkdtemp(dir=scratch), DIRECTORY)))
-                _unpack(each, staging, "")
-                plain += select_files(staging, "/", excludes=step.excludes)
+def write_copy(
+    step: Copy, sources: Sequence[ResolvedSource], layers: Sequence[str], scratch: Path, upper: Path
+) -> None:
+    """Copy or unpack the sources of a COPY or ADD step. Blocks."""
+    with (
+        _open_root(layers, scratch, upper) as root,
+        _select(sources, step, scratch) as selections,
+        ExitStack() as stack,
+    ):
+        owner, to_copy = owner_of(root, step.owner), []
+        for source, selection in (
+            (source, selection) for source, matches in zip(sources, selections, strict=True) for selection in matches
+        ):
+            if not (source.unpacks and selection.is_file and _is_archive(selection)):
+                to_copy.append(selection)
+            elif owner or step.mode or step.excludes or len(sources) > 1 or len(selections[0]) > 1:
+                staging = stack.enter_context(closing_descriptor(os.open(mkdtemp(dir=scratch), DIRECTORY)))
+                _unpack(selection, staging, "")
+                to_copy += select_files(staging, "/", excludes=step.excludes)
             else:
                 make_directories(root, step.destination, None)
-                _unpack(each, root, follow_links(root, step.destination).strip("/"))
-        copy(plain, root, step.destination, owner, step.mode)
+                _unpack(selection, root, follow_links(root, step.destination).strip("/"))
+        copy(to_copy, root, step.destination, owner, step.mode)
 
 
 def _path(file: Selection) -> str:
@@ -109,8 +120,8 @@ def _path(file: Selection) -> str:
 def _is_archive(file: Selection) -> bool:
     if not file.items[0].status.st_size or os.path.islink(_path(file)):
         return False  # this also ensures that a FIFO or a device is never opened
-    with open(_path(file), "rb") as reading:
-        return is_archive(reading)
+    with open(_path(file), "rb") as stream:
+        return is_archive(stream)
 
 
 def _unpack(file: Selection, root: int, directory: str) -> None:
@@ -118,5 +129,5 @@ def _unpack(file: Selection, root: int, directory: str) -> None:
         with open(_path(file), "rb") as archive, decompressed(archive) as source:
             extract(source, root, into=directory)
     except BadLayer as error:
-        why = f"{file.items[0].name} cannot be unpacked: {error.message}"
-        raise InvalidArgument(why, remedy="Use COPY to add the file without unpacking it.") from error
+        message = f"{file.items[0].name} cannot be unpacked: {error.message}"
+        raise InvalidArgument(message, remedy="Use COPY to add the file without unpacking it.") from error

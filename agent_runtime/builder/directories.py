@@ -37,8 +37,8 @@ class _Metadata(msgspec.Struct, frozen=True):
 class BuildDirectories:
     def __init__(self, directory: Path, clock: Clock) -> None:
         self._cache_root, self.scratches = directory / "kept", directory / "scratch"
-        for each in (directory, self._cache_root, self.scratches):
-            each.mkdir(mode=0o700, exist_ok=True)
+        for path in (directory, self._cache_root, self.scratches):
+            path.mkdir(mode=0o700, exist_ok=True)
         self._clock = clock
         self._locks = KeyedLocks()
         self.in_use = Counter[str]()
@@ -58,16 +58,16 @@ class BuildDirectories:
         gets another directory if it is `private`.
         """
         ids = (hashlib.sha256(f"{kind} {number} {key}".encode()).hexdigest()[:ID_LENGTH] for number in count())
-        name = next(each for each in ids if sharing != "private" or not self.in_use[each])
+        name = next(candidate for candidate in ids if sharing != "private" or not self.in_use[candidate])
         directory = self._cache_root / name
         self.in_use[name] += 1
         try:
             async with nullcontext() if sharing == "shared" else self._locks[name]:
-                about = directory / "about"
-                if not about.exists() or not about.stat().st_size:  # its creator may have been killed
+                metadata_file = directory / "about"
+                if not metadata_file.exists() or not metadata_file.stat().st_size:  # its creator may have been killed
                     directory.mkdir(mode=0o700, exist_ok=True)
-                    about.write_bytes(msgspec.json.encode(_Metadata(kind, description, self._clock.now())))
-                os.utime(about)
+                    metadata_file.write_bytes(msgspec.json.encode(_Metadata(kind, description, self._clock.now())))
+                os.utime(metadata_file)
                 yield directory
         finally:
             self.in_use -= Counter([name])
@@ -76,12 +76,17 @@ class BuildDirectories:
         """Blocks: it stats every file."""
         for directory in sorted(self._cache_root.iterdir()):
             try:
-                about = msgspec.json.decode((directory / "about").read_bytes(), type=_Metadata)
+                metadata = msgspec.json.decode((directory / "about").read_bytes(), type=_Metadata)
                 used_at = (directory / "about").stat().st_mtime
             except (FileNotFoundError, msgspec.DecodeError):
-                about, used_at = _Metadata(), 0.0  # its creator was killed
+                metadata, used_at = _Metadata(), 0.0  # its creator was killed
             yield Record(
-                directory.name, about.kind, about.description, tree_bytes(str(directory)), about.created_at, used_at
+                directory.name,
+                metadata.kind,
+                metadata.description,
+                tree_bytes(str(directory)),
+                metadata.created_at,
+                used_at,
             )
 
     def discard(self, name: str, scratch: Path) -> None:

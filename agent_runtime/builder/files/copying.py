@@ -1,6 +1,6 @@
 """Write selected files into a root file system, as COPY, ADD and WORKDIR do. Blocking.
 
-Symlinks of the image in a destination path are followed, and never lead outside the root.
+Symlinks in the destination path are followed, and never lead outside the root.
 """
 
 import os
@@ -53,23 +53,23 @@ def make_directories(root: int, path: str, owner: Owner | None) -> None:
         directories.locate([*parts_of(follow_links(root, path)), ""])
 
 
-def copy(chosen: Sequence[Selection], root: int, destination: str, owner: Owner | None, mode: str) -> None:
+def copy(selections: Sequence[Selection], root: int, destination: str, owner: Owner | None, mode: str) -> None:
     """Raises FailedPrecondition, OSError."""
     parts = parts_of(follow_links(root, destination))
     is_directory = destination.endswith("/") or _is_directory(root, destination)
-    if not is_directory and len(chosen) > 1 and any(each.is_file for each in chosen):
+    if not is_directory and len(selections) > 1 and any(selection.is_file for selection in selections):
         raise FailedPrecondition(
             f"cannot copy multiple sources to the file {destination}", remedy="End the destination with a slash."
         )
     with _directories(root, owner) as directories:
         writer = _Writer(root, directories, owner, mode)
-        for each in chosen:
-            if each.is_file and not is_directory:
-                writer.write(each.root, each.items[0], parts)
+        for selection in selections:
+            if selection.is_file and not is_directory:
+                writer.write(selection.root, selection.items[0], parts)
                 continue
             directories.locate([*parts, ""])
-            for item in each.items:
-                writer.write(each.root, item, [*parts, *item.name.split("/")])
+            for item in selection.items:
+                writer.write(selection.root, item, [*parts, *item.name.split("/")])
         writer.finish()
 
 
@@ -83,7 +83,7 @@ def _is_directory(root: int, path: str) -> bool:
 
 @contextmanager
 def _directories(root: int, owner: Owner | None) -> Iterator[DirectoryCursor]:
-    """Yield a helper that creates parent directories, and change their owner on exit."""
+    """Yield a cursor that creates parent directories. On exit, `owner` becomes the owner of those directories."""
     try:
         with DirectoryCursor(root) as directories:
             yield directories
@@ -102,64 +102,64 @@ class _Writer:
         self._times: dict[str, int] = {}
         """Modification times of directories. They are set last, since writing into a directory changes its time."""
         self._first_names: dict[tuple[int, int], str] = {}
-        self._linked: dict[str, tuple[int, int]] = {}
+        self._inode_by_path: dict[str, tuple[int, int]] = {}
 
     def write(self, source: int, item: Item, parts: list[str]) -> None:
-        place, status = self._directories.locate(parts), item.status
-        parent, name, path = place.parent, place.name, "/".join(place.path)
+        location, status = self._directories.locate(parts), item.status
+        parent, name, path = location.parent, location.name, "/".join(location.path)
         if stat.S_ISDIR(status.st_mode):
             if exists(parent, name) and not is_directory(parent, name):
                 self._directories.locate([*parts, ""])  # a link to a directory stays, and is followed
                 return
             make_directory(parent, name)
-            self._directories.implied.discard(place.path)
+            self._directories.implied.discard(location.path)
             self._times[path] = status.st_mtime_ns
-            self._set_metadata(source, item, place)
+            self._set_metadata(source, item, location)
             return
         with suppress(FileExistsError):  # the name is usually free
-            self._make(source, item, place)
+            self._create(source, item, location)
             return
         if is_directory(parent, name):
             raise FailedPrecondition(f"cannot replace the directory /{path} with a file", remedy=_REMEDY)
-        if clear(parent, name) and path in self._linked:
-            del self._first_names[self._linked.pop(path)]
-        self._make(source, item, place)
+        if clear(parent, name) and path in self._inode_by_path:
+            del self._first_names[self._inode_by_path.pop(path)]
+        self._create(source, item, location)
 
-    def _make(self, source: int, item: Item, place: EntryLocation) -> None:
+    def _create(self, source: int, item: Item, location: EntryLocation) -> None:
         """Create any entry other than a directory. Raises FileExistsError."""
-        status, parent, name = item.status, place.parent, place.name
+        status, parent, name = item.status, location.parent, location.name
         if stat.S_ISLNK(status.st_mode):
             os.symlink(os.readlink(item.path, dir_fd=source), name, dir_fd=parent)
-            self._set_metadata(source, item, place)
+            self._set_metadata(source, item, location)
         elif not stat.S_ISREG(status.st_mode):
             os.mknod(name, stat.S_IFMT(status.st_mode) | 0o600, status.st_rdev, dir_fd=parent)
-            self._set_metadata(source, item, place)
+            self._set_metadata(source, item, location)
         elif first := self._first_names.get((status.st_dev, status.st_ino)):
             os.link(first, name, src_dir_fd=self._root, dst_dir_fd=parent, follow_symlinks=False)
         else:
-            self._copy_regular(source, item, place)
+            self._copy_regular(source, item, location)
             if status.st_nlink > 1:
-                self._first_names[status.st_dev, status.st_ino] = "/".join(place.path)
-                self._linked["/".join(place.path)] = status.st_dev, status.st_ino
+                self._first_names[status.st_dev, status.st_ino] = "/".join(location.path)
+                self._inode_by_path["/".join(location.path)] = status.st_dev, status.st_ino
 
-    def _copy_regular(self, source: int, item: Item, place: EntryLocation) -> None:
+    def _copy_regular(self, source: int, item: Item, location: EntryLocation) -> None:
         """Sets the metadata as `_set_metadata` does, but by descriptor, which saves five path lookups."""
         status = item.status
         with (
             closing_descriptor(os.open(item.path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=source)) as old,
-            closing_descriptor(os.open(place.name, NEW_FILE, 0o600, dir_fd=place.parent)) as new,
+            closing_descriptor(os.open(location.name, NEW_FILE, 0o600, dir_fd=location.parent)) as new,
         ):
-            left = status.st_size
-            while left and (sent := os.sendfile(new, old, None, min(left, _CHUNK_BYTES))):
-                left -= sent
+            remaining = status.st_size
+            while remaining and (sent := os.sendfile(new, old, None, min(remaining, _CHUNK_BYTES))):
+                remaining -= sent
             os.fchown(new, *(self._owner or (status.st_uid, status.st_gid)))
             os.fchmod(new, self._mode_for(status))
             _copy_attributes(old, new)
             os.utime(new, ns=(status.st_mtime_ns,) * 2)
 
-    def _set_metadata(self, source: int, item: Item, place: EntryLocation) -> None:
+    def _set_metadata(self, source: int, item: Item, location: EntryLocation) -> None:
         """Set owner, mode and extended attributes, in this order: each change would reset part of the later ones."""
-        status, parent, name = item.status, place.parent, place.name
+        status, parent, name = item.status, location.parent, location.name
         os.chown(name, *(self._owner or (status.st_uid, status.st_gid)), dir_fd=parent, follow_symlinks=False)
         if not stat.S_ISLNK(status.st_mode):
             change_mode(parent, name, self._mode_for(status))
@@ -168,8 +168,8 @@ class _Writer:
 
     def _mode_for(self, status: os.stat_result) -> int:
         mode = stat.S_IMODE(status.st_mode)
-        wanted = changed_mode(self._mode, mode, is_directory=stat.S_ISDIR(status.st_mode)) if self._mode else None
-        return mode if wanted is None else wanted
+        new_mode = changed_mode(self._mode, mode, is_directory=stat.S_ISDIR(status.st_mode)) if self._mode else None
+        return mode if new_mode is None else new_mode
 
     def finish(self) -> None:
         for path, mtime_ns in self._times.items():

@@ -20,11 +20,11 @@ from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
 _CHUNK_BYTES = 1 << 20
 
 
-async def download(web: HttpTransport, address: str, file: Path, tag: Path) -> None:
-    """Download a URL to `file`, with mode 0600. `tag` stores its ETag. Raises NotFound, Unavailable, OSError."""
-    shown, headers = without_login(address), {"Accept-Encoding": "identity"}
-    if file.exists() and tag.exists():
-        headers["If-None-Match"] = tag.read_text()
+async def download(web: HttpTransport, address: str, file: Path, etag_file: Path) -> None:
+    """Download a URL to `file`, with mode 0600. `etag_file` stores its ETag. Raises NotFound, Unavailable, OSError."""
+    safe_url, headers = without_login(address), {"Accept-Encoding": "identity"}
+    if file.exists() and etag_file.exists():
+        headers["If-None-Match"] = etag_file.read_text()
     try:
         async with (
             web.session() as session,
@@ -33,12 +33,12 @@ async def download(web: HttpTransport, address: str, file: Path, tag: Path) -> N
             if response.status == 304 and "If-None-Match" in headers:
                 return
             if response.status != 200:
-                kind = Unavailable if response.status >= 500 else NotFound
-                raise kind(
-                    f"failed to download {shown}: HTTP {response.status} {response.reason}",
+                error_type = Unavailable if response.status >= 500 else NotFound
+                raise error_type(
+                    f"failed to download {safe_url}: HTTP {response.status} {response.reason}",
                     remedy="Try the address with curl.",
                 )
-            tag.unlink(missing_ok=True)
+            etag_file.unlink(missing_ok=True)
             file.unlink(missing_ok=True)
             try:
                 await spool(_chunks(response), file, syncs=True)
@@ -50,11 +50,11 @@ async def download(web: HttpTransport, address: str, file: Path, tag: Path) -> N
                 mtime = parsedate_to_datetime(response.headers.get("Last-Modified", "")).timestamp()
             os.utime(file, (mtime, mtime))
             if (etag := response.headers.get("ETag", "")).isascii() and etag:
-                tag.write_text(etag)
+                etag_file.write_text(etag)
     except (aiohttp.ClientError, TimeoutError, ValueError) as error:
-        reason = str(error).replace(address, shown) or "timed out"
+        reason = str(error).replace(address, safe_url) or "timed out"
         raise Unavailable(
-            f"cannot fetch {shown}: {reason}", remedy="Try the address with curl on this node."
+            f"cannot fetch {safe_url}: {reason}", remedy="Try the address with curl on this node."
         ) from error
 
 

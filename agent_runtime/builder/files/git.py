@@ -58,8 +58,8 @@ class Git:
         ref = self._ref
         if _COMMIT.fullmatch(ref):
             return ref
-        listed = await self._run("ls-remote", "--", self._remote, ref, f"{ref}^{{}}")
-        commits = {name: commit for commit, _, name in (line.partition("\t") for line in listed.splitlines())}
+        output = await self._run("ls-remote", "--", self._remote, ref, f"{ref}^{{}}")
+        commits = {name: commit for commit, _, name in (line.partition("\t") for line in output.splitlines())}
         for name in (f"refs/heads/{ref}", f"refs/tags/{ref}^{{}}", f"refs/tags/{ref}", f"{ref}^{{}}", ref):
             if _COMMIT.fullmatch(commits.get(name, "")):
                 self.tag = name.removesuffix("^{}") if name.startswith("refs/tags/") else ""
@@ -68,26 +68,26 @@ class Git:
 
     async def check_out(self, commit: str, *, keeps_git: bool) -> Path:
         """Return a directory in the home with the files of a commit and of its submodules. Raises Unavailable."""
-        inside, files = ("-C", f"{_HOME}/files"), self._home / "files"
-        await self._run("init", "-q", inside[1])
-        await self._run(*inside, "remote", "add", "--", "origin", self._remote)
+        in_checkout, files = ("-C", f"{_HOME}/files"), self._home / "files"
+        await self._run("init", "-q", in_checkout[1])
+        await self._run(*in_checkout, "remote", "add", "--", "origin", self._remote)
         tags = [f"{self.tag}:{self.tag}"] if self.tag and keeps_git else []  # for `git describe`
         try:
-            await self._run(*inside, "fetch", "-q", "--depth=1", "--no-tags", "origin", commit, *tags)
+            await self._run(*in_checkout, "fetch", "-q", "--depth=1", "--no-tags", "origin", commit, *tags)
         except Unavailable:
             # Simple servers support neither fetching a single commit nor shallow fetches.
-            await self._run(*inside, "fetch", "-q", "--tags", "origin")
-        await self._run(*inside, "checkout", "-q", "--detach", commit)
+            await self._run(*in_checkout, "fetch", "-q", "--tags", "origin")
+        await self._run(*in_checkout, "checkout", "-q", "--detach", commit)
         if os.path.lexists(files / ".gitmodules"):
-            await self._run(*inside, "submodule", "update", "-q", "--init", "--recursive")
+            await self._run(*in_checkout, "submodule", "update", "-q", "--init", "--recursive")
         await run_to_completion(partial(_clean_checkout, files, keeps_git), takes_long=True)
         return files
 
-    async def _run(self, *words: str) -> str:
+    async def _run(self, *args: str) -> str:
         stdout, stderr = (os.memfd_create(name, os.MFD_CLOEXEC) for name in ("stdout", "stderr"))
         try:
             try:
-                status = await _wait_for_exit(in_private_mount_namespace(partial(self._spawn, words, stdout, stderr)))
+                status = await _wait_for_exit(in_private_mount_namespace(partial(self._spawn, args, stdout, stderr)))
             except TimeoutError:
                 raise Unavailable(f"git timed out after {_TIMEOUT_SECONDS:.0f} s", remedy="Try again.") from None
             if status:
@@ -98,7 +98,7 @@ class Git:
             os.close(stdout)
             os.close(stderr)
 
-    def _spawn(self, words: Sequence[str], stdout: int, stderr: int) -> int:
+    def _spawn(self, args: Sequence[str], stdout: int, stderr: int) -> int:
         mount(str(self._home), _HOME, "", n.MS_BIND)
         os.chdir(_HOME)  # affects this thread only, like the mount
         inherited = {
@@ -107,7 +107,7 @@ class Git:
         streams = [(os.POSIX_SPAWN_DUP2, stdout, 1), (os.POSIX_SPAWN_DUP2, stderr, 2)]
         return os.posix_spawnp(
             _DROP_PRIVILEGES[0],
-            [*_DROP_PRIVILEGES, "git", *words],
+            [*_DROP_PRIVILEGES, "git", *args],
             {**inherited, **_ENVIRONMENT, **self._login},
             file_actions=[(os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0), *streams],
             setsid=True,

@@ -42,7 +42,7 @@ async def sync_context(directory: Path, session: BuildSession, context: str, onl
     """Sync `directory/files` with the client's files and return the bytes transferred. Raises OSError, SwarmError."""
     async with session.open_request(files=pb.ListFilesRequest(context=context, only=only)) as request:
         entries = await _receive_listing(request)
-        links = (os.fsdecode(each.path) for each in entries if stat.S_ISLNK(each.mode))
+        links = (os.fsdecode(entry.path) for entry in entries if stat.S_ISLNK(entry.mode))
         if (
             not only
             or "/" in map(clean_path, only)
@@ -65,22 +65,20 @@ async def _receive_listing(request: ClientRequest) -> list[_Entry]:
 
 async def _sync(directory: Path, entries: list[_Entry], request: ClientRequest) -> int:
     index, files = directory / "index", directory / "files"
-    wanted = await run_to_completion(partial(_rearrange, index, files, entries), takes_long=True)
+    created = await run_to_completion(partial(_update_tree, index, files, entries), takes_long=True)
     with closing_descriptor(os.open(files, DIRECTORY)) as root:
-        size = await _receive_contents(request, wanted or [], entries, root)
-        if wanted is not None:
-            await run_to_completion(partial(_finish, root, entries, wanted, index), takes_long=True)
+        size = await _receive_contents(request, created or [], entries, root)
+        if created is not None:
+            await run_to_completion(partial(_finish, root, entries, created, index), takes_long=True)
     return size
 
 
-def _rearrange(index: Path, files: Path, entries: Sequence[_Entry]) -> list[int] | None:
-    """Remove outdated entries and create missing ones, with files still empty. Return their indexes, or None if nothing
-    changed.
-    """
+def _update_tree(index: Path, files: Path, entries: Sequence[_Entry]) -> list[int] | None:
+    """Remove outdated entries and create missing ones, empty. Return the new ones' indexes, or None if up to date."""
     previous = _read_index(index)
     if previous == entries:
         return None
-    _check(entries)
+    _validate_paths(entries)
     index.unlink(missing_ok=True)
     if previous is None:
         if files.exists():
@@ -90,8 +88,8 @@ def _rearrange(index: Path, files: Path, entries: Sequence[_Entry]) -> list[int]
     new, unchanged = {entry.path: entry for entry in entries}, set()
     with closing_descriptor(os.open(files, DIRECTORY)) as root:
         for old in reversed(previous or ()):
-            now = new.get(old.path)
-            if now == old or (now and stat.S_ISDIR(old.mode) and stat.S_ISDIR(now.mode)):
+            current = new.get(old.path)
+            if current == old or (current and stat.S_ISDIR(old.mode) and stat.S_ISDIR(current.mode)):
                 unchanged.add(old.path)
             elif stat.S_IFMT(old.mode) in _KINDS:
                 (os.rmdir if stat.S_ISDIR(old.mode) else os.unlink)(old.path, dir_fd=root)
@@ -115,19 +113,19 @@ def _read_index(index: Path) -> list[_Entry] | None:
         boot, entries = msgspec.msgpack.decode(index.read_bytes(), type=tuple[str, list[_Entry]])
     except (FileNotFoundError, msgspec.DecodeError):
         return None
-    # These files are not fsynced.
+    # The files are not fsynced, so the index is only valid until the next reboot.
     return entries if boot == machine_identity() else None
 
 
-def _check(entries: Iterable[_Entry]) -> None:
+def _validate_paths(entries: Iterable[_Entry]) -> None:
     """Each entry must be in a directory listed before it, so that no path passes through a symlink or escapes."""
     directories, paths = {b""}, set()
     for entry in entries:
         directory, slash, name = entry.path.rpartition(b"/")
-        is_plain = (
+        is_valid = (
             name not in (b"", b".", b"..") and b"\0" not in entry.path + entry.link and bool(directory) == bool(slash)
         )
-        if directory not in directories or not is_plain or entry.path in paths or entry.path.count(b"/") >= DEPTH_MAX:
+        if directory not in directories or not is_valid or entry.path in paths or entry.path.count(b"/") >= DEPTH_MAX:
             raise InvalidArgument(
                 f"invalid or misplaced path {os.fsdecode(entry.path)!r} in the build context", remedy=_REMEDY
             )
@@ -139,19 +137,19 @@ def _check(entries: Iterable[_Entry]) -> None:
 async def _receive_contents(
     request: ClientRequest, missing: Sequence[int], entries: Sequence[_Entry], root: int
 ) -> int:
-    wanted = {
+    requested = {
         position: entries[position].path
         for position in missing
         if stat.S_ISREG(entries[position].mode) and entries[position].size
     }
-    await request.send(contents=pb.ReadContentsRequest(entries=wanted))
+    await request.send(contents=pb.ReadContentsRequest(entries=requested))
     batch: list[tuple[bytes, bytes]] = []
     size = written = 0
     async for answer in request.answers():
         if answer.data:
-            if answer.entry not in wanted:
+            if answer.entry not in requested:
                 raise InvalidArgument("the client sent a context file that was not requested", remedy=_REMEDY)
-            batch.append((wanted[answer.entry], answer.data))
+            batch.append((requested[answer.entry], answer.data))
             size += len(answer.data)
         if batch and (answer.is_last or size - written >= _BATCH_BYTES or len(batch) >= _BATCH_CHUNKS):
             await run_to_completion(partial(_append, root, batch), takes_long=True)
@@ -165,8 +163,8 @@ def _append(root: int, chunks: Sequence[tuple[bytes, bytes]]) -> None:
             file.write(data)
 
 
-def _finish(root: int, entries: Sequence[_Entry], made: Sequence[int], index: Path) -> None:
-    for entry in (*(entries[position] for position in made), *(each for each in entries if stat.S_ISDIR(each.mode))):
+def _finish(root: int, entries: Sequence[_Entry], created: Sequence[int], index: Path) -> None:
+    for entry in (*(entries[position] for position in created), *(e for e in entries if stat.S_ISDIR(e.mode))):
         if stat.S_ISREG(entry.mode) and os.lstat(entry.path, dir_fd=root).st_size != entry.size:
             raise InvalidArgument(f"{os.fsdecode(entry.path)!r} changed while it was being sent", remedy="Build again.")
         if not stat.S_ISLNK(entry.mode):

@@ -52,17 +52,17 @@ def select_files(
     paths = list(_matches(root, pattern, any_depth=keeps_parents)) if has_wildcard(pattern) else [pattern]
     if keeps_parents:
         # The part before `/./` is left out of the names.
-        before = clean_path(source.partition("/./")[0]).rstrip("/").count("/") if "/./" in source else 0
-        return [_with_parents(root, path, before, excludes) for path in paths]
+        strip_count = clean_path(source.partition("/./")[0]).rstrip("/").count("/") if "/./" in source else 0
+        return [_with_parents(root, path, strip_count, excludes) for path in paths]
     excluded = Patterns(excludes)
-    chosen = []
+    selections = []
     for path in paths:
         item = _item(root, path, path.rpartition("/")[2])
         if stat.S_ISDIR(item.status.st_mode):
-            chosen.append(Selection(root, list(_content(root, item.path, "", excludes)), is_file=False))
+            selections.append(Selection(root, list(_directory_items(root, item.path, "", excludes)), is_file=False))
         elif not excluded.is_matched(excluded.below(excluded.top, item.name)):
-            chosen.append(Selection(root, [item], is_file=True))
-    return chosen
+            selections.append(Selection(root, [item], is_file=True))
+    return selections
 
 
 def select_mounted(root: int, path: str) -> Selection:
@@ -72,8 +72,8 @@ def select_mounted(root: int, path: str) -> Selection:
             f'"{path}": not found', remedy="Check that it is in the context or stage, and not in .dockerignore."
         )
     item = _item(root, path, "")
-    inside = _content(root, item.path, "", ()) if stat.S_ISDIR(item.status.st_mode) else ()
-    return Selection(root, [item, *inside], is_file=False)
+    contents = _directory_items(root, item.path, "", ()) if stat.S_ISDIR(item.status.st_mode) else ()
+    return Selection(root, [item, *contents], is_file=False)
 
 
 def _exists(root: int, path: str, flags: int = 0) -> bool:
@@ -94,59 +94,68 @@ def _item(root: int, path: str, name: str) -> Item:
     return Item(real, name, os.lstat(real, dir_fd=root))
 
 
-def _content(root: int, directory: str, prefix: str, excludes: Sequence[str]) -> Iterator[Item]:
+def _directory_items(root: int, directory: str, prefix: str, excludes: Sequence[str]) -> Iterator[Item]:
     for path in walk(partial(children, root, directory), without=excludes):
         status = os.lstat(f"{directory}/{path}", dir_fd=root)
         if not stat.S_ISSOCK(status.st_mode):
             yield Item(f"{directory}/{path}", prefix + path, status)
 
 
-def _with_parents(root: int, path: str, before: int, excludes: Sequence[str]) -> Selection:
+def _with_parents(root: int, path: str, strip_count: int, excludes: Sequence[str]) -> Selection:
     names = [name for name in path.split("/") if name]
     excluded, items = Patterns(excludes), []
     state = excluded.top
-    for end in range(before + 1, len(names) + 1):
+    for end in range(strip_count + 1, len(names) + 1):
         state = excluded.below(state, names[end - 1])
-        items.append(_item(root, "/" + "/".join(names[:end]), "/".join(names[before:end])))
+        items.append(_item(root, "/" + "/".join(names[:end]), "/".join(names[strip_count:end])))
     if excluded.is_matched(state):
         return Selection(root, [], is_file=False)
     last = items[-1] if items else _item(root, path, "")
     if stat.S_ISDIR(last.status.st_mode):
-        items += _content(root, last.path, last.name and f"{last.name}/", excludes)
+        items += _directory_items(root, last.path, last.name and f"{last.name}/", excludes)
     return Selection(root, items, is_file=False)
 
 
 def _matches(root: int, pattern: str, *, any_depth: bool) -> Iterator[str]:
     paths = [""]
-    for wanted in pattern.split("/")[1:]:
+    for component in pattern.split("/")[1:]:
         directories = [path for path in paths if _exists(root, f"{path}/", os.O_DIRECTORY)]
-        if wanted == "**" and any_depth:
+        if component == "**" and any_depth:
             inner = (
                 f"{directory}/{path}" for directory in directories for path in walk(partial(children, root, directory))
             )
             paths = list(dict.fromkeys((*directories, *inner)))
-        elif has_wildcard(wanted):
+        elif has_wildcard(component):
             named = ((directory, name) for directory in directories for name, _ in children(root, directory, ""))
-            paths = [f"{directory}/{name}" for directory, name in named if name == wanted or matches(name, wanted)]
+            paths = [
+                f"{directory}/{name}" for directory, name in named if name == component or matches(name, component)
+            ]
         else:
-            paths = [f"{each}/{wanted}" for each in directories if _exists(root, f"{each}/{wanted}", os.O_NOFOLLOW)]
+            paths = [
+                f"{parent}/{component}"
+                for parent in directories
+                if _exists(root, f"{parent}/{component}", os.O_NOFOLLOW)
+            ]
     yield from filter(None, paths)
 
 
-def digest_of(chosen: Sequence[Selection], *, remembers: bool = False) -> str:
+def digest_of(selections: Sequence[Selection], *, remembers: bool = False) -> str:
     """Return a digest of names, kinds, modes, owners, links, attributes and contents; not of times."""
     hasher = hashlib.sha256()
     first_names: dict[tuple[int, int], str] = {}
-    for root, items, is_file in chosen:
+    for root, items, is_file in selections:
         hasher.update(repr((is_file, len(items))).encode())
         for path, name, status in items:
-            what: object = status.st_rdev
+            content: object = status.st_rdev
             if stat.S_ISLNK(status.st_mode):
-                what = os.readlink(path, dir_fd=root)
+                content = os.readlink(path, dir_fd=root)
             elif stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode):
                 first = first_names.setdefault((status.st_dev, status.st_ino), name) if status.st_nlink > 1 else name
-                what = _file_fingerprint(root, path, status, remembers), first if stat.S_ISREG(status.st_mode) else ""
-            hasher.update(ascii((name, status.st_mode, status.st_uid, status.st_gid, what)).encode())
+                content = (
+                    _file_fingerprint(root, path, status, remembers),
+                    first if stat.S_ISREG(status.st_mode) else "",
+                )
+            hasher.update(ascii((name, status.st_mode, status.st_uid, status.st_gid, content)).encode())
     return hasher.hexdigest()
 
 
@@ -158,8 +167,8 @@ def _file_fingerprint(root: int, path: str, status: os.stat_result, remembers: b
             return attributes
         if remembers and _DIGEST in names:
             return attributes, os.getxattr(file, _DIGEST)
-        with open(file, "rb", buffering=0, closefd=False) as reading:
-            content = hashlib.file_digest(reading, "sha256").digest()
+        with open(file, "rb", buffering=0, closefd=False) as stream:
+            content = hashlib.file_digest(stream, "sha256").digest()
         if remembers:
             with suppress(OSError):  # if there is no space for the attribute, the file is read again next time
                 os.setxattr(file, _DIGEST, content)

@@ -106,8 +106,8 @@ class Sources:
 
     async def _mirrored(self, name: str) -> Tree:
         directory = self._context_spec(name).directory
-        taken = self._directories.acquire("source.local", directory, f"local source {directory}", sharing="private")
-        cache = await self._cleanup.enter_async_context(taken)
+        lease = self._directories.acquire("source.local", directory, f"local source {directory}", sharing="private")
+        cache = await self._cleanup.enter_async_context(lease)
         async with self._session.step(
             f"[context {name}] load from client" if name else "[internal] load build context"
         ) as step:
@@ -117,8 +117,10 @@ class Sources:
 
     async def _filtered(self, name: str) -> Tree:
         directory = await self._fetched(name)
-        own = None if name else _read(directory, f"{self._request.dockerfile or 'Dockerfile'}.dockerignore")
-        patterns = ignore_patterns(os.fsdecode((_read(directory, ".dockerignore") or b"") if own is None else own))
+        specific = None if name else _read(directory, f"{self._request.dockerfile or 'Dockerfile'}.dockerignore")
+        patterns = ignore_patterns(
+            os.fsdecode((_read(directory, ".dockerignore") or b"") if specific is None else specific)
+        )
         if patterns:
             whole, directory = directory, self.new_path()
             await run_to_completion(partial(link_tree, str(whole), directory, without=patterns), takes_long=True)
@@ -128,36 +130,36 @@ class Sources:
     async def _fetched(self, name: str) -> Path:
         """Return a directory with the unfiltered contents of a context that is not a client directory."""
         if name not in self._unfiltered:
-            wanted = self._context_spec(name)
-            shown = without_login(wanted.address) or "build context"
-            async with self._session.step(f"[internal] load {shown}" if wanted.WhichOneof("kind") else ""):
-                self._unfiltered[name] = await self._fetch(name, wanted)
+            spec = self._context_spec(name)
+            label = without_login(spec.address) or "build context"
+            async with self._session.step(f"[internal] load {label}" if spec.WhichOneof("kind") else ""):
+                self._unfiltered[name] = await self._fetch(name, spec)
         return self._unfiltered[name]
 
-    async def _fetch(self, name: str, wanted: pb.BuildContext) -> Path:
-        if repository_of(wanted.address):
+    async def _fetch(self, name: str, spec: pb.BuildContext) -> Path:
+        if repository_of(spec.address):
             keeps_git = self._request.arguments.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR", "").lower() in ("1", "t", "true")
-            return await self.git(wanted.address, keeps_git=keeps_git and not name)
+            return await self.git(spec.address, keeps_git=keeps_git and not name)
         file, directory = self.new_path(), self.new_path()
         directory.mkdir()
         directory.chmod(0o755)
         # A file that is not an archive is the Dockerfile itself.
-        fallback_name = file_name_of(wanted.address) if name else "Dockerfile"
-        if wanted.archive:
+        fallback_name = file_name_of(spec.address) if name else "Dockerfile"
+        if spec.archive:
             async with self._session.open_request(archive=name) as request:
                 await spool(_data(request), file)
-            about = " ".join(("archive", *self._request.tags[:1], name)).strip()
-            taken = self._directories.acquire("source.local", about, about, sharing="private")
-            cache = await self._cleanup.enter_async_context(taken)
+            description = " ".join(("archive", *self._request.tags[:1], name)).strip()
+            lease = self._directories.acquire("source.local", description, description, sharing="private")
+            cache = await self._cleanup.enter_async_context(lease)
             self._identities[name] = await run_to_completion(
                 partial(unpack_once, file, cache, directory, fallback_name), takes_long=True
             )
             return cache / "files"
-        if is_web_address(wanted.address):
-            file = await self.web(wanted.address) / file_name_of(wanted.address)
-        elif wanted.address:
+        if is_web_address(spec.address):
+            file = await self.web(spec.address) / file_name_of(spec.address)
+        elif spec.address:
             remedy = "Use a directory, a git repository, an HTTP URL or, for a named context, docker-image://NAME."
-            raise InvalidArgument(f"unsupported context {without_login(wanted.address)}", remedy=remedy)
+            raise InvalidArgument(f"unsupported context {without_login(spec.address)}", remedy=remedy)
         else:
             return directory
         await run_to_completion(partial(unpack, file, directory, fallback_name), takes_long=True)
@@ -197,9 +199,9 @@ class Sources:
                 raise InvalidArgument(
                     f"expected checksum {checksum}, got {commit}", remedy="Name the commit after `#`."
                 )
-            key, shown = f"{remote} {commit} {keeps_git and (git.tag,)}", f"{remote}#{commit}"
+            key, description = f"{remote} {commit} {keeps_git and (git.tag,)}", f"{remote}#{commit}"
             cache = await self._cleanup.enter_async_context(
-                self._directories.acquire("source.git.checkout", key, shown)
+                self._directories.acquire("source.git.checkout", key, description)
             )
             if not (cache / "files").exists():
                 await run_to_completion(
@@ -209,7 +211,9 @@ class Sources:
             try:
                 os.close(openat2(root, repository.directory, DIRECTORY, resolve=IN_ROOT))
             except OSError as error:
-                raise NotFound(f"{shown} has no directory {repository.directory}", remedy="Check the path.") from error
+                raise NotFound(
+                    f"{description} has no directory {repository.directory}", remedy="Check the path."
+                ) from error
             return cache / "files" / follow_links(root, repository.directory).lstrip("/")
 
     async def _git_login(self, remote: str) -> dict[str, str]:
@@ -245,24 +249,22 @@ def _read(directory: Path, path: str) -> bytes | None:
 
 
 def sha256_of(file: Path) -> str:
-    with file.open("rb") as reading:
-        return f"sha256:{hashlib.file_digest(reading, 'sha256').hexdigest()}"
+    with file.open("rb") as stream:
+        return f"sha256:{hashlib.file_digest(stream, 'sha256').hexdigest()}"
 
 
 def unpack_once(file: Path, cache: Path, staging: Path, fallback_name: str) -> str:
-    """Like `unpack`, into `cache/files`, unless that is up to date. Return the context's identity. `staging` is an
-    empty directory.
-    """
+    """Unpack into `cache/files`, via the empty directory `staging`, unless up to date. Return the identity."""
     identity, marker = f"{sha256_of(file)} {fallback_name}", cache / "unpacked"
-    # These files are not fsynced.
-    marked = os.fsencode(f"{machine_identity()} {identity}")
-    if not marker.exists() or marker.read_bytes() != marked:
+    # The files are not fsynced, so the marker is only valid until the next reboot.
+    marker_content = os.fsencode(f"{machine_identity()} {identity}")
+    if not marker.exists() or marker.read_bytes() != marker_content:
         unpack(file, staging, fallback_name)
         marker.unlink(missing_ok=True)
         with suppress(FileNotFoundError):
             (cache / "files").rename(f"{staging}.old")
         staging.rename(cache / "files")
-        marker.write_bytes(marked)
+        marker.write_bytes(marker_content)
     return identity
 
 
