@@ -16,7 +16,7 @@ class Entropy(Protocol):
         """Return a fresh object id: 25 characters of base 36."""
 
     def bytes(self, count: int) -> bytes:
-        """Return `count` bytes fit for keys."""
+        """Return `count` cryptographically secure random bytes."""
 
     def uniform(self, low: float, high: float) -> float:
         """Return a number between `low` and `high`, for jitter."""

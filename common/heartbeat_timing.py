@@ -17,15 +17,15 @@ from typing import Final
 from pyswarm.common.backoff import Backoff
 
 BLIP_SECONDS: Final = 3.0
-"""The longest blip that must move nothing."""
+"""The longest blip that must not cause any task to move."""
 
 BEATS_PER_SECOND_MAX: Final = 250
 """A heartbeat costs the agent, the manager it is connected to and the leader 2 ms of processor time together."""
 
 SLOW_BEATS_PER_SECOND_MAX: Final = 60
 SLOW_PERIOD_SECONDS_MAX: Final = 20.0
-"""The limit while heartbeats arrive late, and the longest period that it leads to. The longer period also lengthens the
-agents' timeouts, in every release, so they wait for a slow leader instead of adding reconnects to its load.
+"""The rate limit while heartbeats arrive late, and the longest period that it can cause. The longer period also
+lengthens the agents' timeouts, in every release, so they wait for a slow leader instead of reconnecting.
 """
 
 # -- detecting local stalls
@@ -41,13 +41,13 @@ busy. Messages sent meanwhile may be waiting unread.
 # -- the leader's timeouts
 
 
-def period_seconds(wanted: float, nodes: int, *, is_slow: bool = False) -> float:
+def period_seconds(configured: float, nodes: int, *, is_slow: bool = False) -> float:
     """Return the heartbeat period: longer than configured if the heartbeat rate would be too high.
 
     `is_slow`: heartbeats have been arriving late.
     """
     slow_period = min(nodes / SLOW_BEATS_PER_SECOND_MAX, SLOW_PERIOD_SECONDS_MAX) if is_slow else 0.0
-    return max(wanted, nodes / BEATS_PER_SECOND_MAX, slow_period)
+    return max(configured, nodes / BEATS_PER_SECOND_MAX, slow_period)
 
 
 def grace_seconds(period: float) -> float:
@@ -71,7 +71,7 @@ of many nodes times out, the others are counted with it.
 """
 
 LATENESS_SECONDS_MAX: Final = 6.0
-"""The most that the timeout is extended for a node whose heartbeats have been late."""
+"""The maximum extension of the timeout for a node whose heartbeats have been late."""
 
 FIRST_SESSION_SECONDS: Final = 60.0
 """How long an admitted node may take to open its first session before it counts as down. Its pyswarmd abandons and
@@ -124,8 +124,8 @@ def heartbeat_timeout_seconds(period: float, unanswered: int) -> float:
     unanswered on several connections in a row (`unanswered` before this one), the leader is slow and the network is
     fine. New connections and sessions would only slow it further.
     """
-    most = max(2.5, 0.4 * period)
-    return min(_prompt_seconds(period) * (1 + unanswered), most)
+    maximum = max(2.5, 0.4 * period)
+    return min(_prompt_seconds(period) * (1 + unanswered), maximum)
 
 
 def is_prompt(seconds: float, period: float) -> bool:
@@ -150,7 +150,7 @@ REFUSED_BACKOFF: Final = Backoff(first_seconds=0.5, cap_seconds=600.0)
 """The delay between attempts of a node that the managers refuse, because it was removed."""
 
 DUPLICATE_BACKOFF: Final = Backoff(first_seconds=5.0, cap_seconds=10.0)
-"""Between attempts of a machine that runs a clone of another node's disk. They show the leader that it still exists."""
+"""The retry delay on a machine that runs a clone of another node's disk. Retries show the leader that it exists."""
 
 CONNECT_SECONDS: Final = 0.2
 """The timeout of the first connection attempt, up to the manager's handshake."""
@@ -194,8 +194,8 @@ def session_open_seconds(failed_attempts: int, period: float | None) -> float:
     When all agents of a large cluster reconnect, the leader opens sessions at a limited rate, and retrying only loses
     the place in the queue. `period` is None until the cluster's period is known.
     """
-    most = 40.0 if period is None else min(max(1.5 * QUEUED_NOTICE_SECONDS, 2 * period), 40.0)
-    return min(5.0 * 2.0 ** min(failed_attempts, 8), most)
+    maximum = 40.0 if period is None else min(max(1.5 * QUEUED_NOTICE_SECONDS, 2 * period), 40.0)
+    return min(5.0 * 2.0 ** min(failed_attempts, 8), maximum)
 
 
 def session_reopen_seconds(period: float) -> float:

@@ -14,7 +14,7 @@ _DEFAULT_ENDPOINT: Final = local_pb2.StandaloneEndpoint()
 
 
 def networks_json(record: ContainerView, version: tuple[int, int], *, is_up: bool) -> Json:
-    """Return `NetworkSettings.Networks`. A container in the network of another has none."""
+    """Return `NetworkSettings.Networks`, which is empty for a container that shares another container's network."""
     requested = record.standalone.spec.endpoints
     networks = {}
     for position, link in enumerate(record.standalone.links):
@@ -35,13 +35,13 @@ def _endpoint(
     address6, _, length6 = link.address6.partition("/")
     has_names = link.network_name not in _BUILT_IN
     aliases = list(dict.fromkeys((*endpoint.aliases, *link.aliases, record.id[:12]))) if has_names else None
-    fixed = {
+    static_addresses = {
         "IPv4Address": endpoint.address,
         "IPv6Address": endpoint.address6,
         "LinkLocalIPs": list(endpoint.link_local_addresses),
     }
     settings = {
-        "IPAMConfig": {name: text for name, text in fixed.items() if text} or None,
+        "IPAMConfig": {name: text for name, text in static_addresses.items() if text} or None,
         "Links": (list(endpoint.links) or None) if has_names else None,
         "Aliases": aliases,
         "MacAddress": link.hardware_address,
@@ -60,19 +60,19 @@ def _endpoint(
     return settings
 
 
-def all_exposed_ports(record: ContainerView, of_image: Iterable[str]) -> list[str]:
-    """Return all its ports, as "80/tcp"."""
+def all_exposed_ports(record: ContainerView, image_ports: Iterable[str]) -> list[str]:
+    """Return the container's exposed and published ports, as "80/tcp"."""
     standalone = record.standalone
     published = (f"{port.target_port}/{port.protocol or 'tcp'}" for port in (*standalone.spec.ports, *standalone.ports))
-    named = (key.lower() if "/" in key else f"{key}/tcp" for key in (*standalone.spec.exposed_ports, *of_image))
-    return sorted({*named, *published})
+    exposed = (key.lower() if "/" in key else f"{key}/tcp" for key in (*standalone.spec.exposed_ports, *image_ports))
+    return sorted({*exposed, *published})
 
 
-def open_ports(record: ContainerView, of_image: Iterable[str]) -> dict[str, list[tuple[str, int]]]:
-    """Return the host (address, port) pairs for each port of a running container; none in another's network."""
+def open_ports(record: ContainerView, image_ports: Iterable[str]) -> dict[str, list[tuple[str, int]]]:
+    """Return the host (address, port) pairs for each port of a running container that has its own network."""
     if not any(link.address or link.address6 for link in record.standalone.links) and not record.standalone.ports:
         return {}
-    bindings: dict[str, list[tuple[str, int]]] = {key: [] for key in all_exposed_ports(record, of_image)}
+    bindings: dict[str, list[tuple[str, int]]] = {key: [] for key in all_exposed_ports(record, image_ports)}
     for port in record.standalone.ports:
         bindings[f"{port.target_port}/{port.protocol or 'tcp'}"].append(
             (port.host_address or "0.0.0.0", port.host_port)
@@ -81,9 +81,9 @@ def open_ports(record: ContainerView, of_image: Iterable[str]) -> dict[str, list
 
 
 def mounts_json(container: pb.Container) -> list[Json]:
-    """A tmpfs is left out: `HostConfig` has those."""
+    """Return `Mounts`, without tmpfs mounts, which are listed in `HostConfig`."""
     return [
-        _mount(each) for each in container.mounts if each.mount.type != types_pb2.TMPFS or each.mount.is_task_volume
+        _mount(entry) for entry in container.mounts if entry.mount.type != types_pb2.TMPFS or entry.mount.is_task_volume
     ]
 
 

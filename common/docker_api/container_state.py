@@ -39,7 +39,7 @@ class ContainerView(NamedTuple):
 
     @property
     def network_mode(self) -> str:
-        """Its first network, or `host`, `none`, "container:NAME"."""
+        """The container's first network, or `host`, `none` or "container:NAME"."""
         if self.standalone.spec.endpoints:
             return self.standalone.spec.endpoints[0].network
         if self.standalone.links:
@@ -48,7 +48,7 @@ class ContainerView(NamedTuple):
 
     @property
     def has_unhandled_restart(self) -> bool:
-        """Whether it has exited and its policy will restart it, although the worker has not handled the exit yet."""
+        """Whether the container has exited and is due for a restart, but the worker has not handled the exit yet."""
         container, record = self.container, self.standalone
         restarts = record.restarts_on_failure if container.exit_code else record.restarts_on_success
         return restarts and container.state == pb.STOPPED and not container.was_stopped
@@ -77,16 +77,16 @@ def join_records(
     containers: Iterable[pb.Container], records: local_pb2.ListOwnContainersResponse
 ) -> list[ContainerView]:
     """Return a node's containers, newest first, without build steps and partly created containers."""
-    by_id = {each.id: each for each in (*records.containers, *records.tasks)}
+    by_id = {record.id: record for record in (*records.containers, *records.tasks)}
     views = [
-        ContainerView(each, by_id.get(each.id, _NO_RECORD))
-        for each in containers
-        if each.config.restartable or _BUILD_LABEL not in each.config.labels
+        ContainerView(container, by_id.get(container.id, _NO_RECORD))
+        for container in containers
+        if container.config.restartable or _BUILD_LABEL not in container.config.labels
     ]
     complete = [
-        each for each in views if each.standalone is not _NO_RECORD or not is_standalone_config(each.container.config)
+        view for view in views if view.standalone is not _NO_RECORD or not is_standalone_config(view.container.config)
     ]
-    return sorted(complete, key=lambda each: (-each.container.created_at, each.container.id))
+    return sorted(complete, key=lambda view: (-view.container.created_at, view.container.id))
 
 
 def status_text(container: pb.Container, state: str, now: float) -> str:

@@ -8,7 +8,7 @@ from typing import Final
 
 from pyswarm.proto.errors import Reason, SwarmError
 
-_REGISTRY_WORDS: Final[Mapping[str, str]] = {
+_REGISTRY_MESSAGES: Final[Mapping[str, str]] = {
     Reason.CONNECTION_REFUSED: "dial tcp {registry}: connect: connection refused",
     Reason.HOST_NOT_FOUND: "dial tcp: lookup {host}: no such host",
     Reason.LOGIN_REQUIRED: "no basic auth credentials",
@@ -17,12 +17,12 @@ _REGISTRY_WORDS: Final[Mapping[str, str]] = {
 
 
 def registry_message(error: SwarmError, registry: str) -> str | None:
-    """Return Docker's message for a failure to reach or enter a registry, or None for any other error."""
-    if (words := _REGISTRY_WORDS.get(error.reason)) is None:
+    """Return Docker's message for a failure to reach or log in to a registry, or None for any other error."""
+    if (template := _REGISTRY_MESSAGES.get(error.reason)) is None:
         return None
     # The runtime's message may end with the same words.
-    cause = error.message.removesuffix(f": {words}")
-    return f"{words.format(registry=registry, host=registry.partition(':')[0])}: {cause}"
+    cause = error.message.removesuffix(f": {template}")
+    return f"{template.format(registry=registry, host=registry.partition(':')[0])}: {cause}"
 
 
 def failed_run_message(command: str, exit_code: int) -> str:

@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from pyswarm.proto.v1.control_pb2 import ClusterEvent
     from pyswarm.proto.v1.runtime_pb2 import ContainerEvent
 
-_BY_NAME: Final = ("config", "container", "daemon", "network", "node", "plugin", "secret", "service", "volume")
-FILTERS: Final = (*_BY_NAME, "event", "image", "label", "scope", "type")
+_NAME_FILTERS: Final = ("config", "container", "daemon", "network", "node", "plugin", "secret", "service", "volume")
+FILTERS: Final = (*_NAME_FILTERS, "event", "image", "label", "scope", "type")
 
 
 def event_json(event: "ContainerEvent") -> dict[str, Any]:
@@ -63,12 +63,14 @@ def matches_filters(event: Mapping[str, Any], filters: Filters) -> bool:
         and filters.exact("scope", event["scope"])
         and filters.exact("image", actor, image, _without_tag(actor), _without_tag(image))
         and filters.labels(attributes)
-        and all(filters.begins(kind, actor, attributes.get("name", "")) for kind in _BY_NAME if kind != "container")
-        and _is_of_container(actor, attributes, filters)
+        and all(
+            filters.begins(kind, actor, attributes.get("name", "")) for kind in _NAME_FILTERS if kind != "container"
+        )
+        and _matches_container(actor, attributes, filters)
     )
 
 
-def _is_of_container(actor: str, attributes: Mapping[str, str], filters: Filters) -> bool:
+def _matches_container(actor: str, attributes: Mapping[str, str], filters: Filters) -> bool:
     name = attributes.get("name", "")
     if filters.begins("container", actor, name):
         return True

@@ -1,15 +1,15 @@
-"""Reword container start errors as Docker's, from which its clients derive their exit status (pure)."""
+"""Translate container start errors into Docker's wording, from which its clients derive their exit status (pure)."""
 
 from typing import Final
 
 NOT_RUN: Final = 125
-_STATUS_BY_WORDS: Final = {
+_STATUS_BY_PHRASE: Final = {
     "executable file not found": 127,
     "no such file or directory": 127,
     "permission denied": 126,
     "is a directory": 126,
 }
-_DOCKERS_WORDS: Final = {
+_DOCKER_PHRASES: Final = {
     '" not found in $PATH': '": executable file not found in $PATH',
     "no such file in the image": "no such file or directory in the image",
     ": Permission denied": ": permission denied",
@@ -20,6 +20,6 @@ _DOCKERS_WORDS: Final = {
 
 def failed_start(cause: str) -> tuple[str, int]:
     """Return the runtime's `cause` in Docker's wording, and the exit status of `docker run` for it."""
-    for ours, theirs in _DOCKERS_WORDS.items():
+    for ours, theirs in _DOCKER_PHRASES.items():
         cause = cause.replace(ours, theirs)
-    return cause, next((status for words, status in _STATUS_BY_WORDS.items() if words in cause), NOT_RUN)
+    return cause, next((status for phrase, status in _STATUS_BY_PHRASE.items() if phrase in cause), NOT_RUN)

@@ -12,7 +12,7 @@ from pyswarm.common.docker_api.times import parse_time_or_age
 from pyswarm.common.values.patterns import SLOW_PATTERN_REMEDY, may_be_slow
 from pyswarm.proto.errors import InvalidArgument
 
-_FORM = 'Write filters as {"label": ["a=b"]} or {"label": {"a=b": true}}.'
+_FORMAT_REMEDY = 'Write filters as {"label": ["a=b"]} or {"label": {"a=b": true}}.'
 
 
 @dataclass(frozen=True)
@@ -30,35 +30,35 @@ class Filters:
 
     def exact(self, key: str, *candidates: str) -> bool:
         """Whether one of the candidates is among the values."""
-        return key not in self.given or any(each in self.given[key] for each in candidates)
+        return key not in self.given or any(candidate in self.given[key] for candidate in candidates)
 
     def begins(self, key: str, *candidates: str) -> bool:
         """Whether one of the candidates begins with one of the values."""
-        return key not in self.given or any(each.startswith(self.given[key]) for each in candidates)
+        return key not in self.given or any(candidate.startswith(self.given[key]) for candidate in candidates)
 
     def part(self, key: str, *candidates: str) -> bool:
         """Whether one of the values is a substring of one of the candidates."""
-        return key not in self.given or any(value in each for value in self.given[key] for each in candidates)
+        return key not in self.given or any(value in text for value in self.given[key] for text in candidates)
 
     def pattern(self, key: str, *candidates: str) -> bool:
         """Like `part`, with values as regular expressions. An invalid one matches only itself, as in Docker."""
         return self.exact(key, *candidates) or any(
-            _regex_matches(v, each) for v in self.given[key] for each in candidates
+            _regex_matches(regex, text) for regex in self.given[key] for text in candidates
         )
 
     def labels(self, labels: Mapping[str, str], key: str = "label") -> bool:
         """Whether all `label` filters (`name` or `name=value`) match, and not all `label!` filters do."""
-        unwanted = self.values(key + "!")
-        if unwanted and all(_has(labels, each) for each in unwanted):
+        excluded = self.values(key + "!")
+        if excluded and all(_has_label(labels, label) for label in excluded):
             return False
-        return all(_has(labels, each) for each in self.values(key))
+        return all(_has_label(labels, label) for label in self.values(key))
 
     def flag(self, key: str) -> bool | None:
         """Return the value of a boolean filter such as `dangling`, or None if it is not given."""
-        truths = {_BOOLEANS.get(value.lower()) for value in self.values(key)}
-        if None in truths or len(truths) > 1:
+        booleans = {_BOOLEANS.get(value.lower()) for value in self.values(key)}
+        if None in booleans or len(booleans) > 1:
             raise InvalidArgument(f"Invalid filter '{key}={','.join(self.given[key])}'", remedy="Write true or false.")
-        return truths.pop() if truths else None
+        return booleans.pop() if booleans else None
 
     def until(self, now: float, *, key: str = "until") -> float:
         """Return the timestamp before which objects match, or infinity if the filter is not given."""
@@ -71,23 +71,23 @@ _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 
 
 def parse_filters(text: str, known: Collection[str]) -> Filters:
-    """Return the filters in either form. Raises InvalidArgument, also for a key that is not `known`."""
-    sent = parse_json(text, what="filter") if text else None
-    if not isinstance(sent, dict | None):
-        raise InvalidArgument("invalid filter", remedy=_FORM)
-    given = {}
-    for key, values in (sent or {}).items():
+    """Parse filters in list or map form. Raises InvalidArgument, also for a key that is not in `known`."""
+    document = parse_json(text, what="filter") if text else None
+    if not isinstance(document, dict | None):
+        raise InvalidArgument("invalid filter", remedy=_FORMAT_REMEDY)
+    filters = {}
+    for key, values in (document or {}).items():
         if key not in known:
             raise InvalidArgument(f"Invalid filter '{key}'", remedy=f"Valid filters: {', '.join(sorted(known))}.")
-        if not isinstance(values, dict | list | None) or not all(isinstance(each, str) for each in values or ()):
-            raise InvalidArgument("invalid filter", remedy=_FORM)
+        if not isinstance(values, dict | list | None) or not all(isinstance(value, str) for value in values or ()):
+            raise InvalidArgument("invalid filter", remedy=_FORMAT_REMEDY)
         if values:
-            given[key] = tuple(values)
-    return Filters(given)
+            filters[key] = tuple(values)
+    return Filters(filters)
 
 
-def _has(labels: Mapping[str, str], wanted: str) -> bool:
-    name, has_value, value = wanted.partition("=")
+def _has_label(labels: Mapping[str, str], label_filter: str) -> bool:
+    name, has_value, value = label_filter.partition("=")
     return name in labels and (not has_value or labels[name] == value)
 
 

@@ -13,7 +13,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 STDOUT: Final = 1
 STDERR: Final = 2
 FAILURE: Final = 3
-"""The frame that clients raise as an error."""
+"""The stream whose frames clients raise as errors."""
 
 _HEADER: Final = struct.Struct(">BxxxI")
 
@@ -37,7 +37,7 @@ def log_bytes(
     frame as a line.
     """
     details_prefix = _details(record.details) if details else b""
-    written: list[bytes] = []
+    parts: list[bytes] = []
     for chunk in record.pieces:
         stream = STDERR if chunk.stream == "stderr" else STDOUT
         if stream not in streams:
@@ -47,15 +47,15 @@ def log_bytes(
             data = prefix + data.replace(b"\n", b"\n" + prefix)
         end = b"" if chunk.unfinished else b"\n"
         if not framed:
-            written += data, end
+            parts += data, end
         elif by_lines:
-            written.append(_by_lines(stream, data, end))
+            parts.append(_frame_lines(stream, data, end))
         else:
-            written += _HEADER.pack(stream, len(data) + len(end)), data, end
-    return b"".join(written)
+            parts += _HEADER.pack(stream, len(data) + len(end)), data, end
+    return b"".join(parts)
 
 
-def _by_lines(stream: int, data: bytes, end: bytes) -> bytes:
+def _frame_lines(stream: int, data: bytes, end: bytes) -> bytes:
     # No Python-level loop over lines: a log has millions.
     lines = data.split(b"\n")
     last = frame(stream, lines.pop() + end)

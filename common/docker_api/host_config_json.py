@@ -19,14 +19,14 @@ from pyswarm.proto.model.states import MountType
 Json = dict[str, Any]
 
 _DEFAULT_SHM_BYTES: Final = 64 << 20
-_AS_SENT: Final = """Binds Mounts Tmpfs ContainerIDFile NetworkMode PortBindings VolumeDriver VolumesFrom Dns DnsOptions
+_ECHOED: Final = """Binds Mounts Tmpfs ContainerIDFile NetworkMode PortBindings VolumeDriver VolumesFrom Dns DnsOptions
 DnsSearch ExtraHosts GroupAdd PublishAllPorts SecurityOpt UsernsMode Runtime ConsoleSize Isolation Devices Init PidMode
 DeviceCgroupRules DeviceRequests Ulimits CpuCount CpuPercent""".split()  # noqa: SIM905
-_MOUNTING: Final = ("Binds", "Mounts", "Tmpfs")
+_MOUNT_FIELDS: Final = ("Binds", "Mounts", "Tmpfs")
 
 
 def host_config_json(spec: StandaloneSpec, sent: JsonObject | None, version: tuple[int, int]) -> Json:
-    """`sent` is the `HostConfig` that the API was given; None for a container that was made in another way."""
+    """`sent` is the `HostConfig` from the create request, or None if the container was not created through the API."""
     inner = spec.container_spec
     config = {
         **_mounts(inner.mounts),
@@ -54,7 +54,7 @@ def host_config_json(spec: StandaloneSpec, sent: JsonObject | None, version: tup
         "UsernsMode": "",
         "Runtime": "runc",
         "Isolation": "",
-        "Ulimits": [{"Name": each.name, "Hard": each.hard, "Soft": each.soft} for each in inner.ulimits] or None,
+        "Ulimits": [{"Name": limit.name, "Hard": limit.hard, "Soft": limit.soft} for limit in inner.ulimits] or None,
         **_confinement(inner.confinement or Confinement(), new_privileges=inner.new_privileges),
         **_limits(spec),
         **({"KernelMemory": 0, "KernelMemoryTCP": 0} if version < (1, 42) else {}),
@@ -62,8 +62,8 @@ def host_config_json(spec: StandaloneSpec, sent: JsonObject | None, version: tup
     optional = {"Sysctls": dict(inner.sysctls), "Annotations": dict(spec.annotations), "Init": inner.init}
     config |= {name: value for name, value in optional.items() if value}
     if sent is not None:
-        config = {name: value for name, value in config.items() if name not in _MOUNTING} | {"Binds": None}
-        config |= {name: sent.value(name) for name in _AS_SENT if sent.value(name) not in (None, "")}
+        config = {name: value for name, value in config.items() if name not in _MOUNT_FIELDS} | {"Binds": None}
+        config |= {name: sent.value(name) for name in _ECHOED if sent.value(name) not in (None, "")}
         if not spec.limits.memory_bytes and sent.integer("MemorySwap") == -1:
             # Without a memory limit the spec does not record this, and Ansible would update the container on each run.
             config["MemorySwap"] = -1
@@ -71,7 +71,7 @@ def host_config_json(spec: StandaloneSpec, sent: JsonObject | None, version: tup
 
 
 def _links(spec: StandaloneSpec) -> list[str]:
-    links = (link.partition(":") for each in spec.endpoints if each.network == "bridge" for link in each.links)
+    links = (link.partition(":") for ep in spec.endpoints if ep.network == "bridge" for link in ep.links)
     return [f"/{name}:/{spec.name}/{alias or name}" for name, _, alias in links]
 
 
@@ -93,21 +93,21 @@ def _confinement(confinement: Confinement, *, new_privileges: bool) -> Json:
     options = [text for text in security_texts(confinement) if not text.startswith("systempaths")]
     devices = [
         {
-            "PathOnHost": each.source,
-            "PathInContainer": each.target or each.source,
-            "CgroupPermissions": each.permissions or "rwm",
+            "PathOnHost": device.source,
+            "PathInContainer": device.target or device.source,
+            "CgroupPermissions": device.permissions or "rwm",
         }
-        for each in confinement.devices
+        for device in confinement.devices
     ]
     requests = [
         {
-            "Driver": each.driver,
-            "Count": each.count,
-            "DeviceIDs": list(each.ids) or None,
-            "Capabilities": [list(each.capabilities)] if each.capabilities else None,
-            "Options": dict(each.options),
+            "Driver": request.driver,
+            "Count": request.count,
+            "DeviceIDs": list(request.ids) or None,
+            "Capabilities": [list(request.capabilities)] if request.capabilities else None,
+            "Options": dict(request.options),
         }
-        for each in confinement.device_requests
+        for request in confinement.device_requests
     ]
     return {
         "Privileged": confinement.privileged,
@@ -139,10 +139,9 @@ def _limits(spec: StandaloneSpec) -> Json:
         "CgroupParent": tuning.cgroup_parent,
         "MemorySwappiness": int(tuning.swappiness) if tuning.swappiness else None,
         "OomKillDisable": tuning.oom_kill_disable,
-        "BlkioWeightDevice": [{"Path": each.path, "Weight": each.weight} for each in devices if each.weight] or None,
+        "BlkioWeightDevice": [{"Path": dev.path, "Weight": dev.weight} for dev in devices if dev.weight] or None,
         **{
-            member: [{"Path": each.path, "Rate": getattr(each, field)} for each in devices if getattr(each, field)]
-            or None
+            member: [{"Path": dev.path, "Rate": getattr(dev, field)} for dev in devices if getattr(dev, field)] or None
             for member, field in RATES.items()
         },
         **dict.fromkeys(("CpuCount", "CpuPercent", "IOMaximumIOps", "IOMaximumBandwidth"), 0),
@@ -154,11 +153,11 @@ def _mounts(mounts: tuple[Mount, ...]) -> Json:
     binds, tmpfs, others = [], {}, []
     for mount in mounts:
         if mount.type is MountType.TASK:
-            continue  # Docker has no form for it
+            continue  # Docker has no equivalent
         if mount.type is MountType.TMPFS:
             size = [f"size={mount.tmpfs_size_bytes}"] if mount.tmpfs_size_bytes else []
             tmpfs[mount.target] = ",".join([*(["ro"] if mount.read_only else ()), *size, *mount.tmpfs_options])
-        elif not _is_short(mount):
+        elif not _has_short_form(mount):
             others.append(_mount(mount))
         elif mount.source:
             modes = ["ro"] * mount.read_only + ["nocopy"] * mount.no_copy + [propagation_of(mount)]
@@ -167,7 +166,7 @@ def _mounts(mounts: tuple[Mount, ...]) -> Json:
     return {"Binds": binds or None, **({"Tmpfs": tmpfs} if tmpfs else {}), **({"Mounts": others} if others else {})}
 
 
-def _is_short(mount: Mount) -> bool:
+def _has_short_form(mount: Mount) -> bool:
     if ":" in mount.source + mount.target or mount.volume or mount.subpath:
         return False
     if mount.type is MountType.BIND:
@@ -183,7 +182,7 @@ def _mount(mount: Mount) -> Json:
         "CreateMountpoint": mount.create_source,
         "ReadOnlyNonRecursive": mount.read_only_non_recursive,
     }
-    of_volume = {
+    volume_options = {
         "NoCopy": mount.no_copy,
         "Subpath": mount.subpath,
         "Labels": volume and dict(volume.labels),
@@ -196,7 +195,7 @@ def _mount(mount: Mount) -> Json:
             "Target": mount.target,
             "ReadOnly": mount.read_only,
             "BindOptions": _without_empty(bind),
-            "VolumeOptions": _without_empty(of_volume),
+            "VolumeOptions": _without_empty(volume_options),
         }
     )
 

@@ -18,27 +18,27 @@ _NO_IMAGE: Final = pb.Image()
 
 
 def names_of(image: pb.Image) -> tuple[list[str], list[str]]:
-    """Return `RepoTags` and `RepoDigests`. What a service has pulled as `x:1@sha256:…` has the digest alone."""
+    """Return `RepoTags` and `RepoDigests`. An image that a service pulled as `x:1@sha256:…` has only a digest."""
     references = [parse_reference(name) for name in (*image.references, *image.details.digests)]
-    pinned = {ImageReference(each.registry, each.repository, "", each.digest) for each in references if each.digest}
-    return sorted(each.familiar for each in references if not each.digest), sorted(each.familiar for each in pinned)
+    pinned = {ImageReference(ref.registry, ref.repository, "", ref.digest) for ref in references if ref.digest}
+    return sorted(ref.familiar for ref in references if not ref.digest), sorted(ref.familiar for ref in pinned)
 
 
 def find_image(name: str, images: Collection[pb.Image]) -> pb.Image:
     """Return the image with this name or id prefix; an empty one if there is none."""
     with suppress(InvalidReference):
         reference = parse_reference(name)
-        whole, pinned = str(reference), f"{reference.name}@{reference.digest}"
+        full_name, pinned = str(reference), f"{reference.name}@{reference.digest}"
         for image in images:
-            if whole in image.references or pinned in image.details.digests:
+            if full_name in image.references or pinned in image.details.digests:
                 return image
-    start = "sha256:" + name.removeprefix("sha256:")
-    matching = [image for image in images if image.id.startswith(start)] if name else []
+    id_prefix = "sha256:" + name.removeprefix("sha256:")
+    matching = [image for image in images if image.id.startswith(id_prefix)] if name else []
     return matching[0] if len(matching) == 1 else _NO_IMAGE
 
 
 def is_called(image: pb.Image, name: str) -> bool:
-    """Whether `name`, by which the image was found, is a name of it and not its id."""
+    """Whether `name`, by which the image was found, is one of its names rather than its id."""
     return not image.id.startswith("sha256:" + name.removeprefix("sha256:"))
 
 
@@ -58,7 +58,7 @@ def filter_images(images: Sequence[pb.Image], filters: Filters, now: float) -> l
     before = min([filters.until(now), *(_created_at(name, images) for name in filters.values("before"))])
     since = max((_created_at(name, images) for name in filters.values("since")), default=float("-inf"))
     matching = [
-        _narrowed(image, filters.values("reference"))
+        _with_matching_names(image, filters.values("reference"))
         for image in images
         if since < image.created_at < before
         and dangling in (None, is_dangling(image))
@@ -70,14 +70,14 @@ def filter_images(images: Sequence[pb.Image], filters: Filters, now: float) -> l
 
 def freed_bytes(images: Iterable[pb.Image], deleted: Collection[str]) -> int:
     """Return the size of the layers that only these images use."""
-    gone: dict[str, int] = {}
+    deleted_sizes: dict[str, int] = {}
     retained: set[str] = set()
     for image in images:
         if image.id in deleted:
-            gone.update(zip(image.details.chains, image.details.layer_bytes, strict=False))
+            deleted_sizes.update(zip(image.details.chains, image.details.layer_bytes, strict=False))
         else:
             retained.update(image.details.chains)
-    return sum(size for chain, size in gone.items() if chain not in retained)
+    return sum(size for chain, size in deleted_sizes.items() if chain not in retained)
 
 
 def is_dangling(image: pb.Image) -> bool:
@@ -91,21 +91,21 @@ def _created_at(name: str, images: Sequence[pb.Image]) -> float:
     return image.created_at
 
 
-def _narrowed(image: pb.Image, patterns: Sequence[str]) -> pb.Image:
+def _with_matching_names(image: pb.Image, patterns: Sequence[str]) -> pb.Image:
     if not patterns:
         return image
-    narrow = pb.Image()
-    narrow.CopyFrom(image)
-    for names in (narrow.references, narrow.details.digests):
-        names[:] = [name for name in names if any(matches_reference(parse_reference(name), each) for each in patterns)]
-    return narrow
+    copy = pb.Image()
+    copy.CopyFrom(image)
+    for names in (copy.references, copy.details.digests):
+        names[:] = [name for name in names if any(matches_reference(parse_reference(name), glob) for glob in patterns)]
+    return copy
 
 
 def matches_reference(reference: ImageReference, pattern: str) -> bool:
     """Match like a shell glob: `*` does not match a slash."""
     bare = ImageReference(reference.registry, reference.repository)
-    wanted = pattern.split("/")
+    pattern_parts = pattern.split("/")
     return any(
-        len(parts) == len(wanted) and all(map(fnmatchcase, parts, wanted))
+        len(parts) == len(pattern_parts) and all(map(fnmatchcase, parts, pattern_parts))
         for parts in (text.split("/") for text in (reference.familiar, bare.familiar, str(reference), bare.name))
     )

@@ -22,7 +22,7 @@ _LOOPBACK: Final = "127.0.0.0/8"
 
 @dataclass(frozen=True, kw_only=True)
 class Machine:
-    """`os_release` is what /etc/os-release holds, `root` where the node keeps its images and containers."""
+    """`os_release` is the content of /etc/os-release. `root` is the directory for the node's images and containers."""
 
     id: str
     name: str
@@ -42,7 +42,7 @@ def info_json(
     now: float,
     newest: tuple[int, int],
 ) -> Json:
-    """Return all but `Swarm` and `Warnings`."""
+    """Return every field except `Swarm` and `Warnings`."""
     pools = [{"Base": pool.base, "Size": pool.size} for pool in settings.default_address_pools]
     return {
         "ID": machine.id,
@@ -75,10 +75,10 @@ def info_json(
         "NCPU": runtime.capacity.nano_cpus // 1_000_000_000,
         "MemTotal": runtime.capacity.memory_bytes,
         "GenericResources": [
-            {"NamedResourceSpec": {"Kind": each.kind, "Value": each.name}}
-            if each.name
-            else {"DiscreteResourceSpec": {"Kind": each.kind, "Value": each.count}}
-            for each in settings.node_generic_resources
+            {"NamedResourceSpec": {"Kind": resource.kind, "Value": resource.name}}
+            if resource.name
+            else {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.count}}
+            for resource in settings.node_generic_resources
         ]
         or None,
         "DockerRootDir": machine.root,
@@ -109,7 +109,7 @@ def _has_cgroup_v2(runtime: pb.RuntimeVersion) -> bool:
 
 
 def container_counts(containers: Iterable[pb.Container]) -> dict[str, int]:
-    states = Counter(each.state for each in containers)
+    states = Counter(container.state for container in containers)
     running, paused = states[pb.CONTAINER_RUNNING], states[pb.CONTAINER_PAUSED]
     return {
         "Containers": states.total(),
@@ -121,13 +121,13 @@ def container_counts(containers: Iterable[pb.Container]) -> dict[str, int]:
 
 def _registries(insecure: Iterable[str], *, mirrors: list[str]) -> Json:
     networks, hosts = [_LOOPBACK], {"docker.io": True}
-    for each in insecure:
-        if "/" not in each:
-            hosts[each] = False
+    for entry in insecure:
+        if "/" not in entry:
+            hosts[entry] = False
             continue
         # Clients parse these strictly; an invalid network would match no registry anyway.
         with suppress(ValueError):
-            networks.append(str(ipaddress.ip_network(each, strict=False)))
+            networks.append(str(ipaddress.ip_network(entry, strict=False)))
     return {
         "InsecureRegistryCIDRs": networks,
         "IndexConfigs": {

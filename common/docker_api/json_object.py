@@ -40,7 +40,7 @@ class JsonObject:
     """`sent` is the object as received. A missing field reads as empty: "", False, 0, (), {}."""
 
     def __init__(self, sent: object, path: str = "") -> None:
-        self.sent: Mapping[str, Any] = _checked(sent, dict, path or "the body") or {}
+        self.sent: Mapping[str, Any] = _check_type(sent, dict, path or "the body") or {}
         self._path = path
         self._by_lowercase_name = {name.lower(): value for name, value in self.sent.items() if value is not None}
 
@@ -68,10 +68,10 @@ class JsonObject:
         return self._get(name, list) or []
 
     def texts(self, name: str) -> tuple[str, ...]:
-        return tuple(_checked(each, str, self.path_of(name)) or "" for each in self._get(name, list) or ())
+        return tuple(_check_type(item, str, self.path_of(name)) or "" for item in self._get(name, list) or ())
 
     def integers(self, name: str) -> tuple[int, ...]:
-        return tuple(_checked(each, int, self.path_of(name)) or 0 for each in self._get(name, list) or ())
+        return tuple(_check_type(item, int, self.path_of(name)) or 0 for item in self._get(name, list) or ())
 
     def words(self, name: str) -> tuple[str, ...]:
         """Like `texts`, but also accept a single string, as Docker does for `Cmd` and `Entrypoint`."""
@@ -80,28 +80,28 @@ class JsonObject:
     def text_map(self, name: str) -> dict[str, str]:
         """Return a map of strings, such as `Labels`. Its keys are user data, so they keep their case."""
         entries = self._get(name, dict) or {}
-        return {key: _checked(each, str, self.path_of(name)) or "" for key, each in entries.items()}
+        return {key: _check_type(item, str, self.path_of(name)) or "" for key, item in entries.items()}
 
     def inner(self, name: str) -> "JsonObject":
         return JsonObject(self.value(name), self.path_of(name))
 
     def each(self, name: str) -> "tuple[JsonObject, ...]":
         """Return the objects of an array."""
-        return tuple(JsonObject(each, self.path_of(name)) for each in self._get(name, list) or ())
+        return tuple(JsonObject(item, self.path_of(name)) for item in self._get(name, list) or ())
 
     def by_key(self, name: str) -> "dict[str, JsonObject]":
         """Return a map of objects, such as `EndpointsConfig` or `ExposedPorts`. Its keys keep their case."""
-        return {key: JsonObject(each, self.path_of(name)) for key, each in (self._get(name, dict) or {}).items()}
+        return {key: JsonObject(item, self.path_of(name)) for key, item in (self._get(name, dict) or {}).items()}
 
     def path_of(self, name: str) -> str:
         """Return the field's path for error messages: `HostConfig.Memory`."""
         return f"{self._path}.{name}" if self._path else name
 
     def _get(self, name: str, kind: type[T]) -> T | None:
-        return _checked(self.value(name), kind, self.path_of(name))
+        return _check_type(self.value(name), kind, self.path_of(name))
 
 
-def _checked(value: object, kind: type[T], path: str) -> T | None:
+def _check_type(value: object, kind: type[T], path: str) -> T | None:
     if value is None:
         return None
     if type(value) is not kind or (isinstance(value, int) and abs(value) > _INTEGER_MAX):

@@ -58,13 +58,13 @@ def refuse_cluster_mounts(mounts: Iterable[Mount]) -> None:
 
 
 def _bind(mount: Mount, options: JsonObject) -> Mount:
-    is_shallow, is_deep = options.flag("ReadOnlyNonRecursive"), options.flag("ReadOnlyForceRecursive")
-    if is_shallow and is_deep:
-        raise InvalidArgument("ReadOnlyNonRecursive and ReadOnlyForceRecursive conflict", remedy="Leave out either.")
+    non_recursive, force_recursive = options.flag("ReadOnlyNonRecursive"), options.flag("ReadOnlyForceRecursive")
+    if non_recursive and force_recursive:
+        raise InvalidArgument("ReadOnlyNonRecursive and ReadOnlyForceRecursive conflict", remedy="Set only one.")
     return replace(
         with_propagation(mount, options.text("Propagation")),
         non_recursive=options.flag("NonRecursive"),
-        read_only_non_recursive=is_shallow and mount.read_only,
+        read_only_non_recursive=non_recursive and mount.read_only,
         create_source=options.flag("CreateMountpoint"),
     )
 
@@ -83,12 +83,12 @@ def _volume(mount: Mount, options: JsonObject) -> Mount:
 def _tmpfs(mount: Mount, options: JsonObject) -> Mount:
     texts = [f"mode={mode:o}"] if (mode := options.integer("Mode")) else []
     texts += (
-        "=".join(JsonObject({"Options": each}, "TmpfsOptions").words("Options")) for each in options.values("Options")
+        "=".join(JsonObject({"Options": item}, "TmpfsOptions").words("Options")) for item in options.values("Options")
     )
-    checked = tmpfs_mount(mount.target, texts)
+    parsed = tmpfs_mount(mount.target, texts)
     return replace(
         mount,
-        read_only=mount.read_only or checked.read_only,
-        tmpfs_size_bytes=options.integer("SizeBytes") or checked.tmpfs_size_bytes,
-        tmpfs_options=checked.tmpfs_options,
+        read_only=mount.read_only or parsed.read_only,
+        tmpfs_size_bytes=options.integer("SizeBytes") or parsed.tmpfs_size_bytes,
+        tmpfs_options=parsed.tmpfs_options,
     )

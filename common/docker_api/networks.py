@@ -77,13 +77,13 @@ def network_json(network: Network, view: NetworkViewUpdate, containers: Json, *,
     return result
 
 
-def containers_in_view(network: Network, view: NetworkViewUpdate, here: Collection[str]) -> Json:
-    """Return `Containers` from the managers' data. `here` are the ids of this node's containers."""
+def containers_in_view(network: Network, view: NetworkViewUpdate, local_ids: Collection[str]) -> Json:
+    """Return `Containers` from the managers' data. `local_ids` are the ids of this node's containers."""
     containers = {}
-    for each in view.endpoints:
-        if each.container_id in here:
-            address, *addresses6 = with_prefix(each.address, network)
-            containers[each.container_id] = _container(each.name, each.container_id, address, "".join(addresses6))
+    for entry in view.endpoints:
+        if entry.container_id in local_ids:
+            address, *addresses6 = with_prefix(entry.address, network)
+            containers[entry.container_id] = _container(entry.name, entry.container_id, address, "".join(addresses6))
     return containers
 
 
@@ -93,7 +93,7 @@ def containers_on(
     live: Mapping[str, str],
     shown_id: Callable[[str], str] = str,
 ) -> Json:
-    """Return `Containers` from the worker's data. `live` has the name of each container that runs, by its id."""
+    """Return `Containers` from the worker's data. `live` maps the id of each running container to its name."""
     return {
         shown_id(record.id): _container(
             live[record.id], shown_id(record.id), link.address, link.address6, link.hardware_address
@@ -118,15 +118,18 @@ def _services(view: NetworkViewUpdate) -> Json:
     """Manually connected containers are listed under the empty name, as in Docker."""
     addresses = {peer.number: peer.address for peer in view.peers}
     tasks: dict[str, list[Json]] = defaultdict(list)
-    for each in view.endpoints:
-        tasks[each.service_id].append(
+    for endpoint in view.endpoints:
+        tasks[endpoint.service_id].append(
             {
-                "Name": each.name,
-                "EndpointID": each.container_id,
-                "EndpointIP": each.address,
-                "Info": {"Host IP": addresses.get(each.node_number, ""), "Serving": str(each.is_serving).lower()},
+                "Name": endpoint.name,
+                "EndpointID": endpoint.container_id,
+                "EndpointIP": endpoint.address,
+                "Info": {
+                    "Host IP": addresses.get(endpoint.node_number, ""),
+                    "Serving": str(endpoint.is_serving).lower(),
+                },
             }
         )
-    named = [(service.name, service.virtual_address, tasks[service.id]) for service in view.services]
-    named += [("", "", tasks[""])] if tasks[""] else []
-    return {name: {"VIP": vip, "Ports": [], "LocalLBIndex": 0, "Tasks": own} for name, vip, own in named}
+    services = [(service.name, service.virtual_address, tasks[service.id]) for service in view.services]
+    services += [("", "", tasks[""])] if tasks[""] else []
+    return {name: {"VIP": vip, "Ports": [], "LocalLBIndex": 0, "Tasks": members} for name, vip, members in services}

@@ -40,14 +40,14 @@ def select_containers(
     Init containers and sidecars stay until their main container has exited: the agent reads its progress from them.
     """
     until, containers = filters.until(now), list(containers)
-    unfinished = {each.container.id for each in containers if each.state != "exited" and not each.is_standalone}
+    unfinished = {view.container.id for view in containers if view.state != "exited" and not view.is_standalone}
     return [
-        each
-        for each in containers
-        if (each.state == "exited" or (each.is_standalone and each.state == "created"))
-        and task_id_of(each.container.id, each.container.config) not in unfinished
-        and each.container.created_at < until
-        and filters.labels(labels_of(each, images))
+        view
+        for view in containers
+        if (view.state == "exited" or (view.is_standalone and view.state == "created"))
+        and task_id_of(view.container.id, view.container.config) not in unfinished
+        and view.container.created_at < until
+        and filters.labels(labels_of(view, images))
     ]
 
 
@@ -56,15 +56,15 @@ def select_images(
 ) -> list[pb.Image]:
     """Select unused images without a name, or all unused ones with `dangling=false`.
 
-    `kept` is the node's file of kept images: those that it holds for the cluster may exist in no registry.
+    `kept` lists the node's retained images. Those stored for the cluster are spared, as they may exist in no registry.
     """
-    with_named, until = filters.flag("dangling") is False, filters.until(now)
+    include_named, until = filters.flag("dangling") is False, filters.until(now)
     return [
         image
         for image in images
         if image.id not in used_ids
         and image_retention_reason(image.digest, image.references, kept) != FOR_THE_CLUSTER
-        and (with_named or is_dangling(image))
+        and (include_named or is_dangling(image))
         and image.created_at < until
         and filters.labels(image.details.labels)
     ]
@@ -78,10 +78,10 @@ def select_volumes(
     `service_data` maps a volume to the service whose data it holds: no container uses it while the service waits or
     is scaled to zero. The service is "" for a volume that was moved or restored, and that no task has used since.
     """
-    with_named, until = filters.flag("all"), filters.until(now)
+    include_named, until = filters.flag("all"), filters.until(now)
     selection = VolumeSelection([], {})
     for volume in volumes:
-        matches = (with_named or volume.anonymous) and volume.created_at < until and filters.labels(volume.labels)
+        matches = (include_named or volume.anonymous) and volume.created_at < until and filters.labels(volume.labels)
         if volume.containers or not matches:
             continue
         if (service := service_data.get(volume.name)) is not None:

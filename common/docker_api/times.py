@@ -58,5 +58,5 @@ def parse_time_or_age(text: str, *, now: float) -> float:
 
 
 def rfc3339_micros(timestamp: float) -> str:
-    """As `rfc3339` with six digits, as the cluster's objects have it."""
+    """Like `rfc3339`, but with six decimals, as used for cluster objects."""
     return f"{datetime.fromtimestamp(timestamp, UTC):%Y-%m-%dT%H:%M:%S.%f}Z" if timestamp else NEVER

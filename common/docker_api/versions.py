@@ -20,8 +20,8 @@ def version_text(version: tuple[int, int]) -> str:
 
 def docker_release(newest: tuple[int, int]) -> str:
     """Return the Docker release of the served API, with pyswarm's version appended: tools reject versions below 1."""
-    ours = VERSION.replace("+", ".")  # a semantic version has one plus at most
-    return next(f"{release}+pyswarm.{ours}" for api, release in _RELEASES if api <= newest)
+    own_version = VERSION.replace("+", ".")  # a semantic version has at most one plus sign
+    return next(f"{release}+pyswarm.{own_version}" for api, release in _RELEASES if api <= newest)
 
 
 def version_json(newest: tuple[int, int], *, architecture: str, kernel: str, python: str) -> dict[str, Any]:

@@ -12,7 +12,7 @@ FILTERS: Final = ("dangling", "driver", "label", "name")
 
 
 def volume_json(volume: pb.Volume, sizes: Mapping[str, int] | None = None) -> dict[str, Any]:
-    """With `sizes`, by name, it has `UsageData`; -1 is the size of a volume that is mounted from elsewhere."""
+    """Include `UsageData` if `sizes` (by volume name) is given. A volume mounted from elsewhere has size -1."""
     result: dict[str, Any] = {
         "CreatedAt": rfc3339(int(volume.created_at)).replace(".000000000", ""),
         "Driver": volume.driver or LOCAL,
@@ -30,10 +30,10 @@ def volume_json(volume: pb.Volume, sizes: Mapping[str, int] | None = None) -> di
 def filter_volumes(volumes: Iterable[pb.Volume], filters: Filters) -> list[pb.Volume]:
     dangling = filters.flag("dangling")
     return [
-        each
-        for each in volumes
-        if dangling in (None, not each.containers)
-        and filters.exact("driver", each.driver or LOCAL)
-        and filters.pattern("name", each.name)
-        and filters.labels(each.labels)
+        volume
+        for volume in volumes
+        if dangling in (None, not volume.containers)
+        and filters.exact("driver", volume.driver or LOCAL)
+        and filters.pattern("name", volume.name)
+        and filters.labels(volume.labels)
     ]

@@ -20,7 +20,7 @@ class BudgetExceeded(InvalidDockerfile):
 
 
 class Budget:
-    """Charge before the work is done wherever its size is known."""
+    """Tracks the bytes and steps used. Callers charge before doing the work whenever its size is known."""
 
     def __init__(self) -> None:
         self._bytes = 0

@@ -12,16 +12,16 @@ from pyswarm.common.values.units import parse_bytes, whole_number
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import HOST_GATEWAY
 
-_SPELLINGS = {"src": "source", "dst": "target", "destination": "target", "readonly": "ro", "readwrite": "rw"}
-_OWNED = ("id", "target", "mode", "uid", "gid")
+_ALIASES = {"src": "source", "dst": "target", "destination": "target", "readonly": "ro", "readwrite": "rw"}
+_FILE_OPTIONS = ("id", "target", "mode", "uid", "gid")
 _OPTIONS: Mapping[str, tuple[str, ...]] = {
     "bind": ("target", "source", "from", "ro", "rw"),
-    "cache": (*_OWNED, "source", "from", "ro", "rw", "sharing"),
+    "cache": (*_FILE_OPTIONS, "source", "from", "ro", "rw", "sharing"),
     "tmpfs": ("target", "size", "ro", "rw"),
-    "secret": (*_OWNED, "source", "required", "env", "ro"),
-    "ssh": (*_OWNED, "required", "ro"),
+    "secret": (*_FILE_OPTIONS, "source", "required", "env", "ro"),
+    "ssh": (*_FILE_OPTIONS, "required", "ro"),
 }
-_MODES = {"cache": 0o755, "secret": 0o400, "ssh": 0o600}
+_DEFAULT_MODES = {"cache": 0o755, "secret": 0o400, "ssh": 0o600}
 _BOOLEANS = {"true": True, "t": True, "1": True, "false": False, "f": False, "0": False}
 _OCTAL = re.compile(r"0*[0-7]{1,4}")
 _CLAUSE = re.compile(r"([ugoa]*+)([-+=][-+=rwxXst]*+)")
@@ -36,7 +36,7 @@ _ARCHITECTURES = {
 
 
 class RunMount(Struct, frozen=True):
-    """One `--mount` of a RUN. `origin` is what `from` names."""
+    """One `--mount` of a RUN. `origin` is the value of its `from` option."""
 
     kind: str
     target: str
@@ -53,15 +53,15 @@ class RunMount(Struct, frozen=True):
     size_bytes: int = 0
 
 
-def run_mount(text: str, expanded: Callable[[str], str], place: SourceLocation) -> RunMount:
+def run_mount(text: str, expand: Callable[[str], str], place: SourceLocation) -> RunMount:
     """Raises InvalidDockerfile."""
     try:
-        written = fields(text)
-        if "$" in written.get("from", ""):
+        options = fields(text)
+        if "$" in options.get("from", ""):
             raise InvalidArgument(
                 "`from` does not support variables", remedy="Define a stage for it: FROM $IMAGE AS name."
             )
-        return _mount({_SPELLINGS.get(name, name): expanded(value) for name, value in written.items()})
+        return _mount({_ALIASES.get(name, name): expand(value) for name, value in options.items()})
     except InvalidArgument as error:
         if type(error) is not InvalidArgument:
             raise  # it already has its source location
@@ -78,47 +78,47 @@ def fields(text: str) -> dict[str, str]:
     return {name.lower(): value if equals else "true" for name, equals, value in parts}
 
 
-def _mount(given: dict[str, str]) -> RunMount:
-    kind = given.pop("type", "bind").lower()
+def _mount(options: dict[str, str]) -> RunMount:
+    kind = options.pop("type", "bind").lower()
     if kind not in _OPTIONS:
         raise InvalidArgument(f"unsupported mount type {kind!r}", remedy=f"Valid types: {', '.join(_OPTIONS)}.")
-    for name in sorted(given.keys() - {*_OPTIONS[kind]}):
+    for name in sorted(options.keys() - {*_OPTIONS[kind]}):
         raise InvalidArgument(
             f"unexpected key {name!r}", remedy=f"Valid keys for type={kind}: {', '.join(_OPTIONS[kind])}."
         )
-    target, source, name = given.get("target", ""), given.get("source", ""), given.get("id", "")
+    target, source, name = options.get("target", ""), options.get("source", ""), options.get("id", "")
     if kind == "secret":
-        name, source = source or name or target.rstrip("/").rpartition("/")[2] or given.get("env", ""), ""
+        name, source = source or name or target.rstrip("/").rpartition("/")[2] or options.get("env", ""), ""
         if not name:
             raise InvalidArgument("a secret mount needs an id or a target", remedy="Add id=NAME.")
-        target = target or ("" if "env" in given else f"/run/secrets/{name.rpartition('/')[2]}")
+        target = target or ("" if "env" in options else f"/run/secrets/{name.rpartition('/')[2]}")
     elif kind == "ssh":
         name = name or "default"
     else:
-        target = target or "."  # as in BuildKit: docker/cli has been built with `--mount=ro`
-    sharing = given.get("sharing", "shared").lower()
+        target = target or "."  # as in BuildKit; docker/cli's Dockerfile has used `--mount=ro`
+    sharing = options.get("sharing", "shared").lower()
     if sharing not in ("shared", "private", "locked"):
         raise InvalidArgument(f"unsupported sharing value {sharing!r}", remedy="Use shared, private or locked.")
-    if "mode" in given and not _OCTAL.fullmatch(given["mode"]):
-        raise InvalidArgument(f"invalid value {given['mode']} for mode", remedy="Give an octal number, such as 0755.")
-    is_writable = _boolean(given, "rw", not _boolean(given, "ro", kind not in ("cache", "tmpfs")))
+    if "mode" in options and not _OCTAL.fullmatch(options["mode"]):
+        raise InvalidArgument(f"invalid value {options['mode']} for mode", remedy="Give an octal number, such as 0755.")
+    is_writable = _boolean(options, "rw", not _boolean(options, "ro", kind not in ("cache", "tmpfs")))
     return RunMount(
-        kind, target, source, given.get("from", ""), name, is_writable, sharing, _boolean(given, "required", False),
-        given.get("env", ""), int(given["mode"], 8) if "mode" in given else _MODES.get(kind, 0),
-        _owner(given, "uid"), _owner(given, "gid"), parse_bytes(given.get("size", "0")),
+        kind, target, source, options.get("from", ""), name, is_writable, sharing, _boolean(options, "required", False),
+        options.get("env", ""), int(options["mode"], 8) if "mode" in options else _DEFAULT_MODES.get(kind, 0),
+        _owner(options, "uid"), _owner(options, "gid"), parse_bytes(options.get("size", "0")),
     )  # fmt: skip
 
 
-def _boolean(given: Mapping[str, str], name: str, otherwise: bool) -> bool:
-    if name in given and given[name].lower() not in _BOOLEANS:
-        raise InvalidArgument(f"invalid value for {name}: {given[name]}", remedy="Give true or false.")
-    return _BOOLEANS[given[name].lower()] if name in given else otherwise
+def _boolean(options: Mapping[str, str], name: str, default: bool) -> bool:
+    if name in options and options[name].lower() not in _BOOLEANS:
+        raise InvalidArgument(f"invalid value for {name}: {options[name]}", remedy="Give true or false.")
+    return _BOOLEANS[options[name].lower()] if name in options else default
 
 
-def _owner(given: Mapping[str, str], name: str) -> int:
-    number = whole_number(given.get(name, "0"), most=2**31 - 1)
+def _owner(options: Mapping[str, str], name: str) -> int:
+    number = whole_number(options.get(name, "0"), most=2**31 - 1)
     if number is None:
-        raise InvalidArgument(f"invalid value {given[name]} for {name}", remedy="Give a number.")
+        raise InvalidArgument(f"invalid value {options[name]} for {name}", remedy="Give a number.")
     return number
 
 
@@ -126,18 +126,18 @@ def changed_mode(text: str, mode: int, *, is_directory: bool) -> int | None:
     """Apply `--chmod`, as `0644` or `u+x,go=rX`, to `mode`. Return None if it has neither form."""
     if _OCTAL.fullmatch(text):
         return int(text, 8)
-    is_executable = is_directory or mode & 0o111  # for X: before any clause, as POSIX has it
+    is_executable = is_directory or mode & 0o111  # POSIX evaluates X against the original mode
     for clause in text.split(","):
         match = _CLAUSE.fullmatch(clause)
         if match is None:
             return None
-        whose = 0
+        class_mask = 0
         for letter in match[1] or "a":
-            whose |= _CLASSES[letter]
+            class_mask |= _CLASSES[letter]
         for action, letters in _ACTION.findall(match[2]):
-            named = set(letters.replace("X", "x" if is_executable else ""))
-            rights = sum(_PERMISSION_BITS[letter] for letter in named) & whose
-            mode = mode & ~rights if action == "-" else (mode & ~whose if action == "=" else mode) | rights
+            permissions = set(letters.replace("X", "x" if is_executable else ""))
+            bits = sum(_PERMISSION_BITS[letter] for letter in permissions) & class_mask
+            mode = mode & ~bits if action == "-" else (mode & ~class_mask if action == "=" else mode) | bits
     return mode
 
 

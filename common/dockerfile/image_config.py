@@ -19,7 +19,7 @@ SHELL = ("/bin/sh", "-c")
 _CHANGES = ("CMD", "ENTRYPOINT", "ENV", "EXPOSE", "HEALTHCHECK", "LABEL", "ONBUILD", "STOPSIGNAL", "USER", "VOLUME")
 _PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp)?)?")
 _STEPS_PER_PORT = 10
-_TIMES = {
+_DURATION_FIELDS = {
     "interval": "Interval",
     "timeout": "Timeout",
     "start-period": "StartPeriod",
@@ -28,7 +28,7 @@ _TIMES = {
 
 
 def clean_path(path: str, start: str = "/") -> str:
-    """Return the absolute path that `path` means in the directory `start`; `..` never leads above the root."""
+    """Resolve `path` against the directory `start`; `..` never leads above the root."""
     parts: list[str] = []
     for part in (path if path.startswith("/") else f"{start}/{path}").split("/"):
         if part == "..":
@@ -52,11 +52,11 @@ class ImageConfigBuilder:
         """The variables for expansion; a stage adds its build arguments."""
 
     def config(self) -> dict[str, Any]:
-        whole = self._config | {
+        config = self._config | {
             "Env": [f"{name}={value}" for name, value in self.env.items()],
             "OnBuild": self._triggers,
         }
-        return {name: value for name, value in whole.items() if value}
+        return {name: value for name, value in config.items() if value}
 
     @property
     def directory(self) -> str:
@@ -96,10 +96,10 @@ class ImageConfigBuilder:
             self._add("Labels", pairs)
         return " ".join(f"{name}={value}" for name, value in pairs.items())
 
-    def _add(self, member: str, more: Mapping[str, Any]) -> None:
+    def _add(self, member: str, entries: Mapping[str, Any]) -> None:
         if not self._config.get(member):
             self._config[member] = {}
-        self._config[member].update(more)
+        self._config[member].update(entries)
 
     def _command(self, instruction: Instruction) -> str:
         words = [*instruction.values] if instruction.is_json else [*self.shell, " ".join(instruction.values)]
@@ -180,7 +180,7 @@ def _health_flags(instruction: Instruction) -> dict[str, int]:
             remedy = "Give a whole number." if name == "retries" else "Give a duration of 1ms or more, such as 30s."
             raise instruction.place.error(f"invalid --{name}: {value}", remedy, f"--{name}")
         if number:
-            options[_TIMES.get(name, "Retries")] = number
+            options[_DURATION_FIELDS.get(name, "Retries")] = number
     return options
 
 
@@ -190,10 +190,10 @@ def _quoted(words: Iterable[str]) -> str:
 
 def changed_config(config: Mapping[str, Any], changes: Sequence[str]) -> dict[str, Any]:
     """Return a `config` object after the instructions of `--change`. Raises InvalidDockerfile."""
-    settings = ImageConfigBuilder(config, Budget())
+    builder = ImageConfigBuilder(config, Budget())
     for instruction in parse_instructions(changes, "--change"):
         if instruction.keyword not in (*_CHANGES, "WORKDIR"):
             remedy = f"Valid commands: {', '.join(_CHANGES)} and WORKDIR."
             raise instruction.place.error(f"{instruction.keyword} is not a valid change command", remedy)
-        settings.apply(instruction)
-    return settings.config()
+        builder.apply(instruction)
+    return builder.config()

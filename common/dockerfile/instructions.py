@@ -9,25 +9,25 @@ from msgspec import Struct
 from pyswarm.common.dockerfile.lines import INSTRUCTIONS_MAX, Instruction, heredoc_name, read_lines
 from pyswarm.common.dockerfile.location import InvalidDockerfile
 
-_COPYING = ("chown", "chmod", "link", "exclude")
+_COPY_FLAGS = ("chown", "chmod", "link", "exclude")
 _FLAGS: Mapping[str, tuple[str, ...]] = {
     **dict.fromkeys(("ARG", "CMD", "ENTRYPOINT", "ENV", "EXPOSE", "LABEL", "MAINTAINER", "ONBUILD"), ()),
     **dict.fromkeys(("SHELL", "STOPSIGNAL", "USER", "VOLUME", "WORKDIR"), ()),
     "FROM": ("platform",),
     "RUN": ("mount", "network", "security", "device"),
-    "COPY": (*_COPYING, "from", "parents"),
-    "ADD": (*_COPYING, "checksum", "keep-git-dir", "unpack"),
+    "COPY": (*_COPY_FLAGS, "from", "parents"),
+    "ADD": (*_COPY_FLAGS, "checksum", "keep-git-dir", "unpack"),
     "HEALTHCHECK": ("interval", "timeout", "start-period", "start-interval", "retries"),
 }
-_SWITCHES = ("link", "parents", "keep-git-dir", "unpack")
-_REPEATED = ("mount", "device", "exclude")
+_BOOLEAN_FLAGS = ("link", "parents", "keep-git-dir", "unpack")
+_REPEATABLE_FLAGS = ("mount", "device", "exclude")
 _STAGE_NAME = re.compile(r"[a-z][a-z0-9_.-]*")
-_OUR_FRONTENDS = ("docker/dockerfile", "docker/dockerfile-upstream")
+_SUPPORTED_FRONTENDS = ("docker/dockerfile", "docker/dockerfile-upstream")
 FRONTEND_REMEDY = "Only docker/dockerfile (any version) is supported: remove the line, or build it with BuildKit."
 
 
 class Stage(Struct, frozen=True):
-    """`name` is in lower case, "" for none; `start` is its FROM."""
+    """`name` is in lower case, or "" for an unnamed stage. `start` is its FROM instruction."""
 
     name: str
     start: Instruction
@@ -72,8 +72,8 @@ def parse_dockerfile(text: str, file: str = "Dockerfile") -> Dockerfile:
             raise instruction.place.error("no build stage in current context", "Only ARG may precede FROM.")
     if not stages:
         raise InvalidDockerfile(f"{file} has no FROM instruction", remedy="Begin it with FROM IMAGE, or FROM scratch.")
-    made = tuple(Stage(name, start, tuple(rest)) for name, start, rest in stages)
-    return Dockerfile(tuple(arguments), made, lines.escape, tuple(warnings))
+    parsed_stages = tuple(Stage(name, start, tuple(rest)) for name, start, rest in stages)
+    return Dockerfile(tuple(arguments), parsed_stages, lines.escape, tuple(warnings))
 
 
 def parse_instructions(texts: Iterable[str], what: str) -> list[Instruction]:
@@ -91,24 +91,24 @@ def parse_instructions(texts: Iterable[str], what: str) -> list[Instruction]:
 
 
 def is_our_frontend(reference: str) -> bool:
-    """Whether an image is some version of Docker's own frontend, from whichever mirror."""
+    """Whether an image is any version of Docker's own frontend, from any mirror."""
     path, _, last = reference.strip().partition(" ")[0].partition("@")[0].rpartition("/")
-    return f"{path.rpartition('/')[2]}/{last.partition(':')[0]}" in _OUR_FRONTENDS
+    return f"{path.rpartition('/')[2]}/{last.partition(':')[0]}" in _SUPPORTED_FRONTENDS
 
 
 def flags_of(instruction: Instruction) -> dict[str, list[str]]:
     """Return the values of an instruction's flags by name; a switch has "true" or "false". Raises InvalidDockerfile."""
-    known, error = _FLAGS[instruction.keyword], instruction.place.error
+    valid_names, error = _FLAGS[instruction.keyword], instruction.place.error
     flags: dict[str, list[str]] = {}
     for flag in instruction.flags:
         name, equals, value = flag.removeprefix("--").partition("=")
         word = f"--{name}"
-        if name not in known:
-            offered = ", ".join(f"--{each}" for each in known) or "no flags"
-            raise error(f"unknown flag: {word}", f"{instruction.keyword} accepts {offered}.", word)
-        if name in flags and name not in _REPEATED:
+        if name not in valid_names:
+            choices = ", ".join(f"--{choice}" for choice in valid_names) or "no flags"
+            raise error(f"unknown flag: {word}", f"{instruction.keyword} accepts {choices}.", word)
+        if name in flags and name not in _REPEATABLE_FLAGS:
             raise error(f"duplicate flag specified: {word}", "Give it once.", word)
-        if name in _SWITCHES:
+        if name in _BOOLEAN_FLAGS:
             value = value.lower() if equals else "true"
             if value not in ("true", "false"):
                 raise error(f"expecting boolean value for flag {word}", f"Write {word}, or {word}=false.", word)
@@ -150,8 +150,8 @@ def _remedy_for_unknown(keyword: str) -> str:
         return "This is a no-break space, not an ASCII space: replace it with a normal space."
     if keyword.startswith("```"):
         return "Remove the lines with ```: they belong to the page that the file was copied from."
-    near = get_close_matches(keyword[:20], _FLAGS, n=1)
-    return f"Did you mean {near[0]}?" if near else "If it belongs to the line before, end that with a backslash."
+    similar = get_close_matches(keyword[:20], _FLAGS, n=1)
+    return f"Did you mean {similar[0]}?" if similar else "If it belongs to the line before, end that with a backslash."
 
 
 def _check_trigger(instruction: Instruction) -> None:

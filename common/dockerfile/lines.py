@@ -14,13 +14,13 @@ LINES_MAX = 200_000
 INSTRUCTIONS_MAX = 10_000
 INSTRUCTION_CHARACTERS_MAX = 1024 * 1024
 WORDS_MAX = 100_000
-"""Flags and values of all instructions. Each takes far more memory than the characters that it is written with."""
+"""The limit on flags and values in the whole file. Each takes far more memory than its characters do."""
 
 _DIRECTIVE = re.compile(r"#\s*+([a-zA-Z][a-zA-Z0-9]*+)\s*+=(.+)")
 _DIRECTIVES = ("syntax", "escape", "check")
 _HEREDOC = re.compile(r"\d*+<<(-?)\s*+([^<]+)")
 _HEREDOC_MARK = re.compile(r"\d*+<<-?")
-_WITH_HEREDOCS = ("ADD", "COPY", "RUN")
+_HEREDOC_KEYWORDS = ("ADD", "COPY", "RUN")
 _USE_FILES = "Move scripts and data into files of the context, and COPY them."
 
 
@@ -40,8 +40,10 @@ class Heredoc(Struct, frozen=True):
 
 
 class Instruction(Struct, frozen=True):
-    """`keyword` is in upper case; `written` is all of it on one line, without heredocs. `values` still have their
-    quotes and variables, unless they were JSON. `trigger` is the instruction after ONBUILD."""
+    """One parsed instruction. `keyword` is in upper case; `written` is its text on one line, without heredocs.
+
+    `values` still have their quotes and variables, unless they were JSON. `trigger` is the instruction after ONBUILD.
+    """
 
     keyword: str
     flags: tuple[str, ...]
@@ -74,13 +76,13 @@ def read_lines(text: str, file: str = "Dockerfile") -> Lines:
     directives = _directives(rows, file)
     escape = directives["escape"][0] if "escape" in directives else "\\"
     instructions: list[Instruction] = []
-    warnings, at, word_count = [], 0, 0
-    while at < len(rows):
-        start = at
-        written, at, has_gap = _joined(rows, at, escape)
+    warnings, index, word_count = [], 0, 0
+    while index < len(rows):
+        start = index
+        written, index, has_gap = _join_continuations(rows, index, escape)
         if not written.strip():
             continue
-        place = SourceLocation(file, start + 1, tuple(row.rstrip("\r") for row in rows[start:at]))
+        place = SourceLocation(file, start + 1, tuple(row.rstrip("\r") for row in rows[start:index]))
         if "\0" in written:
             raise place.error("the instruction contains a NUL character", "Save the file as UTF-8.", "\0")
         if has_gap:
@@ -93,8 +95,8 @@ def read_lines(text: str, file: str = "Dockerfile") -> Lines:
         word_count += len((instruction.trigger or instruction).values) + len((instruction.trigger or instruction).flags)
         if word_count > WORDS_MAX:
             raise place.error(f"the instructions up to here have more than {WORDS_MAX:,} arguments", _USE_FILES)
-        heredocs, at = _heredocs(instruction, rows, at, escape)
-        if instruction.keyword == "RUN" and any("\r\n" in each.written for each in heredocs):
+        heredocs, index = _heredocs(instruction, rows, index, escape)
+        if instruction.keyword == "RUN" and any("\r\n" in heredoc.written for heredoc in heredocs):
             warnings.append(
                 f"{file}:{start + 1}: the heredoc's lines end with CR LF, and the shell treats CR as ordinary text"
             )
@@ -119,24 +121,24 @@ def _directives(rows: Sequence[str], file: str) -> dict[str, tuple[str, SourceLo
     return directives
 
 
-def _joined(rows: Sequence[str], at: int, escape: str) -> tuple[str, int, bool]:
+def _join_continuations(rows: Sequence[str], index: int, escape: str) -> tuple[str, int, bool]:
     """Return the instruction that starts at a row, the next row, and whether it contains an empty line."""
-    first = rows[at].rstrip("\r").lstrip()
-    part, continues = _continued("" if first.startswith("#") else first, escape)
+    first = rows[index].rstrip("\r").lstrip()
+    part, continues = _strip_continuation("" if first.startswith("#") else first, escape)
     parts, has_gap = [part], False
-    at += 1
-    while continues and at < len(rows):
-        row = rows[at].rstrip("\r")
-        at += 1
+    index += 1
+    while continues and index < len(rows):
+        row = rows[index].rstrip("\r")
+        index += 1
         if not row.strip():
             has_gap = True
         elif not row.lstrip().startswith("#"):
-            part, continues = _continued(row, escape)
+            part, continues = _strip_continuation(row, escape)
             parts.append(part)
-    return "".join(parts), at, has_gap
+    return "".join(parts), index, has_gap
 
 
-def _continued(row: str, escape: str) -> tuple[str, bool]:
+def _strip_continuation(row: str, escape: str) -> tuple[str, bool]:
     bare = row.rstrip(" \t")
     return (bare[:-1], True) if bare.endswith(escape) and not bare.endswith(escape * 2) else (row, False)
 
@@ -153,16 +155,18 @@ def _instruction(written: str, place: SourceLocation, escape: str, *, is_trigger
 
 
 def heredoc_name(word: str) -> str:
-    """Return the name of the heredoc that a word begins, "" if it begins none."""
+    """Return the name of the heredoc that a word opens, or "" if it opens none."""
     match = _HEREDOC.fullmatch(word)
     return unquoted(match[2]) if match else ""
 
 
-def _heredocs(instruction: Instruction, rows: Sequence[str], at: int, escape: str) -> tuple[tuple[Heredoc, ...], int]:
+def _heredocs(
+    instruction: Instruction, rows: Sequence[str], index: int, escape: str
+) -> tuple[tuple[Heredoc, ...], int]:
     """Return the heredocs that an instruction begins, and the row after the last."""
     effective = instruction.trigger or instruction
-    if effective.keyword not in _WITH_HEREDOCS or effective.is_json or "<<" not in instruction.written:
-        return (), at
+    if effective.keyword not in _HEREDOC_KEYWORDS or effective.is_json or "<<" not in instruction.written:
+        return (), index
     heredocs = []
     words = iter(raw_words(instruction.written, escape))
     for word in words:
@@ -170,14 +174,14 @@ def _heredocs(instruction: Instruction, rows: Sequence[str], at: int, escape: st
         match, name = _HEREDOC.fullmatch(opening), heredoc_name(opening)
         if match is None or not name:
             continue
-        start, strips_tabs = at, bool(match[1])
-        while at < len(rows) and (rows[at].lstrip("\t") if strips_tabs else rows[at]).rstrip("\r") != name:
-            at += 1
-        if at == len(rows):
+        start, strips_tabs = index, bool(match[1])
+        while index < len(rows) and (rows[index].lstrip("\t") if strips_tabs else rows[index]).rstrip("\r") != name:
+            index += 1
+        if index == len(rows):
             raise instruction.place.error(
                 "unterminated heredoc", f"End it with a line that contains only {name}.", word
             )
-        written = "".join(f"{row}\n" for row in rows[start:at])
+        written = "".join(f"{row}\n" for row in rows[start:index])
         heredocs.append(Heredoc(name, written, strips_tabs, is_expanded=not {"'", '"'} & set(match[2])))
-        at += 1
-    return tuple(heredocs), at
+        index += 1
+    return tuple(heredocs), index

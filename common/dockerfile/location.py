@@ -8,18 +8,18 @@ _SHOWN_CHARACTERS = 160
 
 
 class InvalidDockerfile(InvalidArgument):
-    """With file, line, column and a caret."""
+    """An error whose message shows the file, line, column and a caret."""
 
 
 class SourceLocation(Struct, frozen=True):
-    """The lines of one instruction as they are written; the first has the number `line`."""
+    """The source lines of one instruction. `line` is the number of the first."""
 
     file: str
     line: int
     texts: tuple[str, ...]
 
     def show(self, message: str, word: str = "") -> str:
-        """Return a message with file, line, column and a caret: under `word` if it is there, else under the first."""
+        """Format a message with file, line, column and a caret under `word`, or under the keyword if it is absent."""
         row, column = self._find(word)
         start = max(0, column - _SHOWN_CHARACTERS // 2)
         text = self.texts[row][start : start + _SHOWN_CHARACTERS].replace("\t", " ")

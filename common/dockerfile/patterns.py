@@ -21,7 +21,7 @@ _FREE_STEPS = 500_000
 _FEWER_PATTERNS = "Name directories instead of their files, and use `**` only where it is needed."
 _ANY_DEPTH = "**"
 Children = Callable[[str], Iterable[tuple[str, bool]]]
-"""Returns the names in a directory ("" is the top), each with whether it is a directory itself."""
+"""Lists a directory ("" is the root) as (name, is a directory) pairs."""
 
 
 def has_wildcard(pattern: str) -> bool:
@@ -29,7 +29,7 @@ def has_wildcard(pattern: str) -> bool:
 
 
 def matches(name: str, pattern: str) -> bool:
-    """Whether one name of a path matches one of a pattern."""
+    """Whether a path component matches a pattern component."""
     return fnmatchcase(name, _for_fnmatch(pattern))
 
 
@@ -89,7 +89,7 @@ class Patterns:
         self._names = [_names(pattern.removeprefix("!").strip()) for pattern in patterns]
         self._wildcards = {name for names in self._names for name in names if has_wildcard(name)}
         self._steps_left = _FREE_STEPS
-        self.top = self._settled(-1, ((number, 0) for number, names in enumerate(self._names) if names))
+        self.top = self._make_state(-1, ((number, 0) for number, names in enumerate(self._names) if names))
 
     def below(self, state: State, name: str, *, keeps_all: bool = False) -> State:
         """Return the state of a directory's entry. `keeps_all` also keeps patterns that a later one overrides.
@@ -104,33 +104,33 @@ class Patterns:
             )
         if not state.pending:
             return state
-        moved = []
-        for number, used in state.pending:
-            wanted = self._names[number][used]
-            if wanted == _ANY_DEPTH:
-                moved += [(number, used), (number, used + 1)]
-            elif fnmatchcase(name, wanted) if wanted in self._wildcards else name == wanted:
-                moved.append((number, used + 1))
-        return self._settled(state.last, moved, keeps_all)
+        advanced = []
+        for number, consumed in state.pending:
+            component = self._names[number][consumed]
+            if component == _ANY_DEPTH:
+                advanced += [(number, consumed), (number, consumed + 1)]
+            elif fnmatchcase(name, component) if component in self._wildcards else name == component:
+                advanced.append((number, consumed + 1))
+        return self._make_state(state.last, advanced, keeps_all)
 
-    def _settled(self, last: int, positions: Iterable[tuple[int, int]], keeps_all: bool = False) -> State:
+    def _make_state(self, last: int, positions: Iterable[tuple[int, int]], keeps_all: bool = False) -> State:
         pending = set()
-        for number, used in positions:
+        for number, consumed in positions:
             names = self._names[number]
-            if used == len(names):
+            if consumed == len(names):
                 last = max(last, number)
                 continue
-            pending.add((number, used))
-            if names[used] == _ANY_DEPTH and used + 1 < len(names):
-                pending.add((number, used + 1))
+            pending.add((number, consumed))
+            if names[consumed] == _ANY_DEPTH and consumed + 1 < len(names):
+                pending.add((number, consumed + 1))
         return State(last, frozenset(position for position in pending if keeps_all or position[0] > last))
 
     def is_matched(self, state: State) -> bool:
         return state.last >= 0 and not self._is_negated[state.last]
 
     def is_on_the_way(self, state: State) -> bool:
-        """Whether a pattern without `**` so far leads through this path."""
-        return any(_ANY_DEPTH not in self._names[number][: used + 1] for number, used in state.pending)
+        """Whether this path matches a prefix of a pattern, with no `**` in that prefix."""
+        return any(_ANY_DEPTH not in self._names[number][: consumed + 1] for number, consumed in state.pending)
 
     def may_change(self, state: State) -> bool:
         """Whether a path below may match differently than the directory itself."""
@@ -153,40 +153,40 @@ def walk(children: Children, *, without: Sequence[str] = (), only: Sequence[str]
     If `only` is given, yield just what it matches. A directory is included if something in it is, and so is a
     non-directory on the way to a pattern of `only`.
     """
-    left_out = Patterns(without)
-    wanted = Patterns([f"/{each}" for each in only] if only and "/" not in map(clean_path, only) else [_ANY_DEPTH])
-    waiting = [("", left_out.top, wanted.top, iter(children("")))]
-    yielded = 1  # how many directories in `waiting` have been yielded
-    while waiting:
-        directory, above, wanted_above, rest = waiting[-1]
-        name, is_directory = next(rest, ("", False))
+    exclude = Patterns(without)
+    include = Patterns([f"/{glob}" for glob in only] if only and "/" not in map(clean_path, only) else [_ANY_DEPTH])
+    stack = [("", exclude.top, include.top, iter(children("")))]
+    yielded = 1  # how many directories in `stack` have been yielded
+    while stack:
+        directory, parent_state, include_parent, entries = stack[-1]
+        name, is_directory = next(entries, ("", False))
         if not name:
-            waiting.pop()
-            yielded = min(yielded, len(waiting))
+            stack.pop()
+            yielded = min(yielded, len(stack))
             continue
         path = f"{directory}/{name}" if directory else name
-        state, wanted_state = left_out.below(above, name), wanted.below(wanted_above, name)
-        is_wanted = wanted.is_matched(wanted_state) or (not is_directory and wanted.is_on_the_way(wanted_state))
-        is_kept = is_wanted and not left_out.is_matched(state)
-        if is_kept:
-            yield from (each[0] for each in waiting[yielded:])
-            yielded = len(waiting)
+        state, include_state = exclude.below(parent_state, name), include.below(include_parent, name)
+        is_included = include.is_matched(include_state) or (not is_directory and include.is_on_the_way(include_state))
+        is_selected = is_included and not exclude.is_matched(state)
+        if is_selected:
+            yield from (frame[0] for frame in stack[yielded:])
+            yielded = len(stack)
             yield path
-        is_closed = left_out.is_matched(state) and not left_out.may_change(state)
-        if is_directory and not is_closed and (wanted.is_matched(wanted_state) or wanted_state.pending):
-            waiting.append((path, state, wanted_state, iter(children(path))))
-            yielded += is_kept
+        is_pruned = exclude.is_matched(state) and not exclude.may_change(state)
+        if is_directory and not is_pruned and (include.is_matched(include_state) or include_state.pending):
+            stack.append((path, state, include_state, iter(children(path))))
+            yielded += is_selected
 
 
 def is_reached(paths: Iterable[str], only: Sequence[str]) -> bool:
     """Whether a pattern names one of the paths or something below it. Matching only a parent does not count."""
-    wanted = Patterns([f"/{each}" for each in only if clean_path(each) != "/"])
+    patterns = Patterns([f"/{glob}" for glob in only if clean_path(glob) != "/"])
     for path in paths:
         *directories, name = path.split("/")
-        state = wanted.top
+        state = patterns.top
         for directory in directories:
-            state = State(-1, wanted.below(state, directory, keeps_all=True).pending)
-        state = wanted.below(state, name, keeps_all=True)
-        if wanted.is_matched(state) or state.pending:
+            state = State(-1, patterns.below(state, directory, keeps_all=True).pending)
+        state = patterns.below(state, name, keeps_all=True)
+        if patterns.is_matched(state) or state.pending:
             return True
     return False

@@ -17,20 +17,20 @@ def trimmed(value: str, pattern: str, *, at_end: bool, longest: bool) -> str:
     runs = _runs(pattern)
     if at_end:
         value, runs = value[::-1], [run[::-1] for run in reversed(runs)]
-    end = _end(value, runs, 0, longest=longest) if _fits(value, runs[0], 0) else None
+    end = _match_end(value, runs, 0, longest=longest) if _matches_at(value, runs[0], 0) else None
     rest = value[end or 0 :]
     return rest[::-1] if at_end else rest
 
 
-def replaced(value: str, pattern: str, other: str, *, everywhere: bool) -> str:
-    """Replace the first longest match of a pattern, or all matches, with `other`."""
+def replaced(value: str, pattern: str, replacement: str, *, everywhere: bool) -> str:
+    """Replace the first longest match of a pattern, or all matches, with `replacement`."""
     runs = _runs(pattern)
     parts, at = [], 0
     while pattern and (start := _find(value, runs[0], range(at, len(value) + 1))) is not None:
-        end = _end(value, runs, start, longest=True)
+        end = _match_end(value, runs, start, longest=True)
         if end is None:
             break
-        parts += [value[at:start], other]
+        parts += [value[at:start], replacement]
         at = end
         if not everywhere or at == len(value):
             break
@@ -55,8 +55,8 @@ def _runs(pattern: str) -> list[_Run]:
     return list(runs)
 
 
-def _end(value: str, runs: Sequence[_Run], start: int, *, longest: bool) -> int | None:
-    """Return where a match ends whose first run is at `start`."""
+def _match_end(value: str, runs: Sequence[_Run], start: int, *, longest: bool) -> int | None:
+    """Return the end of the match whose first run is at `start`, or None if the other runs do not match."""
     at = start + len(runs[0])
     for number, run in enumerate(runs[1:], start=2):
         positions = range(at, len(value) + 1)
@@ -68,8 +68,8 @@ def _end(value: str, runs: Sequence[_Run], start: int, *, longest: bool) -> int 
 
 
 def _find(value: str, run: _Run, positions: range) -> int | None:
-    return next((at for at in positions if _fits(value, run, at)), None)
+    return next((at for at in positions if _matches_at(value, run, at)), None)
 
 
-def _fits(value: str, run: _Run, at: int) -> bool:
+def _matches_at(value: str, run: _Run, at: int) -> bool:
     return at + len(run) <= len(value) and all(letter in (None, value[at + i]) for i, letter in enumerate(run))

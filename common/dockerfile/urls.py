@@ -26,7 +26,7 @@ def is_web_address(text: str) -> bool:
 
 
 def repository_of(text: str) -> Repository | None:
-    """Return the git repository of `REMOTE#ref:directory`, None if it names none. Raises InvalidArgument."""
+    """Parse `REMOTE#ref:directory`. Return None if it is not a git URL. Raises InvalidArgument."""
     remote, _, fragment = text.partition("#")
     is_ssh = _SCP.fullmatch(remote) is not None
     if not (remote.startswith(("git://", "ssh://")) or is_ssh or (is_web_address(remote) and remote.endswith(".git"))):

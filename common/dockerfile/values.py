@@ -41,7 +41,7 @@ def cut_flags(text: str, escape: str) -> tuple[tuple[str, ...], str]:
 
 
 def raw_words(text: str, escape: str) -> list[str]:
-    """Return the words between blanks that are neither quoted nor escaped, as they are written."""
+    """Split the text at blanks that are neither quoted nor escaped. Quotes and escapes are preserved."""
     words, quote, start, at = [], "", 0, 0
     while at < len(text):
         letter = text[at]
@@ -60,7 +60,7 @@ def raw_words(text: str, escape: str) -> list[str]:
 
 
 def values_of(keyword: str, rest: str, escape: str, place: SourceLocation) -> tuple[tuple[str, ...], bool]:
-    """Return an instruction's values, and whether they were JSON. Those of ENV and LABEL are name, value, name, ….
+    """Return an instruction's values, and whether they were JSON. For ENV and LABEL, names and values alternate.
 
     Raises InvalidDockerfile.
     """
@@ -74,11 +74,11 @@ def values_of(keyword: str, rest: str, escape: str, place: SourceLocation) -> tu
         case "FROM" | "EXPOSE":
             return tuple(_BLANKS.split(rest)), False
         case "ADD" | "COPY" | "VOLUME":
-            listed = _json(rest, place)
-            return (tuple(_BLANKS.split(rest)), False) if listed is None else (listed, True)
+            array = _json(rest, place)
+            return (tuple(_BLANKS.split(rest)), False) if array is None else (array, True)
         case "RUN" | "CMD" | "ENTRYPOINT" | "SHELL":
-            listed = _json(rest, place)
-            return ((rest,), False) if listed is None else (listed, True)
+            array = _json(rest, place)
+            return ((rest,), False) if array is None else (array, True)
         case "HEALTHCHECK":
             kind, command = cut_keyword(rest)
             values, is_json = values_of("CMD", command, escape, place)
@@ -90,12 +90,12 @@ def _json(text: str, place: SourceLocation) -> tuple[str, ...] | None:
     if not text.startswith("["):
         return None
     try:
-        listed = msgspec.json.decode(text)
+        array = msgspec.json.decode(text)
     except (msgspec.DecodeError, RecursionError, UnicodeError):
         return None
-    if not all(isinstance(each, str) and "\0" not in each for each in listed):
+    if not all(isinstance(item, str) and "\0" not in item for item in array):
         raise place.error("a JSON array must contain only strings", 'Put each word in quotes: ["sleep", "1"].', "[")
-    return tuple(listed)
+    return tuple(array)
 
 
 def _pairs(keyword: str, rest: str, escape: str, place: SourceLocation) -> tuple[str, ...]:

@@ -129,20 +129,20 @@ class _Reader:
         if operator == "}":
             return value
         if operator in "#%/":
-            return self._cut(value, operator, start)
+            return self._trim_or_replace(value, operator, start)
         is_set = bool(value) if operator == ":" else name in self._variables
         operator = self._next() if operator == ":" else operator
         if operator not in ("-", "+", "?"):
             raise self._error(f"unsupported modifier ({operator}) in substitution", _OPERATORS, start)
         word = self.until("}", start)
         if operator == "?" and not is_set:
-            why = word or ("is not allowed to be empty" if name in self._variables else "is not allowed to be unset")
-            raise self._error(f"{name}: {why}", f"Give it a value: --build-arg {name}=VALUE.", start)
+            reason = word or ("is not allowed to be empty" if name in self._variables else "is not allowed to be unset")
+            raise self._error(f"{name}: {reason}", f"Give it a value: --build-arg {name}=VALUE.", start)
         if operator == "+":
             return word if is_set else ""
         return value if is_set else word
 
-    def _cut(self, value: str, operator: str, start: int) -> str:
+    def _trim_or_replace(self, value: str, operator: str, start: int) -> str:
         is_doubled = self._peek() == operator
         self._at += is_doubled
         pattern = self.until("/" if operator == "/" else "}", start, is_pattern=True)
@@ -150,7 +150,7 @@ class _Reader:
         self._budget.charge_steps(steps_to_match(value, pattern, is_anchored=operator != "/"), self._place)
         if operator != "/":
             return trimmed(value, pattern, at_end=operator == "%", longest=is_doubled)
-        other = self.until("}", start)
-        if len(other) * (len(value) if is_doubled else 1) > LENGTH_MAX * 16:
+        replacement = self.until("}", start)
+        if len(replacement) * (len(value) if is_doubled else 1) > LENGTH_MAX * 16:
             raise self._error(f"a word may become longer than {LENGTH_MAX} characters", "Put it into a file.", start)
-        return replaced(value, pattern, other, everywhere=is_doubled)
+        return replaced(value, pattern, replacement, everywhere=is_doubled)

@@ -1,1 +1,1 @@
-"""A node's state files, and probes of its machine: addresses, capacity, disks, devices and the settings in force."""
+"""A node's state files, and probes of its machine: addresses, capacity, disks, devices and effective settings."""

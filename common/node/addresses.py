@@ -23,13 +23,13 @@ class InterfaceAddress(NamedTuple):
     address: str
 
 
-def advertise_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> str:
-    """Return the address to advertise: `wanted` (an address or interface), or else the machine's only one.
+def advertise_address(requested: str, addresses: Sequence[InterfaceAddress]) -> str:
+    """Return the address to advertise: `requested` (an address or interface), or else the machine's only one.
 
     Pure. Raises InvalidArgument or FailedPrecondition, listing the candidates.
     """
-    if wanted:
-        return _resolve_address(wanted, addresses)
+    if requested:
+        return _resolve_address(requested, addresses)
     candidates = candidates_of(addresses)
     if len(candidates) == 1:
         return candidates[0].address
@@ -45,7 +45,7 @@ def advertise_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> str
 
 
 def with_port(address: str, default_port: int = API_PORT) -> str:
-    """Return `address` with a port, the default one when it has none. Raises InvalidArgument."""
+    """Return `address`, adding the default port if it has none. Raises InvalidArgument."""
     if _is_ipv6(address.strip("[]")):
         return f"[{address.strip('[]')}]:{default_port}"
     host, colon, port = address.rpartition(":")
@@ -64,9 +64,9 @@ def _is_ipv6(text: str) -> bool:
         return False
 
 
-def listen_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> str:
-    """Return the address to listen on, without its port: `wanted`, or that of the interface. Raises InvalidArgument."""
-    return _resolve_address(wanted, addresses) if wanted else "0.0.0.0"
+def listen_address(requested: str, addresses: Sequence[InterfaceAddress]) -> str:
+    """Resolve `requested` (an address or interface) to a listen address without a port. Raises InvalidArgument."""
+    return _resolve_address(requested, addresses) if requested else "0.0.0.0"
 
 
 def machine_addresses() -> list[InterfaceAddress]:
@@ -84,7 +84,7 @@ def machine_addresses() -> list[InterfaceAddress]:
 
 def candidates_of(addresses: Sequence[InterfaceAddress]) -> list[InterfaceAddress]:
     """Return the addresses at which other nodes may be able to reach this one."""
-    return [each for each in addresses if _is_candidate(each)]
+    return [entry for entry in addresses if _is_candidate(entry)]
 
 
 def _is_candidate(entry: InterfaceAddress) -> bool:
@@ -97,22 +97,22 @@ def _format_addresses(addresses: Sequence[InterfaceAddress]) -> str:
     return ", ".join(f"{a.address} ({a.interface})" for a in addresses)
 
 
-def _resolve_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> str:
-    """Resolve `wanted`, an address or the name of an interface, to an address."""
-    on_interface = [a.address for a in addresses if a.interface == wanted]
+def _resolve_address(requested: str, addresses: Sequence[InterfaceAddress]) -> str:
+    """Resolve `requested`, an address or the name of an interface, to an address."""
+    on_interface = [a.address for a in addresses if a.interface == requested]
     if len(on_interface) > 1:
         raise InvalidArgument(
-            f"interface {wanted} has {len(on_interface)} addresses: {', '.join(on_interface)}",
+            f"interface {requested} has {len(on_interface)} addresses: {', '.join(on_interface)}",
             remedy="Give one of them instead.",
         )
-    return on_interface[0] if on_interface else _parse_address(wanted, _format_addresses(candidates_of(addresses)))
+    return on_interface[0] if on_interface else _parse_address(requested, _format_addresses(candidates_of(addresses)))
 
 
-def _parse_address(wanted: str, candidates: str) -> str:
-    """Return the address in `wanted`. A port is allowed only if it is the cluster's port."""
-    host, colon, port = wanted.rpartition(":")
+def _parse_address(requested: str, candidates: str) -> str:
+    """Return the address in `requested`. A port is allowed only if it is the cluster's port."""
+    host, colon, port = requested.rpartition(":")
     if not colon or (":" in host.strip("[]") and not host.startswith("[")):
-        host, port = wanted, str(API_PORT)
+        host, port = requested, str(API_PORT)
     if port != str(API_PORT):
         raise InvalidArgument(
             f"port {port} is not supported", remedy=f"The cluster's port is {API_PORT}: leave it out."
@@ -121,4 +121,4 @@ def _parse_address(wanted: str, candidates: str) -> str:
         return str(ipaddress.ip_address(host.strip("[]")))
     except ValueError as error:
         remedy = f"This machine has: {candidates}." if candidates else "Write an IP address."
-        raise InvalidArgument(f'"{wanted}" is neither an IP address nor an interface', remedy=remedy) from error
+        raise InvalidArgument(f'"{requested}" is neither an IP address nor an interface', remedy=remedy) from error

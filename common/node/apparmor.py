@@ -20,7 +20,7 @@ class AppArmorObstacle(NamedTuple):
 
 
 class HostAppArmor:
-    """The kernel's files and the parser, below `root`."""
+    """Access to AppArmor's kernel files and its parser under `root`."""
 
     def __init__(self, root: Path = Path("/")) -> None:
         self._root = root
@@ -49,7 +49,7 @@ class HostAppArmor:
 
     def parser(self) -> str | None:
         directories = ("usr/local/sbin", "usr/sbin", "sbin", "usr/bin")
-        return shutil.which(PARSER, path=":".join(str(self._root / each) for each in directories))
+        return shutil.which(PARSER, path=":".join(str(self._root / directory) for directory in directories))
 
 
 def confining_profile(label: str | None) -> str:

@@ -55,11 +55,11 @@ def system_reserve(capacity: Resources, settings: NodeSettings) -> Resources:
 
 
 def allocatable(capacity: Resources, settings: NodeSettings) -> Resources:
-    """Return what all containers together may have (pure)."""
-    reserve, least = system_reserve(capacity, settings), _CONTAINERS_MINIMUM
+    """Return the resources that all containers together may use (pure)."""
+    reserve, minimum = system_reserve(capacity, settings), _CONTAINERS_MINIMUM
     return replace(
         capacity,
-        nano_cpus=max(least.nano_cpus, capacity.nano_cpus - reserve.nano_cpus),
-        memory_bytes=max(least.memory_bytes, (capacity.memory_bytes - reserve.memory_bytes) // _MIB * _MIB),
-        pids=max(least.pids, capacity.pids - reserve.pids),
+        nano_cpus=max(minimum.nano_cpus, capacity.nano_cpus - reserve.nano_cpus),
+        memory_bytes=max(minimum.memory_bytes, (capacity.memory_bytes - reserve.memory_bytes) // _MIB * _MIB),
+        pids=max(minimum.pids, capacity.pids - reserve.pids),
     )

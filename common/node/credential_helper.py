@@ -21,7 +21,7 @@ from pyswarm.proto.errors import FailedPrecondition, NotFound
 TIMEOUT_SECONDS = 30.0
 _OUTPUT_BYTES_MAX = 1 << 20
 _NAME = re.compile(r"[A-Za-z0-9_.-]+")
-_UNKNOWN = "credentials not found"
+_NOT_FOUND_MESSAGE = "credentials not found"
 """The message with which all helpers report that they have no login for a registry."""
 
 
@@ -43,7 +43,7 @@ def get_credentials(name: str, registry: str, *, now: Callable[[], float] = time
     status, output = run_helper([program, "get"], registry.encode(), now=now)
     text = output.decode(errors="replace").strip()
     if status != 0:
-        if _UNKNOWN in text:
+        if _NOT_FOUND_MESSAGE in text:
             return "", ""
         raise FailedPrecondition(
             f"{program} returned no credentials for {registry}: {text[:300] or f'exit status {status}'}",
@@ -68,19 +68,21 @@ def run_helper(
 
 
 def _run_portably(command: Sequence[str], input_data: bytes) -> tuple[int, bytes]:
-    """For the CLI on macOS and Windows, which may fork."""
+    """Run the helper with `subprocess`. Used by the CLI on macOS and Windows, where forking is allowed."""
     import subprocess
 
     try:
-        done = subprocess.run(command, input=input_data, stdout=subprocess.PIPE, timeout=TIMEOUT_SECONDS, check=False)
+        process = subprocess.run(
+            command, input=input_data, stdout=subprocess.PIPE, timeout=TIMEOUT_SECONDS, check=False
+        )
     except subprocess.TimeoutExpired:
         return 1, f"no answer within {TIMEOUT_SECONDS:g} s".encode()
-    return done.returncode, done.stdout
+    return process.returncode, process.stdout
 
 
 def _spawn(command: Sequence[str], input_data: bytes, now: Callable[[], float]) -> tuple[int, bytes]:
     if sys.platform != "linux":
-        raise AssertionError("pipe2 is Linux's")
+        raise AssertionError("pipe2 is only available on Linux")
     program, deadline = command[0], now() + TIMEOUT_SECONDS
     child_stdin, stdin = os.pipe2(os.O_CLOEXEC)
     stdout, child_stdout = os.pipe2(os.O_CLOEXEC)
@@ -91,7 +93,7 @@ def _spawn(command: Sequence[str], input_data: bytes, now: Callable[[], float]) 
         )
         os.close(child_stdout)
         child_stdout = -1
-        with suppress(BrokenPipeError):  # it ended without reading
+        with suppress(BrokenPipeError):  # the helper exited without reading
             os.write(stdin, input_data)  # a pipe holds far more than an address
         os.close(stdin)
         stdin = -1

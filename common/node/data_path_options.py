@@ -14,20 +14,20 @@ _REMEDY = (
 )
 
 
-def data_path_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> dict[str, str]:
+def data_path_address(requested: str, addresses: Sequence[InterfaceAddress]) -> dict[str, str]:
     """Return pyswarmd's request fields for `--data-path-addr` (an address or interface). Raises InvalidArgument."""
-    if not wanted:
+    if not requested:
         return {}
-    if wanted.count(":") == 1 and all(each.interface != wanted for each in addresses):
+    if requested.count(":") == 1 and all(entry.interface != requested for entry in addresses):
         raise InvalidArgument(
-            f'the data path address "{wanted}" has a port', remedy="Leave it out: `init --data-path-port` sets it."
+            f'the data path address "{requested}" has a port', remedy="Leave it out: `init --data-path-port` sets it."
         )
-    address = unmapped_address(listen_address(wanted, addresses))
+    address = unmapped_address(listen_address(requested, addresses))
     if address.is_unspecified or address.is_multicast or address.is_loopback or address.is_link_local:
         raise InvalidArgument(f"{address} cannot be used as a data path address", remedy=_REMEDY)
     # Unlike the advertise address, this cannot be a NAT router's: it is the tunnels' source address.
     if not (
-        any(each.address == str(address) for each in addresses) if address.version == 4 else _can_bind(str(address))
+        any(entry.address == str(address) for entry in addresses) if address.version == 4 else _can_bind(str(address))
     ):
         raise InvalidArgument(f"this machine has no address {address}", remedy=_REMEDY)
     return {"data_path_addr": str(address)}
@@ -35,15 +35,15 @@ def data_path_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> dic
 
 def network_settings(pools: Sequence[str], *, mask_length: int | None, port: int | None) -> dict[str, Any]:
     """Return pyswarmd's request fields for the network flags of `init`. Raises InvalidArgument."""
-    listed = tuple(each.strip() for pool in pools for each in pool.split(","))
-    settings = {"default_addr_pools": listed, "subnet_size": mask_length, "data_path_port": port}
+    subnets = tuple(subnet.strip() for pool in pools for subnet in pool.split(","))
+    settings = {"default_addr_pools": subnets, "subnet_size": mask_length, "data_path_port": port}
     settings = {name: value for name, value in settings.items() if value}
     if settings:
         # Imported lazily: the model takes longer to import than everything else these commands need.
         from pyswarm.common.validation.specs import validate_cluster_spec
         from pyswarm.proto.model.spec import ClusterSpec
 
-        spec = ClusterSpec(default_address_pools=listed, subnet_size=mask_length or 0, data_path_port=port or 0)
+        spec = ClusterSpec(default_address_pools=subnets, subnet_size=mask_length or 0, data_path_port=port or 0)
         validate_cluster_spec(spec)
     return settings
 

@@ -19,14 +19,14 @@ from pyswarm.proto.paths import POOL_FILE, NodePaths
 
 _LOCK = "lock"
 _DISPOSABLE = frozenset({_LOCK, "seccomp", "images.json", "origins.json"})
-"""What a runtime leaves in a data root that has no images, containers or volumes, besides empty directories."""
+"""The files that the runtime leaves in a data root that has no images, containers or volumes."""
 _LEFT_BY_PURGE = frozenset({"volumes", "volume-copies", POOL_FILE, "lost+found"})
 
 
 def data_root_error(paths: NodePaths, setting: str) -> str:
-    """Return why the node cannot change to the data root in `setting`, with a remedy; "" if it can, or need not."""
+    """Return why the node cannot switch to the data root in `setting`, with a remedy, or "" if nothing prevents it."""
     try:
-        target = _change_to(paths, setting)
+        target = _new_data_root(paths, setting)
         return "" if target is None else _target_error(paths, target) or _source_error(paths, target)
     except OSError as error:
         if sys.platform != "win32" and isinstance(error, PermissionError) and os.geteuid() != 0:
@@ -42,7 +42,7 @@ def prepare_data_root(paths: NodePaths, setting: str) -> None:
     if reason := data_root_error(paths, setting):
         raise FailedPrecondition(f"data-root: {reason}", remedy=f"See {paths.config_file}.")
     try:
-        if (target := _change_to(paths, setting)) is not None:
+        if (target := _new_data_root(paths, setting)) is not None:
             _switch(paths, target)
         if not paths.runtime.is_symlink():
             paths.data_root_mark.unlink(missing_ok=True)
@@ -61,7 +61,7 @@ def prepare_data_root(paths: NodePaths, setting: str) -> None:
         ) from error
 
 
-def _change_to(paths: NodePaths, setting: str) -> Path | None:
+def _new_data_root(paths: NodePaths, setting: str) -> Path | None:
     """Return the directory to change to; None if the node uses it already."""
     if not setting and not path_exists(paths.data_root_mark):
         return None
@@ -75,9 +75,9 @@ def _change_to(paths: NodePaths, setting: str) -> Path | None:
 def _target_error(paths: NodePaths, target: Path) -> str:
     if target == paths.runtime:
         return ""
-    for own in (paths.state, paths.runtime, paths.logs, paths.run):
-        if _real(target).is_relative_to(_real(own)):
-            return f"{target} is inside {own}, which pyswarm manages. Choose a directory elsewhere."
+    for managed in (paths.state, paths.runtime, paths.logs, paths.run):
+        if _real(target).is_relative_to(_real(managed)):
+            return f"{target} is inside {managed}, which pyswarm manages. Choose a directory elsewhere."
     if os.path.lexists(target) and not _is_data_root(target) and not set(os.listdir(target)) <= _LEFT_BY_PURGE:
         return f"{target} contains files that are not pyswarm's. Choose an empty or new directory."
     return ""
@@ -102,9 +102,9 @@ def _source_error(paths: NodePaths, target: Path) -> str:
 
 
 def _has_mounted_disk(directory: Path) -> bool:
-    """The volume pool does not count: `--end-containers` unmounts it, and its file is data like any other."""
-    own = directory / "pool" if path_exists(directory / POOL_FILE) else None
-    return any(os.path.ismount(path) for path in (directory, *directory.iterdir()) if path != own)
+    """Whether a disk is mounted at or in a directory, apart from the volume pool, which `--end-containers` unmounts."""
+    pool = directory / "pool" if path_exists(directory / POOL_FILE) else None
+    return any(os.path.ismount(path) for path in (directory, *directory.iterdir()) if path != pool)
 
 
 def _is_data_root(directory: Path) -> bool:
@@ -113,7 +113,7 @@ def _is_data_root(directory: Path) -> bool:
 
 
 def _has_data(directory: Path) -> bool:
-    """Return whether a data root has anything that would be missed. Anything unknown counts."""
+    """Return whether a data root holds data worth keeping. Unknown files count as data."""
     if not is_directory(directory):
         return False
     entries = (entry for entry in directory.iterdir() if entry.name not in _DISPOSABLE)

@@ -28,9 +28,9 @@ def offered_devices(root: Path) -> list[CdiDevice]:
             except (OSError, ValueError, RecursionError) as error:
                 log.warning("skipping an unreadable CDI specification", file=str(file), error=error)
     dev = root / "dev"
-    plain = nvidia_devices(str(dev), os.listdir(dev) if dev.is_dir() else (), _uuids(root))
-    described = {device.kind for device in devices.values()}
-    return [*devices.values(), *(device for device in plain if device.kind not in described)]
+    detected = nvidia_devices(str(dev), os.listdir(dev) if dev.is_dir() else (), _uuids(root))
+    cdi_kinds = {device.kind for device in devices.values()}
+    return [*devices.values(), *(device for device in detected if device.kind not in cdi_kinds)]
 
 
 def _document(file: Path) -> Any:

@@ -67,7 +67,7 @@ class Instance:
 
 
 def is_refused_as_duplicate(paths: NodePaths) -> bool:
-    """Return whether the managers have refused this machine, since its boot and in its present membership."""
+    """Return whether the managers have refused this machine during its current boot and cluster membership."""
     try:
         refused = _refusal_file(paths).read_text(errors="replace")
     except FileNotFoundError:

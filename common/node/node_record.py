@@ -35,7 +35,7 @@ class Bootstrap:
 class NodeRecord:
     """The content of `node.json`.
 
-    `raft_id` lasts for one term of service as a manager: an id that was used before must never vote again. `promotions`
+    `raft_id` is new each time the node becomes a manager: an id that was used before must never vote again. `promotions`
     counts the promotions that the node knows of. `bootstrap` is set until the manager is a Raft member. Without a
     `data_path_addr`, container traffic uses the address that routes to the managers. `port` is the manager's API port;
     joining machines connect to the next one. `labels` are the labels that the node reports for itself.
@@ -62,17 +62,17 @@ class NodeRecord:
 
 
 def to_json(record: NodeRecord) -> dict[str, Any]:
-    written: dict[str, Any] = {**vars(record), "managers": [dict(vars(manager)) for manager in record.managers]}
-    written["bootstrap"] = dict(vars(record.bootstrap)) if record.bootstrap is not None else None
-    written["data_path_addr"] = record.data_path_addr or None
-    written["engine_address"] = record.engine_address or None
-    written["labels"] = dict(record.labels) or None
-    written["port"] = None if record.port == API_PORT else record.port
-    return {name: value for name, value in written.items() if value is not None}
+    document: dict[str, Any] = {**vars(record), "managers": [dict(vars(manager)) for manager in record.managers]}
+    document["bootstrap"] = dict(vars(record.bootstrap)) if record.bootstrap is not None else None
+    document["data_path_addr"] = record.data_path_addr or None
+    document["engine_address"] = record.engine_address or None
+    document["labels"] = dict(record.labels) or None
+    document["port"] = None if record.port == API_PORT else record.port
+    return {name: value for name, value in document.items() if value is not None}
 
 
 def from_json(stored: object) -> NodeRecord:
-    """Return the record. Raises ValueError naming what is wrong with it."""
+    """Parse the record. Raises ValueError, which names the invalid field."""
     if not isinstance(stored, dict):
         raise ValueError("expected a JSON object")
     role = stored.get("role")
@@ -103,7 +103,7 @@ def from_json(stored: object) -> NodeRecord:
 def managers_from_json(stored: Iterable[Any]) -> tuple[ManagerAddress, ...]:
     """Return the addresses in `[{"node_id": …, "addr": …}]`. Raises ValueError."""
     try:
-        return tuple(ManagerAddress(_text(each, "node_id"), _text(each, "addr")) for each in stored)
+        return tuple(ManagerAddress(_text(entry, "node_id"), _text(entry, "addr")) for entry in stored)
     except (TypeError, AttributeError) as error:
         raise ValueError("managers is not a list of node_id and addr") from error
 

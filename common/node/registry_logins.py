@@ -1,6 +1,6 @@
 """Edit a node's registry logins: a file in the format of Docker's `config.json`, which the runtime reads on every pull.
 
-pyswarm adds one key, `machineIdentity`: the ECR and ACR registries that the node logs in to as its machine.
+pyswarm adds one key, `machineIdentity`: the ECR and ACR registries for which the node uses its cloud identity.
 """
 
 import json
@@ -16,7 +16,7 @@ MACHINE_IDENTITY: Final = "machineIdentity"
 
 
 def use_machine_identity(file: Path, hosts: Sequence[str], *, client_id: str = "") -> None:
-    """Make the node log in to these registries as its machine. `client_id` selects a managed identity on Azure.
+    """Log in to these registries with the machine's cloud identity. `client_id` selects an Azure managed identity.
 
     Raises InvalidArgument for a host that is neither ECR nor ACR, and FailedPrecondition for a damaged file.
     """

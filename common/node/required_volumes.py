@@ -20,7 +20,7 @@ REMOVALS_MAX: Final = 1000
 
 
 class RequiredVolumes:
-    """Names must have been validated."""
+    """The node's required volumes and recent removals. Callers must validate volume names first."""
 
     def __init__(self, paths: NodePaths) -> None:
         self._file = paths.worker / "required-volumes.json"
@@ -48,7 +48,7 @@ class RequiredVolumes:
         atomic_write(self._file, msgspec.json.encode(volumes), sync=Sync.CONTENT)
 
     def forget_removal(self, name: str) -> None:
-        """Call when a volume of the name exists again. Raises OSError."""
+        """Call this when a volume with this name exists again. Raises OSError."""
         (self._removals / name).unlink(missing_ok=True)
 
     def record_removal(self, name: str) -> None:
@@ -56,6 +56,6 @@ class RequiredVolumes:
         self._removals.mkdir(exist_ok=True)
         (self._removals / name).touch()
         if len(names := os.listdir(self._removals)) > 2 * REMOVALS_MAX:
-            removals = sorted((self._removals / each for each in names), key=os.path.getmtime)
+            removals = sorted((self._removals / entry for entry in names), key=os.path.getmtime)
             for removal in removals[:-REMOVALS_MAX]:
                 removal.unlink(missing_ok=True)

@@ -28,7 +28,7 @@ INODES_MIN: Final = 500
 MEMORY_BYTES_MIN: Final = 100 * MIB
 PIDS_MIN: Final = 100
 SHARE_MIN: Final = 0.05
-"""A resource is low when less than its minimum is free, and also less than this share of it."""
+"""A resource is low when the free amount is below both its minimum and this fraction of the total."""
 
 CLEAR_FACTOR: Final = 2
 

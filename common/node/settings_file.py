@@ -1,7 +1,7 @@
 """Load a node's `config.toml`, and fall back to the last valid settings if it has errors.
 
-A machine whose file has an error cannot become a node. An existing node logs the errors and continues with the settings
-last in force, or with the file's valid keys if there are none yet. A typo, or a key that release 7de8cba ignored, must
+A machine whose file has an error cannot become a node. An existing node logs the errors and continues with its last
+effective settings, or with the file's valid keys if it has none yet. A typo, or a key that release 7de8cba ignored, must
 not take its containers down (docs/decisions/072-mistakes-in-settings.md).
 """
 
@@ -26,11 +26,11 @@ REMEDY = "Correct the file, then restart pyswarmd: `pyswarmd --validate` checks 
 
 def load_startup_settings(paths: NodePaths, *, component: str) -> NodeSettings:
     """Return the settings for a starting daemon, configure logging from them, and log the file's errors."""
-    written = _read_config(paths)
+    parsed = _read_config(paths)
     saved = _read_saved(paths.settings_in_force)
-    config = _choose(paths, written, saved)
+    config = _choose(paths, parsed, saved)
     configure(component=component, level=config.settings.log_level)
-    for mistake in written.mistakes:
+    for mistake in parsed.mistakes:
         log.error("invalid config.toml", file=paths.config_file, mistake=mistake, remedy=REMEDY)
     if saved is None or config.given != saved.given:
         _save(paths.settings_in_force, config)
@@ -42,13 +42,13 @@ def peek_startup_settings(paths: NodePaths) -> NodeSettings:
     return _choose(paths, _read_config(paths), _read_saved(paths.settings_in_force)).settings
 
 
-def _choose(paths: NodePaths, written: ParsedConfig, saved: ParsedConfig | None) -> ParsedConfig:
+def _choose(paths: NodePaths, parsed: ParsedConfig, saved: ParsedConfig | None) -> ParsedConfig:
     # The node may have stored data since a new data root was saved.
-    return _with_usable_data_root(paths, saved or written) if written.mistakes else written
+    return _with_usable_data_root(paths, saved or parsed) if parsed.mistakes else parsed
 
 
 def check_settings(paths: NodePaths) -> None:
-    """Raise InvalidArgument that names the file and all its mistakes."""
+    """Raise InvalidArgument if the file has errors, and list all of them."""
     if mistakes := _read_config(paths).mistakes:
         raise InvalidArgument(f"{paths.config_file}: " + "\n".join(mistakes), remedy="Correct the file and try again.")
 
@@ -62,20 +62,20 @@ class EffectiveSettings:
 
 
 def settings_in_force(paths: NodePaths) -> EffectiveSettings:
-    """Return what this node's daemons were last started with."""
-    written, saved = _read_config(paths), _read_saved(paths.settings_in_force)
-    in_force = written if saved is None else saved
-    if written.mistakes:
-        wrong = (f"{paths.config_file}: {mistake}" for mistake in written.mistakes)
+    """Return the settings that this node's daemons were last started with."""
+    parsed, saved = _read_config(paths), _read_saved(paths.settings_in_force)
+    effective = parsed if saved is None else saved
+    if parsed.mistakes:
+        errors = (f"{paths.config_file}: {mistake}" for mistake in parsed.mistakes)
         warnings: tuple[str, ...] = (
-            *wrong,
+            *errors,
             f"Until the file is valid, this node keeps the settings shown here. {REMEDY}",
         )
-    elif written.settings != in_force.settings:
+    elif parsed.settings != effective.settings:
         warnings = (f"{paths.config_file} has changed: restart pyswarmd to apply it.",)
     else:
         warnings = ()
-    return EffectiveSettings(complete(in_force.given), warnings)
+    return EffectiveSettings(complete(effective.given), warnings)
 
 
 def _read_config(paths: NodePaths) -> ParsedConfig:
@@ -106,16 +106,15 @@ def _parse_file(file: Path) -> ParsedConfig:
 
 
 def _read_saved(file: Path) -> ParsedConfig | None:
-    """Return the settings last in force; None if no daemon of this version has run, or the file is damaged."""
+    """Return the last effective settings; None if no daemon of this version has run, or the file is damaged."""
     try:
-        config = read_given(json.loads(file.read_bytes()))
+        return read_given(json.loads(file.read_bytes()))
     except (OSError, ValueError, AttributeError):
         return None
-    return config
 
 
 def _save(file: Path, config: ParsedConfig) -> None:
-    """Save the settings in force for the next start. A failure is only logged."""
+    """Save the effective settings for the next start. A failure is only logged."""
     temporary = file.with_suffix(f".{os.getpid()}")  # several daemons may start at once
     try:
         file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -77,10 +77,10 @@ def yes_or_no(value: object) -> bool:
 
 
 def subnet(value: object) -> str:
-    return str(ipaddress.IPv4Network(value)) if isinstance(value, str) and value else _nothing(value)
+    return str(ipaddress.IPv4Network(value)) if isinstance(value, str) and value else _empty_string(value)
 
 
-def _nothing(value: object) -> str:
+def _empty_string(value: object) -> str:
     if value != "":
         raise ValueError("not a string")
     return ""
@@ -159,7 +159,7 @@ def api_version(value: object) -> str:
 
 def address_and_port(value: object) -> str:
     if not isinstance(value, str) or not value:
-        return _nothing(value)
+        return _empty_string(value)
     host, _, port = value.rpartition(":")
     if not (port.isascii() and port.isdecimal() and 0 < int(port) < 65536):
         raise ValueError("invalid port")

@@ -42,33 +42,33 @@ def read_text(content: bytes) -> ParsedConfig:
     return read_given(dict(_settings_in(document)))
 
 
-def read_given(written: Given) -> ParsedConfig:
-    """Validate settings by name. Invalid ones count as not given."""
-    given, mistakes = {}, []
-    for name, value in written.items():
+def read_given(raw: Given) -> ParsedConfig:
+    """Validate settings by name. Invalid ones are treated as unset."""
+    valid, mistakes = {}, []
+    for name, value in raw.items():
         key = KEYS.get(name)
         if key is None:
-            mistakes.append(_unknown(name))
+            mistakes.append(_unknown_setting_error(name))
         elif (mistake := _value_error(key, value)) is not None:
             mistakes.append(mistake)
         else:
-            given[name] = value
-    settings = settings_of(given)
+            valid[name] = value
+    settings = settings_of(valid)
     if settings.heartbeat_seconds * 3 >= settings.election_seconds[0]:
         mistakes.append(
             f"raft.heartbeat-seconds {settings.heartbeat_seconds:g} is too long for raft.election-seconds "
             f"{list(settings.election_seconds)}: the minimum election timeout must be more than three heartbeats"
         )
-        given = {name: value for name, value in given.items() if not name.startswith("raft.")}
-        settings = settings_of(given)
+        valid = {name: value for name, value in valid.items() if not name.startswith("raft.")}
+        settings = settings_of(valid)
     # The driver and its options are valid only together. If either is invalid alone, that is the error to report.
-    is_rejected = any(name in written and name not in given for name in _LOG_KEYS)
+    is_rejected = any(name in raw and name not in valid for name in _LOG_KEYS)
     log_errors = [] if is_rejected else log_option_errors(settings.log_driver, settings.log_opts)
     if is_rejected or log_errors:
         mistakes += log_errors
-        given = {name: value for name, value in given.items() if name not in _LOG_KEYS}
-        settings = settings_of(given)
-    return ParsedConfig(settings, given, tuple(mistakes))
+        valid = {name: value for name, value in valid.items() if name not in _LOG_KEYS}
+        settings = settings_of(valid)
+    return ParsedConfig(settings, valid, tuple(mistakes))
 
 
 def settings_of(given: Given) -> NodeSettings:
@@ -92,10 +92,10 @@ def _line_of(error: ValueError, text: str) -> str:
 
     A line that may hold a secret is not shown, because errors are logged.
     """
-    named = re.search(r"at line (\d+)", str(error))
-    if named is None:
+    match = re.search(r"at line (\d+)", str(error))
+    if match is None:
         return ""
-    line = text.split("\n")[int(named[1]) - 1].strip()
+    line = text.split("\n")[int(match[1]) - 1].strip()
     return "" if "token" in line else f" in `{line}`"
 
 
@@ -141,21 +141,21 @@ def _value_error(key: Key, value: object) -> str | None:
     return None
 
 
-def _unknown(name: str) -> str:
+def _unknown_setting_error(name: str) -> str:
     """Return the error for an unknown setting, with a suggestion."""
     if name in _SECTIONS:
         return f"{name} is a section: write [{name}], and its settings below"
     section, _, last = name.rpartition(".")
-    by_last = {key.rpartition(".")[2]: key for key in KEYS}
+    by_short_name = {key.rpartition(".")[2]: key for key in KEYS}
     # Imported lazily: every daemon reads settings, and unknown ones are rare.
     from difflib import get_close_matches
 
-    near = get_close_matches(last.lower().replace("_", "-"), by_last, n=1)
-    if not near:
+    similar = get_close_matches(last.lower().replace("_", "-"), by_short_name, n=1)
+    if not similar:
         return f"unknown setting {name}"
-    suggestion = by_last[near[0]]
+    suggestion = by_short_name[similar[0]]
     right_section = suggestion.rpartition(".")[0]
-    if near[0] != last or right_section == section:
+    if similar[0] != last or right_section == section:
         return f"unknown setting {name}: did you mean {suggestion}?"
     where = f"below [{right_section}]" if right_section else f"above [{section}] and every other section"
     return f"unknown setting {name}: write {last} {where}"

@@ -14,7 +14,7 @@ from pyswarm.common.stored_paths import path_exists
 
 
 def write_certificates(directory: Path, *, root_pem: str, certificate_pem: str, key_pem: str) -> None:
-    """Write a fresh certificate directory, synced to disk, readable by its owner alone.
+    """Write a new certificate directory, synced to disk and readable only by its owner.
 
     Windows ignores the modes: there the files inherit the ACL of the parent directory.
     """
@@ -30,7 +30,7 @@ def write_certificates(directory: Path, *, root_pem: str, certificate_pem: str, 
     sync_directory(directory.parent)
 
 
-def replace_certificates(directory: Path, fresh: Path) -> None:
+def replace_certificates(directory: Path, replacement: Path) -> None:
     old = directory.with_name(directory.name + ".old")
 
     def set_aside() -> None:
@@ -39,7 +39,7 @@ def replace_certificates(directory: Path, fresh: Path) -> None:
             directory.replace(old)
 
     retry_while_in_use(set_aside)
-    rename(fresh, directory)
+    rename(replacement, directory)
     sync_directory(directory.parent)
     shutil.rmtree(old, ignore_errors=True)
 

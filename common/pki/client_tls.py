@@ -10,7 +10,7 @@ import ssl
 def client_tls_context(*, loads_system_cas: bool = True) -> ssl.SSLContext:
     """Return a new context that checks the server's certificate and name. The caller may load further CAs.
 
-    Any loaded certificate is trusted, also an intermediate CA's. VERIFY_X509_STRICT stays off: it refuses a CA without
+    Any loaded certificate is trusted, even an intermediate CA's. VERIFY_X509_STRICT stays off: it refuses a CA without
     a key usage extension, which is what `openssl req -x509` makes.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

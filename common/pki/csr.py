@@ -28,7 +28,7 @@ def make_csr() -> tuple[str, str]:
 def sign_renewal(csr_pem: str, key_pem: bytes) -> bytes:
     """Sign a certificate request with a key that was certified before."""
     key = serialization.load_pem_private_key(key_pem, password=None)
-    assert isinstance(key, ec.EllipticCurvePrivateKey), "nodes have no other keys"
+    assert isinstance(key, ec.EllipticCurvePrivateKey), "nodes only have ECDSA keys"
     return key.sign(_RENEWAL + csr_pem.encode(), ec.ECDSA(hashes.SHA256()))
 
 
