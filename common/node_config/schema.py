@@ -25,6 +25,10 @@ class SettingInfo:
     section: str = ""
 
 
+def _boolean(default: bool, meaning: str, section: str = "") -> SettingInfo:
+    return SettingInfo(checks.yes_or_no, default, "true or false", meaning, section)
+
+
 @dataclass(frozen=True, kw_only=True)
 class NodeSettings:
     """The settings of one node, as its daemons use them."""
@@ -157,12 +161,7 @@ class NodeSettings:
     ]
     native_executor: Annotated[
         bool,
-        SettingInfo(
-            checks.yes_or_no,
-            True,
-            "true or false",
-            "start containers with the C executor if it was built; otherwise with the slower Python one",
-        ),
+        _boolean(True, "start containers with the C executor if it was built; otherwise with the slower Python one"),
     ]
     subnet: Annotated[
         str,
@@ -186,20 +185,16 @@ class NodeSettings:
     ]
     allow_direct_routing: Annotated[
         bool,
-        SettingInfo(
-            checks.yes_or_no,
+        _boolean(
             False,
-            "true or false",
             "whether other machines may reach any port of a container by routing to its address through this node",
             section="network",
         ),
     ]
     ip_forward_no_drop: Annotated[
         bool,
-        SettingInfo(
-            checks.yes_or_no,
+        _boolean(
             False,
-            "true or false",
             "whether this node routes between its other interfaces even if pyswarm enabled IP forwarding",
             section="network",
         ),
@@ -236,12 +231,8 @@ class NodeSettings:
     ]
     images_peers: Annotated[
         bool,
-        SettingInfo(
-            checks.yes_or_no,
-            True,
-            "true or false",
-            "whether other nodes may fetch the images of their tasks from this one, on TCP 7947",
-            section="images",
+        _boolean(
+            True, "whether other nodes may fetch the images of their tasks from this one, on TCP 7947", section="images"
         ),
     ]
     images_upload_mbit: Annotated[
@@ -274,16 +265,7 @@ class NodeSettings:
             section="volumes",
         ),
     ]
-    docker_api_enabled: Annotated[
-        bool,
-        SettingInfo(
-            checks.yes_or_no,
-            True,
-            "true or false",
-            "serve Docker's API",
-            section="docker-api",
-        ),
-    ]
+    docker_api_enabled: Annotated[bool, _boolean(True, "serve Docker's API", section="docker-api")]
     docker_api_group: Annotated[
         str,
         SettingInfo(
@@ -346,10 +328,8 @@ class NodeSettings:
     ]
     privileged: Annotated[
         bool,
-        SettingInfo(
-            checks.yes_or_no,
+        _boolean(
             False,
-            "true or false",
             "whether services may be privileged on this node; implies everything else in this section",
             section="services",
         ),
@@ -364,16 +344,7 @@ class NodeSettings:
             section="services",
         ),
     ]
-    gpus: Annotated[
-        bool,
-        SettingInfo(
-            checks.yes_or_no,
-            True,
-            "true or false",
-            "whether services may use this node's GPUs",
-            section="services",
-        ),
-    ]
+    gpus: Annotated[bool, _boolean(True, "whether services may use this node's GPUs", section="services")]
     capabilities: Annotated[
         tuple[str, ...],
         SettingInfo(
@@ -395,41 +366,21 @@ class NodeSettings:
         ),
     ]
     new_privileges: Annotated[
-        bool,
-        SettingInfo(
-            checks.yes_or_no,
-            True,
-            "true or false",
-            "whether a service's processes may gain privileges, as sudo does",
-            section="services",
-        ),
+        bool, _boolean(True, "whether a service's processes may gain privileges, as sudo does", section="services")
     ]
     unconfined: Annotated[
         bool,
-        SettingInfo(
-            checks.yes_or_no,
+        _boolean(
             False,
-            "true or false",
             "whether services may choose seccomp, AppArmor, masks, shared mounts, cgroup parent, real time, OOM killer",
             section="services",
         ),
     ]
-    shm_size: Annotated[
-        bool,
-        SettingInfo(
-            checks.yes_or_no,
-            True,
-            "true or false",
-            "whether services may choose the size of /dev/shm",
-            section="services",
-        ),
-    ]
+    shm_size: Annotated[bool, _boolean(True, "whether services may choose the size of /dev/shm", section="services")]
     tuning: Annotated[
         bool,
-        SettingInfo(
-            checks.yes_or_no,
+        _boolean(
             True,
-            "true or false",
             "whether services may set CPU shares, quotas and sets, memory reservation, swappiness and block I/O",
             section="services",
         ),
