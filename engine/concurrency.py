@@ -6,10 +6,7 @@ from typing import Any
 
 
 async def run_alongside(main: Awaitable[object], *others: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Await `main` while the others run, and cancel them when it ends. They may finish earlier.
-
-    The first failure cancels everything, and is raised as itself rather than in a group.
-    """
+    """Await `main` while the others run, then cancel them. The first failure cancels all and is raised unwrapped."""
     try:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(other()) for other in others]

@@ -32,9 +32,7 @@ class DeploymentRecord:
     """The key under which releases store `desired`. Use `desired` and `with_desired` instead."""
     options: Options
     cluster_id: str = ""
-    """Empty until a cluster exists. From then on no second cluster is created, and machines of other clusters are left
-    alone.
-    """
+    """Empty until a cluster exists. Once set, no second cluster is created and other clusters' nodes are ignored."""
     format: int = _FORMAT
 
     @property
@@ -46,8 +44,8 @@ class DeploymentRecord:
 
 
 def deployments_directory() -> Path:
-    if given := os.environ.get("PYSWARM_DEPLOYMENTS"):
-        return Path(given).absolute()
+    if override := os.environ.get("PYSWARM_DEPLOYMENTS"):
+        return Path(override).absolute()
     return Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state").absolute() / "pyswarm/deployments"
 
 
@@ -72,16 +70,16 @@ def read(directory: Path) -> DeploymentRecord | None:
 
 
 def existing(name: str | None) -> DeploymentRecord:
-    """Return the record of this name; without a name, the only one."""
-    known = names()
-    if name is None and len(known) > 1:
-        raise DeployError(f"there are several deployments: {', '.join(known)}", remedy="Choose one with --name.")
-    name = next(iter(known), None) if name is None else name
+    """Return the named deployment's record. Without a name, return the only deployment's record."""
+    all_names = names()
+    if name is None and len(all_names) > 1:
+        raise DeployError(f"there are several deployments: {', '.join(all_names)}", remedy="Choose one with --name.")
+    name = next(iter(all_names), None) if name is None else name
     if name is not None and (record := read(directory_of(name))):
         return record
     raise DeployError(
         f"there is no deployment{f' {name}' if name else ''} in {deployments_directory()}",
-        remedy=f"Existing deployments: {', '.join(known)}." if known else "`pyswarm deploy up` creates one.",
+        remedy=f"Existing deployments: {', '.join(all_names)}." if all_names else "`pyswarm deploy up` creates one.",
     )
 
 

@@ -90,7 +90,7 @@ class SshShell:
     def _run_ssh(self, command: Sequence[str], input: bytes | Path, timeout_seconds: float) -> CommandResult:
         result = run_locally(command, on=self.destination, input=input, timeout_seconds=timeout_seconds)
         if result.status == _SSH_FAILED:
-            remedy = next(remedy for sign, remedy in _REMEDIES if sign in result.errors)
+            remedy = next(remedy for fragment, remedy in _REMEDIES if fragment in result.errors)
             raise Unreachable(
                 f"cannot log in to {self.destination}: {result.error_summary.splitlines()[-1]}",
                 remedy=remedy.format(login=shlex.join(self.login())),
@@ -102,7 +102,7 @@ def run_script(
     shell: Shell, name: str, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS
 ) -> CommandResult:
     """Run a script from `scripts/`. Values are passed as arguments, never substituted into its text."""
-    text = "".join((_SCRIPTS / f"{each}.sh").read_text() for each in ("preamble", name))
+    text = "".join((_SCRIPTS / f"{script}.sh").read_text() for script in ("preamble", name))
     return shell.run("sh", "-c", text, f"pyswarm-{name}", *arguments, input=input, timeout_seconds=timeout_seconds)
 
 

@@ -32,24 +32,24 @@ def build(pythons: list[str], out: Path, *, with_windows: bool = False) -> list[
             "packages can only be built from a source tree, not from an installed pyswarm. Run `make package` in a "
             "clone."
         )
-    interpreters = {each.version: each for each in map(Interpreter.named, pythons)}
+    interpreters = {python.version: python for python in map(Interpreter.named, pythons)}
     xterm.fetch()
     with tempfile.TemporaryDirectory(prefix="pyswarm-package-") as directory:
-        made = Path(directory, "made")
-        made.mkdir()
-        sdist = _build_sdist(SOURCES, made)
+        staging = Path(directory, "made")
+        staging.mkdir()
+        sdist = _build_sdist(SOURCES, staging)
         for python in interpreters.values():
             print(f"Building for Python {python.version}", file=sys.stderr)
-            wheel = _build_wheel(sdist, python, made)
+            wheel = _build_wheel(sdist, python, staging)
             version = wheel.name.split("-")[1]
             program = Path(directory, python.version, "pyswarm")
             tree.lay_out(program, wheel=wheel, python=python, sources=SOURCES)
-            archives.tarball(program, version=version, python=python, out=made)
-            archives.deb(program, version=version, python=python, out=made)
-        write_pure_wheel(wheel, made)
+            archives.tarball(program, version=version, python=python, out=staging)
+            archives.deb(program, version=version, python=python, out=staging)
+        write_pure_wheel(wheel, staging)
         if with_windows:
-            _build_for_windows(made)
-        return _publish(sorted(made.iterdir()), out)
+            _build_for_windows(staging)
+        return _publish(sorted(staging.iterdir()), out)
 
 
 def _build_for_windows(out: Path) -> None:
@@ -72,8 +72,8 @@ def _build_sdist(sources: Path, out: Path) -> Path:
 def _build_wheel(sdist: Path, python: Interpreter, out: Path) -> Path:
     """Return a wheel with all C extensions compiled. Raises BuildFailed."""
     python.pip("wheel", "--no-deps", "--wheel-dir", out, sdist)
-    (made,) = out.glob(f"*-cp{python.version.replace('.', '')}-*.whl")
-    with ZipFile(made) as archive:
+    (wheel,) = out.glob(f"*-cp{python.version.replace('.', '')}-*.whl")
+    with ZipFile(wheel) as archive:
         names = archive.namelist()
     # pip treats the extensions as optional, and nodes would silently be slower without them.
     compiled = {name.partition(".")[0].replace("/pyswarm-init", "/_init") for name in names if is_compiled(name)}
@@ -82,7 +82,7 @@ def _build_wheel(sdist: Path, python: Interpreter, out: Path) -> Path:
             f"{', '.join(missing)} could not be compiled for {python.program}. "
             f"Install gcc and its headers: python{python.version}-dev."
         )
-    return made
+    return wheel
 
 
 def _publish(files: list[Path], out: Path) -> list[Path]:

@@ -35,7 +35,7 @@ class Commit(NamedTuple):
 
 def version_of_tree(root: Path) -> str:
     """Return the version of the sources in `root`. Raises ValueError if the changelog names no release."""
-    commit = _of_clone(root) or _of_archive(root)
+    commit = _clone_commit(root) or _archive_commit(root)
     if commit is None and (root / "PKG-INFO").exists():
         return (root / "PKG-INFO").read_text(encoding="utf-8").partition("\nVersion: ")[2].partition("\n")[0]
     return version_of((root / "CHANGELOG.md").read_text(encoding="utf-8"), commit)
@@ -48,14 +48,18 @@ def version_of(changelog: str, commit: Commit | None) -> str:
     heading = _HEADING.search(changelog)
     if heading is None:
         raise ValueError(f"CHANGELOG.md names no release. Give it a heading such as `## 1.2.3 ({_NOT_RELEASED} yet)`.")
-    when, which = "0", "unknown"
+    timestamp, revision = "0", "unknown"
     if commit is not None:
-        when = datetime.fromtimestamp(commit.made_at, UTC).strftime("%Y%m%d%H%M%S")
-        which = f"g{commit.id[:8]}" + (".changed" if commit.is_changed else "")
-    return f"{heading[1]}.dev{when}+{which}" if _NOT_RELEASED in heading[2] else f"{heading[1]}+{when}.{which}"
+        timestamp = datetime.fromtimestamp(commit.made_at, UTC).strftime("%Y%m%d%H%M%S")
+        revision = f"g{commit.id[:8]}" + (".changed" if commit.is_changed else "")
+    return (
+        f"{heading[1]}.dev{timestamp}+{revision}"
+        if _NOT_RELEASED in heading[2]
+        else f"{heading[1]}+{timestamp}.{revision}"
+    )
 
 
-def _of_clone(root: Path) -> Commit | None:
+def _clone_commit(root: Path) -> Commit | None:
     # Ignore the commit of another project's clone that these sources were unpacked into.
     if not (root / ".git").exists():
         return None
@@ -67,12 +71,12 @@ def _of_clone(root: Path) -> Commit | None:
         return None
 
 
-def _git(root: Path, *words: str) -> str:
-    command = ["git", "--no-optional-locks", "-C", str(root), *words]
+def _git(root: Path, *arguments: str) -> str:
+    command = ["git", "--no-optional-locks", "-C", str(root), *arguments]
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=_GIT_SECONDS).stdout
 
 
-def _of_archive(root: Path) -> Commit | None:
+def _archive_commit(root: Path) -> Commit | None:
     file = root / ".git_archival.txt"
     return _commit_in(file.read_text(encoding="utf-8"), is_changed=False) if file.exists() else None
 

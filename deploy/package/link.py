@@ -20,25 +20,29 @@ from pyswarm.deploy.package.python_guard import write_guard, write_launcher
 from pyswarm.deploy.package.shell_scripts import HOME, script
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 
-_LINKED = Path("/usr/local/lib/pyswarm")
-"""Outside the environment, so that rebuilding it leaves no dangling command. `scripts/steps.sh` names it too."""
+_INSTALL_DIRECTORY = Path("/usr/local/lib/pyswarm")
+"""Outside the venv, so that rebuilding the venv leaves no dangling command. Also set in `scripts/steps.sh`."""
 _UNITS = Path(__file__).parents[1] / "systemd"
 _PLAIN_PATH = re.compile(r"[\w./+@-]+")
-_SECONDS = 900
+_TIMEOUT_SECONDS = 900
 
 
 def link(venv: Path) -> int:
     """Return the exit status of the installation script."""
     _check(venv)
     _pin_interpreter(venv)
-    if _LINKED.exists():
-        shutil.rmtree(_LINKED)
-    (_LINKED / "bin").mkdir(parents=True)
+    if _INSTALL_DIRECTORY.exists():
+        shutil.rmtree(_INSTALL_DIRECTORY)
+    (_INSTALL_DIRECTORY / "bin").mkdir(parents=True)
     for program in (venv / "bin").glob("pyswarm*"):
-        write_launcher(_LINKED / "bin" / program.name, program=program, home=venv, guard_directory=_LINKED)
-    write_guard(_LINKED, installed_as=_LINKED, home=venv, python_version=sysconfig.get_python_version())
-    shutil.copytree(_UNITS, _LINKED / "systemd")
-    return subprocess.run(["sh", "-c", script("link", home=venv)], check=False, timeout=_SECONDS).returncode
+        write_launcher(
+            _INSTALL_DIRECTORY / "bin" / program.name, program=program, home=venv, guard_directory=_INSTALL_DIRECTORY
+        )
+    write_guard(
+        _INSTALL_DIRECTORY, installed_as=_INSTALL_DIRECTORY, home=venv, python_version=sysconfig.get_python_version()
+    )
+    shutil.copytree(_UNITS, _INSTALL_DIRECTORY / "systemd")
+    return subprocess.run(["sh", "-c", script("link", home=venv)], check=False, timeout=_TIMEOUT_SECONDS).returncode
 
 
 def _check(venv: Path) -> None:

@@ -12,39 +12,39 @@ from collections.abc import Iterable
 from pathlib import Path
 
 _NAME = re.compile(r"[A-Za-z0-9][\w.-]*")
-_ENTRY_BEGINS = re.compile(r"^(?=[A-Za-z0-9])", re.MULTILINE)
+_ENTRY_START = re.compile(r"^(?=[A-Za-z0-9])", re.MULTILINE)
 _NEEDED_BY = re.compile(r"^    # (?:via|  ) ?(\S+)$", re.MULTILINE)
 """pip-compile's note below each entry."""
 
 
-def node_requirements(root: Path, more: Iterable[str] = ()) -> str:
+def node_requirements(root: Path, extras: Iterable[str] = ()) -> str:
     """Return requirements for pip. Raises ValueError if the lock lacks a dependency."""
     project = tomllib.loads((root / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    wanted = list(project["dependencies"])
-    for name in more:
-        wanted += project["optional-dependencies"][name[1:-1]] if name.startswith("[") else [name]
-    return select_requirements((root / "requirements.lock").read_text(encoding="utf-8"), wanted)
+    requirements = list(project["dependencies"])
+    for name in extras:
+        requirements += project["optional-dependencies"][name[1:-1]] if name.startswith("[") else [name]
+    return select_requirements((root / "requirements.lock").read_text(encoding="utf-8"), requirements)
 
 
 def select_requirements(lock: str, requirements: Iterable[str]) -> str:
     """Return the entries for these requirements and their transitive dependencies."""
-    entries = {_name_in(entry): entry for entry in _ENTRY_BEGINS.split(lock) if _NAME.match(entry)}
-    needs: dict[str, list[str]] = {}
+    entries = {_project_name(entry): entry for entry in _ENTRY_START.split(lock) if _NAME.match(entry)}
+    dependencies: dict[str, list[str]] = {}
     for name, entry in entries.items():
-        for user in _NEEDED_BY.findall(entry):
-            needs.setdefault(user, []).append(name)
-    waiting = [_name_in(requirement) for requirement in requirements]
-    if missing := sorted(set(waiting) - entries.keys()):
+        for dependent in _NEEDED_BY.findall(entry):
+            dependencies.setdefault(dependent, []).append(name)
+    pending = [_project_name(requirement) for requirement in requirements]
+    if missing := sorted(set(pending) - entries.keys()):
         raise ValueError(f"requirements.lock lacks {', '.join(missing)}. Run `make lock`.")
-    wanted: set[str] = set()
-    while waiting:
-        if (name := waiting.pop()) not in wanted:
-            wanted.add(name)
-            waiting += needs.get(name, ())
-    return "".join(entry for name, entry in entries.items() if name in wanted)
+    selected: set[str] = set()
+    while pending:
+        if (name := pending.pop()) not in selected:
+            selected.add(name)
+            pending += dependencies.get(name, ())
+    return "".join(entry for name, entry in entries.items() if name in selected)
 
 
-def _name_in(requirement: str) -> str:
+def _project_name(requirement: str) -> str:
     return re.sub(r"[-_.]+", "-", _NAME.findall(requirement.partition("\n")[0])[0]).lower()
 
 

@@ -20,19 +20,17 @@ from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor.processes import Process
 
-_DOES_NOT_RUN = 3
+_NOT_RUNNING_STATUS = 3
 _STOP_SECONDS = 90.0
 _UCRED = struct.Struct("3i")
 
 
 async def stop(paths: NodePaths) -> bool:
-    """Stop pyswarmd and return whether it was running. Its pid comes from its socket: `pyswarm init` writes no pid
-    file.
-    """
-    with socket.socket(socket.AF_UNIX) as caller:
-        if caller.connect_ex(str(paths.supervisor_socket)):
+    """Stop pyswarmd and return whether it was running. `pyswarm init` writes no pid file, so ask the socket."""
+    with socket.socket(socket.AF_UNIX) as connection:
+        if connection.connect_ex(str(paths.supervisor_socket)):
             return False
-        pid = _UCRED.unpack(caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))[0]
+        pid = _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))[0]
     if (process := Process.of(pid)) is None:
         return False
     process.signal(signal.SIGTERM)
@@ -79,7 +77,7 @@ def main() -> None:
     repair_timeouts()
     try:
         if asyncio.run(steps[arguments.step](NodePaths.from_environment(arguments.root))) is False:
-            sys.exit(_DOES_NOT_RUN)
+            sys.exit(_NOT_RUNNING_STATUS)
     except SwarmError as error:
         sys.exit(f"pyswarm: {error}")
 

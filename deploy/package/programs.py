@@ -6,8 +6,8 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-_SECONDS = 1800
-_OLDEST = (3, 11)
+_TIMEOUT_SECONDS = 1800
+_MIN_PYTHON = (3, 11)
 
 
 class BuildFailed(Exception):
@@ -16,19 +16,19 @@ class BuildFailed(Exception):
 
 def run(*command: str | Path, at: Path | None = None) -> str:
     """Return a program's standard output. Raises BuildFailed with the end of its output."""
-    words = list(map(str, command))
+    argv = list(map(str, command))
     try:
-        done = subprocess.run(
-            words, cwd=at, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=_SECONDS,
+        result = subprocess.run(
+            argv, cwd=at, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=_TIMEOUT_SECONDS,
             umask=0o022,
         )  # fmt: skip
     except FileNotFoundError as error:
-        raise BuildFailed(f"{words[0]} is not installed. Install it, and build again.") from error
+        raise BuildFailed(f"{argv[0]} is not installed. Install it, and build again.") from error
     except subprocess.TimeoutExpired as error:
-        raise BuildFailed(f"{' '.join(words[:8])} timed out after {_SECONDS} seconds") from error
-    if done.returncode:
-        raise BuildFailed(f"{' '.join(words[:8])} failed:\n{done.stdout[-2000:]}{done.stderr[-3000:]}")
-    return done.stdout
+        raise BuildFailed(f"{' '.join(argv[:8])} timed out after {_TIMEOUT_SECONDS} seconds") from error
+    if result.returncode:
+        raise BuildFailed(f"{' '.join(argv[:8])} failed:\n{result.stdout[-2000:]}{result.stderr[-3000:]}")
+    return result.stdout
 
 
 @dataclass(frozen=True)
@@ -43,10 +43,10 @@ class Interpreter:
         if (program := shutil.which(name)) is None:
             raise BuildFailed(f"interpreter {name} not found. Set PYTHONS to a command or a full path.")
         major, minor = map(int, run(program, "-c", "import sys; print('%d %d' % sys.version_info[:2])").split())
-        if (major, minor) < _OLDEST:
+        if (major, minor) < _MIN_PYTHON:
             raise BuildFailed(f"{name} is Python {major}.{minor}. Set PYTHONS to version 3.11 or later.")
         return cls(str(Path(program).absolute()), f"{major}.{minor}")
 
-    def pip(self, *words: str | Path) -> None:
+    def pip(self, *arguments: str | Path) -> None:
         """Run this environment's pip with the target interpreter, which may not have pip."""
-        run(sys.executable, "-m", "pip", "--python", self.program, "--disable-pip-version-check", "--quiet", *words)
+        run(sys.executable, "-m", "pip", "--python", self.program, "--disable-pip-version-check", "--quiet", *arguments)

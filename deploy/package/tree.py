@@ -23,12 +23,12 @@ import sys
 from {module} import {function}
 sys.exit({function}())
 """
-_ONLY_TO_BUILD = (".c", ".h", ".cc", ".pyx", ".pxd", ".pxi", ".pyi")
+_BUILD_ONLY_SUFFIXES = (".c", ".h", ".cc", ".pyx", ".pxd", ".pxi", ".pyi")
 
 
 def lay_out(program: Path, *, wheel: Path, python: Interpreter, sources: Path) -> None:
     """Build in `program` the tree that is installed as `HOME` on a node. Raises BuildFailed."""
-    _libraries(program, wheel, python, sources)
+    _install_libraries(program, wheel, python, sources)
     lay_out_commands(program, python=python, sources=sources)
     # Make the modes independent of the umask.
     run("chmod", "-R", "u=rwX,go=rX", program)
@@ -37,12 +37,12 @@ def lay_out(program: Path, *, wheel: Path, python: Interpreter, sources: Path) -
 def lay_out_commands(program: Path, *, python: Interpreter, sources: Path) -> None:
     """Write everything but `lib/`."""
     (program / "pyvenv.cfg").write_text("home = /usr/bin\ninclude-system-site-packages = false\n")
-    _commands(program, python, sources)
-    _shared(program / "share", sources)
+    _write_commands(program, python, sources)
+    _write_share(program / "share", sources)
     write_guard(program / "share", installed_as=HOME / "share", home=HOME, python_version=python.version)
 
 
-def _libraries(program: Path, wheel: Path, python: Interpreter, sources: Path) -> None:
+def _install_libraries(program: Path, wheel: Path, python: Interpreter, sources: Path) -> None:
     site = program / f"lib/python{python.version}/site-packages"
     site.mkdir(parents=True)
     lock = program.with_name("node.lock")
@@ -53,21 +53,21 @@ def _libraries(program: Path, wheel: Path, python: Interpreter, sources: Path) -
     python.pip(*install, wheel)
     shutil.rmtree(site / "bin")
     for file in list(site.rglob("*")):
-        if file.suffix in _ONLY_TO_BUILD or file.name == "direct_url.json":
+        if file.suffix in _BUILD_ONLY_SUFFIXES or file.name == "direct_url.json":
             file.unlink()
     # Libraries in `*.libs` were rewritten by patchelf, and strip can break those.
     rewritten = {directory.stem for directory in site.glob("*.libs")}
-    run("strip", "--strip-unneeded", *(so for so in site.rglob("*.so") if _top(so, site) not in rewritten))
+    run("strip", "--strip-unneeded", *(so for so in site.rglob("*.so") if _top_level_name(so, site) not in rewritten))
     # Unchecked hashes: file times change in transit, and root would recompile into files that the package does not own.
     options = ("-q", "-j0", "--invalidation-mode", "unchecked-hash", "-s", program, "-p", HOME)
     run(python.program, "-m", "compileall", *options, site)
 
 
-def _top(file: Path, site: Path) -> str:
+def _top_level_name(file: Path, site: Path) -> str:
     return file.relative_to(site).parts[0].partition(".")[0]
 
 
-def _commands(program: Path, python: Interpreter, sources: Path) -> None:
+def _write_commands(program: Path, python: Interpreter, sources: Path) -> None:
     (program / "bin").mkdir()
     (program / "libexec").mkdir()
     (program / "bin/python3").symlink_to(f"/usr/bin/python{python.version}")
@@ -79,7 +79,7 @@ def _commands(program: Path, python: Interpreter, sources: Path) -> None:
         )
 
 
-def _shared(directory: Path, sources: Path) -> None:
+def _write_share(directory: Path, sources: Path) -> None:
     (directory / "systemd").mkdir(parents=True)
     for unit in (sources / "deploy/systemd").glob("*.service"):
         (directory / "systemd" / unit.name).write_text(unit.read_text().replace("/usr/local/bin/", f"{HOME}/bin/"))

@@ -60,14 +60,14 @@ def _run_npm(project: Path) -> None:
         raise BuildFailed("cannot fetch xterm.js: npm is not installed. Install it (`apt-get install npm`).")
     remedy = "Check that the registry in `npm config get registry` is reachable."
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             [npm, *_NPM_CI], cwd=project, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
             timeout=TIMEOUT_SECONDS,
         )  # fmt: skip
     except subprocess.TimeoutExpired as error:
         raise BuildFailed(f"cannot fetch xterm.js: npm timed out after {TIMEOUT_SECONDS} seconds. {remedy}") from error
-    if done.returncode:
-        raise BuildFailed(f"cannot fetch xterm.js: `npm ci` failed:\n{done.stderr.strip()[-1500:]}\n{remedy}")
+    if result.returncode:
+        raise BuildFailed(f"cannot fetch xterm.js: `npm ci` failed:\n{result.stderr.strip()[-1500:]}\n{remedy}")
 
 
 def main() -> None:

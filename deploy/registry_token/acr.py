@@ -22,7 +22,7 @@ _USERNAME: Final = "00000000-0000-0000-0000-000000000000"
 
 _DEFAULT_VALID_SECONDS: Final = 3 * 3600.0
 _DENIALS: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
-_MESSAGE_CHARACTERS: Final = 400
+_MAX_MESSAGE_LENGTH: Final = 400
 
 
 class _Claims(msgspec.Struct):
@@ -41,7 +41,7 @@ async def acr_token(
 ) -> RegistryToken:
     """Raises PermissionDenied, Unavailable."""
     query = {"api-version": "2018-02-01", "resource": _AUDIENCE} | ({"client_id": client_id} if client_id else {})
-    access_token = await _token_in(
+    access_token = await _request_token(
         direct.get(
             f"{metadata_url}/metadata/identity/oauth2/token",
             params=query,
@@ -50,11 +50,11 @@ async def acr_token(
         ),
         "access_token",
         server="the metadata service",
-        remedy="Check that this is an Azure machine with a managed identity; of several, name one with --client-id.",
+        remedy="Check that this is an Azure machine with a managed identity. If it has several, use --client-id.",
     )
     base = environment.get("PYSWARM_AZURE_ENDPOINT", "").rstrip("/") or f"https://{registry.host}"
     form = {"grant_type": "access_token", "service": registry.host, "access_token": access_token}
-    refresh_token = await _token_in(
+    refresh_token = await _request_token(
         proxied.post(f"{base}/oauth2/exchange", data=form, allow_redirects=False),
         "refresh_token",
         server="the registry",
@@ -64,7 +64,7 @@ async def acr_token(
     return RegistryToken(password_login(_USERNAME, refresh_token), _valid_seconds(refresh_token, clock.now()))
 
 
-async def _token_in(request: Any, key: str, *, server: str, remedy: str, redact: str = "") -> str:
+async def _request_token(request: Any, key: str, *, server: str, remedy: str, redact: str = "") -> str:
     """Send a request and return the token under `key` in its response."""
     try:
         async with request as response:
@@ -72,9 +72,9 @@ async def _token_in(request: Any, key: str, *, server: str, remedy: str, redact:
     except aiohttp.ClientError as error:
         raise Unavailable(f"cannot reach {server}: {error}", remedy=remedy) from error
     if status != HTTPStatus.OK:
-        kind: type[SwarmError] = PermissionDenied if status in _DENIALS else Unavailable
-        reason = " ".join((text.replace(redact, "…") if redact else text).split())[:_MESSAGE_CHARACTERS]
-        raise kind(f"{server} returned HTTP status {status}: {reason}", remedy=remedy)
+        error_type: type[SwarmError] = PermissionDenied if status in _DENIALS else Unavailable
+        reason = " ".join((text.replace(redact, "…") if redact else text).split())[:_MAX_MESSAGE_LENGTH]
+        raise error_type(f"{server} returned HTTP status {status}: {reason}", remedy=remedy)
     try:
         token = msgspec.json.decode(text, type=dict[str, Any]).get(key)
     except msgspec.DecodeError:

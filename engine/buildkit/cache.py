@@ -26,23 +26,23 @@ def usage_record(record: pb.BuildCacheRecord) -> buildkit.UsageRecord:
 
 def filter_records(records: Sequence[pb.BuildCacheRecord], filters: Sequence[str]) -> list[pb.BuildCacheRecord]:
     """Return the records that match all conditions of any filter, such as `type==regular`. Raises InvalidArgument."""
-    alternatives = [[_condition(text) for text in each.split(",") if text] for each in filters] or [[]]
+    alternatives = [[_condition(text) for text in group.split(",") if text] for group in filters] or [[]]
     return [
         record
         for record in records
-        if any(all(_meets(record, *each) for each in conditions) for conditions in alternatives)
+        if any(all(_matches(record, *condition) for condition in conditions) for conditions in alternatives)
     ]
 
 
 def _condition(text: str) -> tuple[str, str, str]:
-    operator = min((each for each in _OPERATORS if each in text), key=text.find, default="==")
+    operator = min((op for op in _OPERATORS if op in text), key=text.find, default="==")
     name, _, value = text.partition(operator)
     if name not in ("id", "type", "description") or not value:
         raise InvalidArgument(f"the filter {text!r} is not supported", remedy="Use until, id, type or description.")
     return name, operator, value.strip('"')
 
 
-def _meets(record: pb.BuildCacheRecord, name: str, operator: str, value: str) -> bool:
+def _matches(record: pb.BuildCacheRecord, name: str, operator: str, value: str) -> bool:
     """`~=` is a substring match, because a client's regular expression could run forever."""
     actual = {"id": record.id, "type": record.kind, "description": record.description}[name]
     return value in actual if operator == "~=" else (actual == value) == (operator == "==")

@@ -181,8 +181,8 @@ class Control:
 
     async def _ping(self, *_: object) -> buildkit.PongResponse:
         return buildkit.PongResponse(
-            FrontendAPICaps=[buildkit.APICap(ID=each, Enabled=True) for each in _FRONTEND_API_CAPS],
-            LLBCaps=[buildkit.APICap(ID=each, Enabled=True) for each in _LLB_CAPS],
+            FrontendAPICaps=[buildkit.APICap(ID=cap, Enabled=True) for cap in _FRONTEND_API_CAPS],
+            LLBCaps=[buildkit.APICap(ID=cap, Enabled=True) for cap in _LLB_CAPS],
         )
 
     async def _info(self, *_: object) -> buildkit.InfoResponse:

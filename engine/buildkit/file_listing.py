@@ -51,11 +51,14 @@ class FileFilter(NamedTuple):
         return _fit_in_headers(self.without)
 
     def headers(self) -> list[tuple[str, str]]:
-        without = [_exclude_pattern(each) for each in self.without] if self.is_applied_by_client else []
-        only = ["/".join(takewhile(_is_followed, clean_path(each).split("/")[1:])) for each in self.only]
+        excludes = [_exclude_pattern(pattern) for pattern in self.without] if self.is_applied_by_client else []
+        follow_paths = ["/".join(takewhile(_is_followed, clean_path(pattern).split("/")[1:])) for pattern in self.only]
         return [
-            *(("exclude-patterns", each) for each in without if each not in ("", "!")),
-            *(("followpaths", each) for each in (only if all(only) and _fit_in_headers(only) else ())),
+            *(("exclude-patterns", pattern) for pattern in excludes if pattern not in ("", "!")),
+            *(
+                ("followpaths", pattern)
+                for pattern in (follow_paths if all(follow_paths) and _fit_in_headers(follow_paths) else ())
+            ),
         ]
 
     def included_indexes(self, files: Sequence[buildkit.Stat]) -> list[int]:
@@ -72,8 +75,8 @@ class FileFilter(NamedTuple):
 
 
 def _fit_in_headers(patterns: Sequence[str]) -> bool:
-    is_plain = all(each.isascii() and each.isprintable() for each in patterns)
-    return is_plain and sum(len(each) + 48 for each in patterns) <= _PATTERNS_BYTES_MAX
+    is_plain = all(pattern.isascii() and pattern.isprintable() for pattern in patterns)
+    return is_plain and sum(len(pattern) + 48 for pattern in patterns) <= _PATTERNS_BYTES_MAX
 
 
 def _exclude_pattern(pattern: str) -> str:
@@ -84,20 +87,20 @@ def _exclude_pattern(pattern: str) -> str:
 
 def _is_followed(name: str) -> bool:
     """Whether clients always interpret this pattern component as the builder does. If not, request its whole parent."""
-    is_odd = "**" in name or any(letter in name for letter in "\\[]!") or name != name.strip()
-    return name.isascii() and name.isprintable() and not is_odd
+    is_special = "**" in name or any(char in name for char in "\\[]!") or name != name.strip()
+    return name.isascii() and name.isprintable() and not is_special
 
 
 def index_of(path: str, files: Sequence[buildkit.Stat]) -> int | None:
     """Return the index of the regular file that a path resolves to. Links stay within the listed directory."""
     indexes: Mapping[bytes, int] = {file.path: index for index, file in enumerate(files)}
-    rest, reached, links = path.encode().split(b"/")[::-1], b"", 0
-    while rest and links <= _LINKS_MAX and len(reached) <= _PATH_BYTES_MAX:
-        step = posixpath.normpath(posixpath.join(b"/", reached, rest.pop())).lstrip(b"/")
-        if step in indexes and stat.S_ISLNK(unix_mode(files[indexes[step]].mode)):
-            link, links = files[indexes[step]].linkname, links + 1
+    rest, resolved, links = path.encode().split(b"/")[::-1], b"", 0
+    while rest and links <= _LINKS_MAX and len(resolved) <= _PATH_BYTES_MAX:
+        candidate = posixpath.normpath(posixpath.join(b"/", resolved, rest.pop())).lstrip(b"/")
+        if candidate in indexes and stat.S_ISLNK(unix_mode(files[indexes[candidate]].mode)):
+            link, links = files[indexes[candidate]].linkname, links + 1
             rest += link.split(b"/")[::-1]
-            step = b"" if link.startswith(b"/") else reached
-        reached = step
-    is_found = not rest and reached in indexes and stat.S_ISREG(unix_mode(files[indexes[reached]].mode))
-    return indexes[reached] if is_found else None
+            candidate = b"" if link.startswith(b"/") else resolved
+        resolved = candidate
+    is_found = not rest and resolved in indexes and stat.S_ISREG(unix_mode(files[indexes[resolved]].mode))
+    return indexes[resolved] if is_found else None

@@ -37,8 +37,8 @@ class _Member(NamedTuple):
 
 async def chunks_of(archive: IO[bytes], start: int = 0, size: int | None = None) -> AsyncIterator[bytes]:
     end = os.fstat(archive.fileno()).st_size if size is None else start + size
-    for at in range(start, end, _CHUNK_BYTES):
-        yield os.pread(archive.fileno(), min(_CHUNK_BYTES, end - at), at)
+    for offset in range(start, end, _CHUNK_BYTES):
+        yield os.pread(archive.fileno(), min(_CHUNK_BYTES, end - offset), offset)
 
 
 async def send_archive(session: Session, exporter: int, chunks: AsyncIterable[bytes]) -> None:
@@ -78,16 +78,16 @@ def _members(archive: IO[bytes]) -> list[_Member]:
     """Return the members in the order that clients require: by name, with a directory's contents before its sibling."""
     members: dict[bytes, _Member] = {}
     archive.seek(0)
-    for each in TarReader(archive, requires_end_marker=True):
-        if not (path := _path(each.name)):
+    for info in TarReader(archive, requires_end_marker=True):
+        if not (path := _path(info.name)):
             continue
         # A hard link becomes a separate file.
-        _, start, size = members[_path(each.linkname)] if each.islnk() else (b"", each.offset_data, each.size)
+        _, start, size = members[_path(info.linkname)] if info.islnk() else (b"", info.offset_data, info.size)
         file = buildkit.Stat(
-            path=path, mode=go_mode(_KINDS.get(each.type, stat.S_IFREG) | stat.S_IMODE(each.mode)), uid=each.uid,
-            gid=each.gid, size=size, modTime=int(each.mtime) * 10**9,
-            devmajor=each.devmajor, devminor=each.devminor,
-            linkname=os.fsencode(each.linkname) if each.issym() else b"",
+            path=path, mode=go_mode(_KINDS.get(info.type, stat.S_IFREG) | stat.S_IMODE(info.mode)), uid=info.uid,
+            gid=info.gid, size=size, modTime=int(info.mtime) * 10**9,
+            devmajor=info.devmajor, devminor=info.devminor,
+            linkname=os.fsencode(info.linkname) if info.issym() else b"",
         )  # fmt: skip
         members[path] = _Member(file.SerializeToString(), start, size)
     return [members[path] for path in sorted(members, key=lambda path: path.replace(b"/", b"\0"))]

@@ -39,7 +39,7 @@ class RemoteDirectory:
             yield stream
 
     async def read(self, *paths: str) -> dict[str, bytes]:
-        """Return the contents of those of these small files that exist."""
+        """Read these small files, skipping any that do not exist."""
         with self._open_stream(FileFilter(only=paths)) as stream:
             files = await _read_whole_listing(stream)
             indexes = {path: index for path in paths if (index := index_of(path, files)) is not None}
@@ -57,9 +57,7 @@ class RemoteDirectory:
     async def forward(
         self, file_filter: FileFilter, send: Send, requested_entries: Callable[[], Awaitable[Sequence[int]]]
     ) -> None:
-        """Serve the builder's request for files. The builder validates their paths, and their sizes against the
-        listing.
-        """
+        """Serve the builder's request for files. The builder checks their paths, and their sizes against the listing."""
         with self._open_stream(file_filter) as stream:
             indexes: Sequence[int]
             if file_filter.is_applied_by_client:
@@ -103,19 +101,19 @@ async def _read_whole_listing(stream: Stream[buildkit.Packet]) -> list[buildkit.
     async with aclosing(_read_listing(stream, _BUFFERED_FILE_BYTES)) as files:
         # Copy the fields, dropping extended attributes and anything else that came with them.
         return [
-            buildkit.Stat(path=each.path, mode=each.mode, size=each.size, modTime=each.modTime, linkname=each.linkname)
-            async for each in files
+            buildkit.Stat(path=file.path, mode=file.mode, size=file.size, modTime=file.modTime, linkname=file.linkname)
+            async for file in files
         ]
 
 
 async def _forward_listing(files: AsyncGenerator[buildkit.Stat, None], send: Send) -> int:
     """Send the listing to the builder in batches; return the number of files."""
-    answer, size, count = pb.SessionReply(), 0, 0
+    reply, size, count = pb.SessionReply(), 0, 0
     sizes: dict[int, int] = {}  # by path hash: some clients list a file's later hard links without a size
     async with aclosing(files):
         async for file in files:
             mode = unix_mode(file.mode)
-            entry = answer.entries.add(path=file.path, mode=mode, modified_ns=file.modTime)
+            entry = reply.entries.add(path=file.path, mode=mode, modified_ns=file.modTime)
             if stat.S_ISLNK(mode):
                 entry.link = file.linkname
             elif stat.S_ISREG(mode):
@@ -123,10 +121,10 @@ async def _forward_listing(files: AsyncGenerator[buildkit.Stat, None], send: Sen
                 sizes[hash(file.path)] = entry.size
             count += 1
             if (size := size + _FILE_BYTES + len(file.path) + len(file.linkname)) >= _BATCH_BYTES:
-                await send(answer)
-                answer, size = pb.SessionReply(), 0
-    answer.is_last = True
-    await send(answer)
+                await send(reply)
+                reply, size = pb.SessionReply(), 0
+    reply.is_last = True
+    await send(reply)
     return count
 
 
@@ -167,18 +165,18 @@ class _ChunkBatcher:
     def __init__(self, entries: Mapping[int, int], send: Send) -> None:
         self.entries = entries
         self._send = send
-        self._waiting: dict[int, list[bytes]] = {}
+        self._pending: dict[int, list[bytes]] = {}
         self._size = 0
 
     async def on_data(self, index: int, data: bytes) -> None:
-        self._waiting.setdefault(self.entries[index], []).append(data)
+        self._pending.setdefault(self.entries[index], []).append(data)
         self._size += len(data) + _FILE_BYTES
         if self._size >= _BATCH_BYTES:
             await self.flush()
 
     async def flush(self) -> None:
-        for entry, chunks in self._waiting.items():
+        for entry, chunks in self._pending.items():
             data = b"".join(chunks)
             for start in range(0, len(data), 2 * _BATCH_BYTES):
                 await self._send(pb.SessionReply(entry=entry, data=data[start : start + 2 * _BATCH_BYTES]))
-        self._waiting, self._size = {}, 0
+        self._pending, self._size = {}, 0

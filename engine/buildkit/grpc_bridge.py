@@ -42,7 +42,7 @@ class Pipe(Protocol):
 
 @contextmanager
 def _private_path(parent: Path) -> Iterator[str]:
-    """Yield a short path in a directory of mode 0700. The path is never reused, so gRPC cannot reconnect to another."""
+    """Yield a short path in a directory of mode 0700. It is never reused, so gRPC cannot reconnect elsewhere."""
     directory = Path(tempfile.mkdtemp(prefix="buildkit-", dir=parent))
     with ExitStack() as exit_stack:
         exit_stack.callback(shutil.rmtree, directory)
@@ -86,8 +86,7 @@ async def open_bridged_channel(parent: Path) -> AsyncIterator[tuple[grpc.aio.Cha
             yield channel, local_socket
     finally:
         if channel is not None:
-            # With a grace period, calls fail on the closed socket. Without one, their callers would appear to be
-            # cancelled.
+            # With a grace period, calls fail on the closed socket. Without it, their callers would appear cancelled.
             await channel.close(_CONNECT_SECONDS)
 
 
@@ -95,14 +94,14 @@ async def splice(wire: Pipe, local_socket: socket.socket) -> None:
     """Copy bytes in both directions until either side closes."""
     loop = asyncio.get_running_loop()
 
-    async def inward() -> None:
+    async def copy_to_socket() -> None:
         while data := await wire.read():
             await loop.sock_sendall(local_socket, data)
 
-    async def outward() -> None:
+    async def copy_to_wire() -> None:
         while data := await loop.sock_recv(local_socket, CHUNK_BYTES):
             await wire.write(data)
         raise ClientDisconnected
 
     with suppress(ClientDisconnected, ConnectionError):
-        await run_alongside(inward(), outward)
+        await run_alongside(copy_to_socket(), copy_to_wire)

@@ -34,20 +34,20 @@ async def _abort_on_error(context: Any) -> AsyncIterator[None]:
     await context.abort(code, failure.message, (("grpc-status-details-bin", failure.SerializeToString()),))
 
 
-def unary_handler(method: Callable[[Any, str], Awaitable[Message]], kind: type[Message]) -> Any:
+def unary_handler(method: Callable[[Any, str], Awaitable[Message]], request_type: type[Message]) -> Any:
     """`method` also receives the id of the build that the call belongs to."""
 
     async def handle(data: bytes, context: Any) -> bytes:
         async with _abort_on_error(context):
             build = dict(context.invocation_metadata()).get("buildkit-controlapi-buildid", "")
-            return (await method(kind.FromString(data), build)).SerializeToString()
+            return (await method(request_type.FromString(data), build)).SerializeToString()
 
     return grpc.unary_unary_rpc_method_handler(handle)
 
 
-def server_stream_handler(method: Callable[[Any], AsyncGenerator[Message, None]], kind: type[Message]) -> Any:
+def server_stream_handler(method: Callable[[Any], AsyncGenerator[Message, None]], request_type: type[Message]) -> Any:
     async def handle(data: bytes, context: Any) -> None:
-        async with _abort_on_error(context), aclosing(method(kind.FromString(data))) as responses:
+        async with _abort_on_error(context), aclosing(method(request_type.FromString(data))) as responses:
             async for response in responses:
                 await context.write(response.SerializeToString())
 
@@ -55,7 +55,7 @@ def server_stream_handler(method: Callable[[Any], AsyncGenerator[Message, None]]
 
 
 def tunnel_handler(method: Callable[[Mapping[str, str], Pipe], Awaitable[None]]) -> Any:
-    """For a bidirectional call that tunnels a connection. `method` receives the call's metadata."""
+    """Wrap a bidirectional call that tunnels a connection. `method` receives the call's metadata."""
 
     async def handle(_: object, context: Any) -> None:
         async with _abort_on_error(context):

@@ -34,7 +34,7 @@ class Job:
         self._changed.set()
 
     async def fail_when_over(self) -> None:
-        """Raise once the job has ended. Run it alongside the build, to cancel that."""
+        """Raise once the job has ended. Running this alongside the build cancels the build at that point."""
         await self.is_over.wait()
         raise FailedPrecondition("the build was canceled", remedy="")
 

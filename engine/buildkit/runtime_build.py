@@ -39,16 +39,16 @@ class RuntimeBuild:
     def __init__(self, node: Node, sources: BuildInputs) -> None:
         self._node = node
         self._sources = sources
-        self._answers: asyncio.Queue[pb.SessionReply | None] = asyncio.Queue(_QUEUE_SIZE)
+        self._replies: asyncio.Queue[pb.SessionReply | None] = asyncio.Queue(_QUEUE_SIZE)
         self._follow_ups: dict[int, _FollowUps] = {}
         self._calls = ExitStack()
 
     async def build(
         self, request: pb.BuildRequest, on_output: Callable[[pb.BuildOutput], Awaitable[None]]
     ) -> pb.BuildResult:
-        """Pass every output except questions and the result to `on_output`."""
+        """Pass every output except session queries and the result to `on_output`."""
         with self._calls:
-            self._calls.callback(self._end)
+            self._calls.callback(self._end_input)
             call = self._node.builder.BuildImage(self._inputs(request))
             self._calls.callback(call.cancel)
             try:
@@ -65,70 +65,70 @@ class RuntimeBuild:
     ) -> pb.BuildResult:
         pending: set[asyncio.Task[None]] = set()
         async for output in outputs:
-            question = output.question
+            query = output.question
             if output.HasField("result"):
                 for task in pending:
                     task.cancel()
                 return output.result
             if not output.HasField("question"):
                 await on_output(output)
-            elif question.WhichOneof("kind") not in ("contents", "ssh_data"):
-                self._follow_ups[question.number] = asyncio.Queue(_QUEUE_SIZE)
-                pending.add(task := group.create_task(self._answer(question, self._follow_ups[question.number])))
+            elif query.WhichOneof("kind") not in ("contents", "ssh_data"):
+                self._follow_ups[query.number] = asyncio.Queue(_QUEUE_SIZE)
+                pending.add(task := group.create_task(self._handle_query(query, self._follow_ups[query.number])))
                 task.add_done_callback(pending.discard)
-            elif question.number in self._follow_ups:
-                await self._follow_ups[question.number].put(question)
+            elif query.number in self._follow_ups:
+                await self._follow_ups[query.number].put(query)
         raise Internal("the build has ended without a result")
 
     async def _inputs(self, request: pb.BuildRequest) -> AsyncIterator[pb.BuildInput]:
         yield pb.BuildInput(request=request)
-        while (answer := await self._answers.get()) is not None:
-            yield pb.BuildInput(answer=answer)
+        while (reply := await self._replies.get()) is not None:
+            yield pb.BuildInput(answer=reply)
 
-    def _end(self) -> None:
+    def _end_input(self) -> None:
         """End the input stream; otherwise gRPC would wait for the next input forever."""
-        while not self._answers.empty():
-            self._answers.get_nowait()
-        self._answers.put_nowait(None)
+        while not self._replies.empty():
+            self._replies.get_nowait()
+        self._replies.put_nowait(None)
 
-    async def _answer(self, question: pb.SessionQuery, follow_ups: _FollowUps) -> None:
-        async def send(answer: pb.SessionReply) -> None:
-            answer.number = question.number
-            await self._answers.put(answer)
+    async def _handle_query(self, query: pb.SessionQuery, follow_ups: _FollowUps) -> None:
+        async def send(reply: pb.SessionReply) -> None:
+            reply.number = query.number
+            await self._replies.put(reply)
 
         try:
-            await self._dispatch(question, follow_ups, send)
+            await self._dispatch(query, follow_ups, send)
         except SwarmError as error:
             await send(pb.SessionReply(error=str(error)))
         finally:
-            del self._follow_ups[question.number]
+            del self._follow_ups[query.number]
             while not follow_ups.empty():
                 follow_ups.get_nowait()
 
-    async def _dispatch(self, question: pb.SessionQuery, follow_ups: _FollowUps, send: Send) -> None:
+    async def _dispatch(self, query: pb.SessionQuery, follow_ups: _FollowUps, send: Send) -> None:
         async def requested_entries() -> Sequence[int]:
             return (await follow_ups.get()).contents.entries
 
         sources, session = self._sources, self._sources.session
-        match question.WhichOneof("kind"):
+        match query.WhichOneof("kind"):
             case "files":
-                file_filter = FileFilter(sources.ignored[question.files.context], question.files.only)
-                await sources.directories[question.files.context].forward(file_filter, send, requested_entries)
+                file_filter = FileFilter(sources.ignored[query.files.context], query.files.only)
+                await sources.directories[query.files.context].forward(file_filter, send, requested_entries)
             case "archive":
                 async with aclosing(sources.archive()) as chunks:
                     async for data in chunks:
                         await send(pb.SessionReply(data=data))
                 await send(pb.SessionReply(is_last=True))
             case "secret":
-                secret = await session.secret(question.secret)
+                secret = await session.secret(query.secret)
                 await send(pb.SessionReply(data=secret or b"", missing=secret is None))
             case "login":
-                login = await session.login(question.login)
+                login = await session.login(query.login)
                 await send(pb.SessionReply(login=login, missing=login is None))
             case "has_ssh":
-                await send(pb.SessionReply(missing=not await session.has_agent(question.has_ssh)))
+                await send(pb.SessionReply(missing=not await session.has_agent(query.has_ssh)))
             case "ssh":
-                await _forward_ssh_agent(session, question.ssh, follow_ups, send)
+                await _forward_ssh_agent(session, query.ssh, follow_ups, send)
             case "network":
                 await send(pb.SessionReply(network=await self._network()))
             case _:
@@ -147,27 +147,27 @@ class RuntimeBuild:
 
 async def _forward_ssh_agent(session: Session, agent: str, follow_ups: _FollowUps, send: Send) -> None:
     method, metadata = "/moby.sshforward.v1.SSH/ForwardAgent", [("buildkit.ssh.id", agent)]
-    has_hung_up = asyncio.Event()
+    step_disconnected = asyncio.Event()
     with session.stream(method, buildkit.BytesMessage, f"ssh agent {agent}", metadata) as stream:
 
-        async def inward() -> None:
+        async def copy_from_agent() -> None:
             # No timeout: the step may be idle for any length of time.
             while (chunk := await stream.read(None)) is not None:
                 await send(pb.SessionReply(data=chunk.data))
 
-        async def outward() -> None:
+        async def copy_to_agent() -> None:
             while data := (await follow_ups.get()).ssh_data:
                 await stream.write(buildkit.BytesMessage(data=data))
-            has_hung_up.set()
+            step_disconnected.set()
             await stream.end_writing()
 
         try:
-            await run_alongside(inward(), outward)
+            await run_alongside(copy_from_agent(), copy_to_agent)
         except NotFound:
             await send(pb.SessionReply(missing=True))
             return
         except FailedPrecondition:
             # Clients end the stream with an error if the step disconnected first.
-            if not has_hung_up.is_set():
+            if not step_disconnected.is_set():
                 raise
         await send(pb.SessionReply(is_last=True))

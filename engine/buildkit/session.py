@@ -32,8 +32,8 @@ def _translate_errors(what: str) -> Iterator[None]:
     except grpc.aio.AioRpcError as error:
         if error.code() is grpc.StatusCode.UNAVAILABLE:
             raise _session_ended(what) from error
-        kind = NotFound if error.code() in _NOT_PROVIDED else FailedPrecondition
-        raise kind(f"{what}: {error.details()}", remedy="") from error
+        error_type = NotFound if error.code() in _NOT_PROVIDED else FailedPrecondition
+        raise error_type(f"{what}: {error.details()}", remedy="") from error
     except grpc.aio.UsageError as error:
         raise _session_ended(what) from error
     except TimeoutError as error:
@@ -53,9 +53,9 @@ def protocol_error(message: str) -> SwarmError:
 class Stream(Generic[M]):
     """One task may read while another writes. Raises SwarmError; NotFound if the client does not provide the item."""
 
-    def __init__(self, call: Any, kind: type[M], what: str) -> None:
+    def __init__(self, call: Any, message_type: type[M], what: str) -> None:
         self._call = call
-        self._kind = kind
+        self._message_type = message_type
         self.what = what
 
     async def read(self, seconds: float | None = IDLE_TIMEOUT_SECONDS) -> M | None:
@@ -63,7 +63,7 @@ class Stream(Generic[M]):
         with _translate_errors(self.what):
             async with asyncio.timeout(seconds):
                 data = await self._call.read()
-            return self._kind.FromString(data) if isinstance(data, bytes) else None
+            return self._message_type.FromString(data) if isinstance(data, bytes) else None
 
     async def write(self, message: M) -> None:
         with _translate_errors(self.what):
@@ -105,12 +105,12 @@ class Session:
         finally:
             call.cancel()
 
-    async def _call(self, method: str, request: Message, kind: type[M], what: str) -> M | None:
+    async def _call(self, method: str, request: Message, response_type: type[M], what: str) -> M | None:
         try:
             with _translate_errors(what):
                 async with asyncio.timeout(IDLE_TIMEOUT_SECONDS):
                     data: bytes = await self._channel.unary_unary(method)(request.SerializeToString())
-                return kind.FromString(data)
+                return response_type.FromString(data)
         except NotFound:
             return None
 

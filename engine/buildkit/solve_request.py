@@ -71,8 +71,8 @@ def parse_solve_request(
     exporters = list(solve_request.Exporters) or [
         buildkit.Exporter(Type=solve_request.ExporterDeprecated, Attrs=solve_request.ExporterAttrsDeprecated)
     ]
-    tags = [name for each in exporters for name in _image_names(each)]
-    kinds = [each.Type for each in exporters]
+    tags = [name for exporter in exporters for name in _image_names(exporter)]
+    kinds = [exporter.Type for exporter in exporters]
     network = options.get("force-network-mode", "")
     request = pb.BuildRequest(
         dockerfile=options.get("filename") or "Dockerfile",
@@ -93,7 +93,7 @@ def parse_solve_request(
         no_image=not any(kind in _IMAGE_EXPORTERS for kind in kinds),
         exports_files="local" in kinds or "tar" in kinds,
     )
-    for epoch in filter(None, (each.Attrs.get("source-date-epoch") for each in exporters)):
+    for epoch in filter(None, (exporter.Attrs.get("source-date-epoch") for exporter in exporters)):
         request.arguments["SOURCE_DATE_EPOCH"] = epoch
     if frontend_request.Frontend == "gateway.v0":
         # The builder knows which frontends it can substitute for.
@@ -113,7 +113,9 @@ def parse_solve_request(
             context.archive = True
         else:
             context.address = (
-                _image_in(name, address, frontend_request.FrontendInputs) if address.startswith("input:") else address
+                _input_image(name, address, frontend_request.FrontendInputs)
+                if address.startswith("input:")
+                else address
             )
     has_separate_dockerfile = "dockerfilekey" in options or not main
     return SolveOptions(
@@ -135,7 +137,7 @@ def _reject_unsupported(solve_request: buildkit.SolveRequest, frontend_request: 
         raise InvalidArgument("LLB and frontends other than Dockerfile are not supported", remedy=_USE_BUILDX_BUILDER)
     # For a remote context buildx always offers a policy session, since it cannot know whether the context has a policy.
     has_policy = solve_request.SourcePolicySession and not frontend_request.FrontendOpt.get("context")
-    if has_policy or any(each.rules for each in (solve_request.SourcePolicy, *frontend_request.SourcePolicies)):
+    if has_policy or any(policy.rules for policy in (solve_request.SourcePolicy, *frontend_request.SourcePolicies)):
         raise InvalidArgument("source policies are not supported", remedy=_USE_BUILDX_BUILDER)
     for name, (what, remedy) in _UNSUPPORTED_ATTRS.items():
         if frontend_request.FrontendOpt.get(name, "") not in ("", "false"):
@@ -161,7 +163,7 @@ def _image_names(exporter: buildkit.Exporter) -> list[str]:
 
 def _warnings(solve_request: buildkit.SolveRequest, frontend_request: buildkit.GatewaySolveRequest) -> tuple[str, ...]:
     no_effect = "has no effect: builds use only the node's local cache"
-    imports = {each.Type for each in (*solve_request.Cache.Imports, *frontend_request.CacheImports)} - {"registry"}
+    imports = {cache.Type for cache in (*solve_request.Cache.Imports, *frontend_request.CacheImports)} - {"registry"}
     unknown = [
         name
         for name in frontend_request.FrontendOpt
@@ -170,7 +172,7 @@ def _warnings(solve_request: buildkit.SolveRequest, frontend_request: buildkit.G
     return (
         *(
             f"--cache-to type={kind} {no_effect}"
-            for kind in sorted({each.Type for each in solve_request.Cache.Exports})
+            for kind in sorted({cache.Type for cache in solve_request.Cache.Exports})
         ),
         *(f"--cache-from type={kind} {no_effect}" for kind in sorted(imports)),
         *([f"--cache-from {no_effect}"] if frontend_request.FrontendOpt.get("cache-from") else []),
@@ -183,7 +185,7 @@ def _with_prefix(prefix: str, options: Mapping[str, str]) -> dict[str, str]:
 
 
 def _split_list(options: Mapping[str, str], name: str) -> list[str]:
-    return [each.strip() for each in options.get(name, "").split(",") if each.strip()]
+    return [item.strip() for item in options.get(name, "").split(",") if item.strip()]
 
 
 def _parse_int(text: str, what: str) -> int:
@@ -222,7 +224,7 @@ def _single_source(definition: buildkit.Definition, max_ops: int = 2) -> str:
         return ""
 
 
-def _image_in(name: str, address: str, inputs: Mapping[str, buildkit.Definition]) -> str:
+def _input_image(name: str, address: str, inputs: Mapping[str, buildkit.Definition]) -> str:
     identifier = _single_source(inputs.get(address.removeprefix("input:"), buildkit.Definition()))
     if identifier == _NO_IMAGE:
         raise InvalidArgument(

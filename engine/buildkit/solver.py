@@ -89,7 +89,7 @@ class Solver:
                     pb.BuildOutput(news=_Update(step=step, kind=_Update.STATUS, at=SYSTEM_CLOCK.now(), text=note))
                 )
             dockerfile_ignore = await self._read_dockerfile(options.dockerfile) if options.dockerfile else None
-            texts = await _ignore_files({k: each for k, each in directories.items() if k or dockerfile_ignore is None})
+            texts = await _ignore_files({k: d for k, d in directories.items() if k or dockerfile_ignore is None})
         ignored = {
             name: ignore_patterns(os.fsdecode(texts.get(name, dockerfile_ignore or b""))) for name in directories
         }
@@ -103,9 +103,9 @@ class Solver:
         name = self._request.dockerfile
         names = (name, "dockerfile") if name == "Dockerfile" else (name,)
         files = await (await self._directory(source)).read(*names, f"{name}.dockerignore")
-        for each in names:
-            if each in files:
-                self._request.dockerfile_text = files[each]
+        for candidate in names:
+            if candidate in files:
+                self._request.dockerfile_text = files[candidate]
                 return files.get(f"{name}.dockerignore")
         raise NotFound(
             f"failed to read dockerfile: open {name}: no such file or directory", remedy="Name it with --file."
@@ -160,4 +160,4 @@ def _write(file: IO[bytes], data: bytes) -> None:
 
 
 async def _ignore_files(directories: Mapping[str, RemoteDirectory]) -> dict[str, bytes]:
-    return {name: (await each.read(".dockerignore")).get(".dockerignore", b"") for name, each in directories.items()}
+    return {name: (await d.read(".dockerignore")).get(".dockerignore", b"") for name, d in directories.items()}

@@ -16,7 +16,7 @@ _UNKNOWN: Final = 2
 """gRPC's UNKNOWN status. Clients have their own messages or handling for most other codes."""
 _LINE_AND_COLUMN: Final = re.compile(r"([0-9]{1,9}):[0-9]{1,9}: ")
 _SOURCE_TYPE_URL: Final = "github.com/moby/buildkit/errdefs.Source+json"
-_SHOWN_BYTES_MAX: Final = 256 * 1024
+_SOURCE_BYTES_MAX: Final = 256 * 1024
 _MESSAGE_CHARACTERS_MAX: Final = 8000
 
 
@@ -34,7 +34,7 @@ class Vertexes:
     def __init__(self, build: str) -> None:
         self._build = build
         self._open: dict[int, buildkit.Vertex] = {}
-        self._first = ""
+        self._first_digest = ""
 
     def update(self, update: pb.BuildProgress) -> buildkit.StatusResponse | None:
         at = timestamp(update.at)
@@ -43,7 +43,7 @@ class Vertexes:
             self._open[update.step] = buildkit.Vertex(
                 digest=f"sha256:{digest}", name=escape_line(update.name), started=at
             )
-            self._first = self._first or self._open[update.step].digest
+            self._first_digest = self._first_digest or self._open[update.step].digest
         if (vertex := self._open.get(update.step)) is None:
             return None
         if update.kind == _Update.OUTPUT:
@@ -68,7 +68,7 @@ class Vertexes:
     def warning(self, text: str) -> buildkit.StatusResponse:
         """Clients show only warnings that belong to a vertex."""
         return buildkit.StatusResponse(
-            warnings=[buildkit.VertexWarning(vertex=self._first, level=1, short=text.encode())]
+            warnings=[buildkit.VertexWarning(vertex=self._first_digest, level=1, short=text.encode())]
         )
 
     def cancel_all(self, now: float) -> buildkit.StatusResponse:
@@ -81,10 +81,10 @@ class Vertexes:
 
 
 def status_of_error(error: SwarmError, name: str = "", text: bytes = b"") -> buildkit.Status:
-    """Convert an error. One at a line of the Dockerfile `name` includes its `text`, so clients can print an excerpt."""
+    """Convert an error. If it points at a line of the Dockerfile `name`, attach `text` for the client's excerpt."""
     message, details = error.message, []
     location = _LINE_AND_COLUMN.match(message, len(name) + 1) if message.startswith(f"{name}:") else None
-    lines = text.split(b"\n") if len(text) <= _SHOWN_BYTES_MAX else []
+    lines = text.split(b"\n") if len(text) <= _SOURCE_BYTES_MAX else []
     if location and text and 0 < (first := int(location[1])) <= len(lines):
         last = first
         while last < len(lines) and lines[last - 1].rstrip().endswith(b"\\"):
@@ -94,7 +94,7 @@ def status_of_error(error: SwarmError, name: str = "", text: bytes = b"") -> bui
             "ranges": [{"start": {"line": first}, "end": {"line": last}}],
         }
         details.append(buildkit.Any(type_url=_SOURCE_TYPE_URL, value=msgspec.json.encode(source)))
-        # Without the line and the caret under it.
+        # Drop the quoted source line and the caret under it.
         message = message[location.end() :].rsplit("\n", 2)[0]
     message = message[:_MESSAGE_CHARACTERS_MAX]
     return buildkit.Status(code=_UNKNOWN, message=escape_text(f"{message}\n{error.remedy}".rstrip()), details=details)

@@ -50,7 +50,7 @@ def read_external_cas(
 
     A CA that has a `stored` URL and names no files keeps its TLS settings, because clients send back what they read.
     """
-    by_url = {each.url: each for each in stored}
+    by_url = {ca.url: ca for ca in stored}
     entries = _entries(config)
     check_count(entries)
     external_cas = []

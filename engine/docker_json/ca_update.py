@@ -48,7 +48,7 @@ def read_ca_update(
 
 def _changes_external_cas(config: RecordingObject, root_ca: RootCA, spec: ClusterSpec) -> bool:
     if any(path in spec.without_effect for path in EXTERNAL_CA_PATHS):
-        return False  # these are the ones that an earlier release stored, but never used
-    servers = [each for each in (*config.each("ExternalCAs"), config.inner("ExternalCA")) if each]
-    is_same = [each.text("URL") for each in servers] == [each.url for each in root_ca.external_cas]
-    return bool(servers) and (not is_same or any(each.text_map("Options") for each in servers))
+        return False  # an earlier release stored these external CAs, but never used them
+    servers = [server for server in (*config.each("ExternalCAs"), config.inner("ExternalCA")) if server]
+    is_same = [server.text("URL") for server in servers] == [ca.url for ca in root_ca.external_cas]
+    return bool(servers) and (not is_same or any(server.text_map("Options") for server in servers))

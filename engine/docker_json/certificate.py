@@ -10,7 +10,7 @@ from pyswarm.common.pki.join_token import root_digest
 from pyswarm.proto.model.objects import Node, NodeTrust, RootCA
 from pyswarm.proto.model.states import RotationPhase
 
-_SUBJECT = 5
+_SUBJECT_INDEX = 5
 """The subject follows version, serial number, signature, issuer and validity; then comes the key (RFC 5280, 4.1)."""
 
 
@@ -42,21 +42,21 @@ def tls_info(root_pem: str, *, issuer_pem: str = "") -> Json:
     lines = (issuer_pem or root_pem).partition("-----END")[0].splitlines()
     try:
         der = base64.b64decode("".join(line for line in lines if not line.startswith("-")))
-        at = _content(der, _content(der, 0)[0])[0]
-        for _ in range(_SUBJECT):
-            at = _content(der, at)[1]
+        offset = _content_range(der, _content_range(der, 0)[0])[0]
+        for _ in range(_SUBJECT_INDEX):
+            offset = _content_range(der, offset)[1]
         for name in ("CertIssuerSubject", "CertIssuerPublicKey"):
-            end = _content(der, at)[1]
-            info[name], at = base64.b64encode(der[at:end]).decode(), end
+            end = _content_range(der, offset)[1]
+            info[name], offset = base64.b64encode(der[offset:end]).decode(), end
     except (ValueError, IndexError):
         return {"TrustRoot": root_pem}
     return info
 
 
-def _content(der: bytes, at: int) -> tuple[int, int]:
-    """Return where the content of the element at `at` begins and ends."""
-    first = der[at + 1]
+def _content_range(der: bytes, offset: int) -> tuple[int, int]:
+    """Return where the content of the element at `offset` begins and ends."""
+    first = der[offset + 1]
     if first < 0x80:
-        return at + 2, at + 2 + first
-    begin = at + 2 + first - 0x80
-    return begin, begin + int.from_bytes(der[at + 2 : begin])
+        return offset + 2, offset + 2 + first
+    begin = offset + 2 + first - 0x80
+    return begin, begin + int.from_bytes(der[offset + 2 : begin])

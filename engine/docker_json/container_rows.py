@@ -19,7 +19,7 @@ class RowCache:
     def encoded(
         self, containers: Sequence[ContainerView], images: Images, *, now: float, version: tuple[int, int]
     ) -> bytes:
-        """Return the JSON of what `list_json` returns."""
+        """Return the result of `list_json`, encoded."""
         names = {image_id: tuple(image.references) for image_id, image in images.items()}
         rows = []
         for record in containers:
@@ -37,5 +37,5 @@ class RowCache:
         return b"[" + b",".join(rows) + b"]\n"
 
     def retain(self, containers: Iterable[ContainerView]) -> None:
-        ids = {each.container.id for each in containers}
+        ids = {view.container.id for view in containers}
         self._rows = {container_id: row for container_id, row in self._rows.items() if container_id in ids}

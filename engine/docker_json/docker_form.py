@@ -65,13 +65,13 @@ _HASH_BYTES: Final = 8
 
 def docker_template(task: TaskSpec) -> Json:
     """A task's template has the proxy's network, which the managers leave out of a service's spec."""
-    task = replace(task, networks=tuple(each for each in task.networks if each.network_id != PROXY_NETWORK_ID))
-    return _completed(without(template_json(_expressible(task)), _PYSWARM_TEMPLATE_FIELDS))
+    task = replace(task, networks=tuple(net for net in task.networks if net.network_id != PROXY_NETWORK_ID))
+    return _with_required_fields(without(template_json(_without_hidden(task)), _PYSWARM_TEMPLATE_FIELDS))
 
 
 def docker_spec(spec: ServiceSpec) -> Json:
-    document = without(spec_json(replace(spec, task_template=_expressible(spec.task_template))), PYSWARM_FIELDS)
-    _completed(document["TaskTemplate"])
+    document = without(spec_json(replace(spec, task_template=_without_hidden(spec.task_template))), PYSWARM_FIELDS)
+    _with_required_fields(document["TaskTemplate"])
     return document
 
 
@@ -82,7 +82,7 @@ def is_hidden(item: Mount | SecretReference | ConfigReference) -> bool:
     return isinstance(item, SecretReference) and bool(item.variable)
 
 
-def _expressible(task: TaskSpec) -> TaskSpec:
+def _without_hidden(task: TaskSpec) -> TaskSpec:
     container = task.container_spec
     if not (container.mounts or container.secrets):
         return task
@@ -90,21 +90,21 @@ def _expressible(task: TaskSpec) -> TaskSpec:
     return replace(task, container_spec=replace(container, mounts=mounts, secrets=secrets))
 
 
-def _completed(document: Json) -> Json:
+def _with_required_fields(document: Json) -> Json:
     """Add the fields that Docker always writes and that its clients rely on."""
     document.setdefault("ForceUpdate", 0)
     container = document.setdefault("ContainerSpec", {})
     container.setdefault("Isolation", "default")
     container.setdefault("StopGracePeriod", 0)
     for kind, name in (("Secrets", "SecretName"), ("Configs", "ConfigName")):
-        for each in container.get(kind, ()):
-            each["File"] = {
-                **without(each["File"], ("Propagation", "Signal")),
-                "Name": each["File"]["Name"] or each[name],
+        for entry in container.get(kind, ()):
+            entry["File"] = {
+                **without(entry["File"], ("Propagation", "Signal")),
+                "Name": entry["File"]["Name"] or entry[name],
             }
-    for each in document.get("Networks", ()):
-        if each.get("Target") in BUILT_IN:
-            each["Target"] = built_in_id(each["Target"])
+    for entry in document.get("Networks", ()):
+        if entry.get("Target") in BUILT_IN:
+            entry["Target"] = built_in_id(entry["Target"])
     return document
 
 
@@ -116,9 +116,9 @@ def as_sent_of(request: Json, spec: ServiceSpec) -> AsSent:
         for bit, path in enumerate(_OPTIONAL)
         if at(request, path) is None and at(full, path) == at(defaults, path)
     )
-    more = without(_extra_fields(request, full), (*_RESOLVED, "Networks"))
-    kept = msgspec.json.encode(more, order="sorted") if more else b""
-    return AsSent(_hash(full), left_out, kept if len(kept) + _HASH_BYTES <= AS_SENT_BYTES_MAX else b"")
+    extra = without(_extra_fields(request, full), (*_RESOLVED, "Networks"))
+    encoded = msgspec.json.encode(extra, order="sorted") if extra else b""
+    return AsSent(_hash(full), left_out, encoded if len(encoded) + _HASH_BYTES <= AS_SENT_BYTES_MAX else b"")
 
 
 def shown_spec(spec: ServiceSpec, as_sent: AsSent | None, *, insert_defaults: bool = False) -> Json:
@@ -127,7 +127,7 @@ def shown_spec(spec: ServiceSpec, as_sent: AsSent | None, *, insert_defaults: bo
     if as_sent is not None and as_sent.spec_hash == _hash(document):
         if not insert_defaults:
             without(document, tuple(path for bit, path in enumerate(_OPTIONAL) if as_sent.left_out >> bit & 1))
-        _add(document, msgspec.json.decode(as_sent.kept or b"{}"))
+        _add_missing(document, msgspec.json.decode(as_sent.kept or b"{}"))
     if insert_defaults:
         for name in ("Resources", "Placement"):
             document["TaskTemplate"].setdefault(name, {})
@@ -141,32 +141,32 @@ def _hash(full: Json) -> bytes:
 
 def _extra_fields(request: Json, full: Json) -> Json:
     """Return the fields of `request` that `full` lacks. Mounts are matched by target."""
-    more: Json = {}
+    extra: Json = {}
     for name, value in request.items():
         if name not in full:
-            more[name] = value
+            extra[name] = value
         elif name == "Mounts":
-            more |= {name: within} if (within := _extra_fields(_by_target(value), _by_target(full[name]))) else {}
-        elif isinstance(value, dict) and isinstance(full[name], dict) and (within := _extra_fields(value, full[name])):
-            more[name] = within
-    return more
+            extra |= {name: nested} if (nested := _extra_fields(_by_target(value), _by_target(full[name]))) else {}
+        elif isinstance(value, dict) and isinstance(full[name], dict) and (nested := _extra_fields(value, full[name])):
+            extra[name] = nested
+    return extra
 
 
-def _add(document: Json, more: Json) -> None:
-    for name, value in more.items():
+def _add_missing(document: Json, extra: Json) -> None:
+    for name, value in extra.items():
         if name not in document:
             document[name] = value
         elif isinstance(value, dict) and isinstance(document[name], dict | list):
-            _add(_by_target(document[name]) if name == "Mounts" else document[name], value)
+            _add_missing(_by_target(document[name]) if name == "Mounts" else document[name], value)
 
 
 def _by_target(mounts: list[Json]) -> Json:
     return {mount.get("Target", ""): mount for mount in mounts}
 
 
-def at(found: Json, path: str) -> Any:
+def at(document: Json, path: str) -> Any:
     """Return the field at a dotted path, or None."""
-    return next((parent.get(name) for parent, name in _parents(found, path)), None)
+    return next((parent.get(name) for parent, name in _parents(document, path)), None)
 
 
 def without(document: Json, paths: tuple[str, ...]) -> Json:
@@ -179,6 +179,6 @@ def without(document: Json, paths: tuple[str, ...]) -> Json:
 
 def _parents(document: Any, path: str) -> Iterator[tuple[Json, str]]:
     name, _, rest = path.partition(".")
-    for each in document if isinstance(document, list) else [document]:
-        if isinstance(each, dict):
-            yield from _parents(each.get(name), rest) if rest else [(each, name)]
+    for element in document if isinstance(document, list) else [document]:
+        if isinstance(element, dict):
+            yield from _parents(element.get(name), rest) if rest else [(element, name)]

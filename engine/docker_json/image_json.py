@@ -97,8 +97,8 @@ def _sizes(image: pb.Image, version: tuple[int, int]) -> Json:
     return dict.fromkeys(("Size", "VirtualSize") if version < (1, 44) else ("Size",), image.details.unpacked_bytes)
 
 
-def _settings(given: object) -> Json:
-    settings = given if isinstance(given, dict) else {}
+def _settings(config: object) -> Json:
+    settings = config if isinstance(config, dict) else {}
     return {**_EMPTY_CONFIG, **{name: value for name, value in settings.items() if value}}
 
 

@@ -9,14 +9,14 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 Json = dict[str, Any]
 
-_BAR: Final = 50
+_BAR_WIDTH: Final = 50
 _ARCHITECTURES: Final = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "armhf": "arm", "i386": "386"}
 
 
 def reference_in(name: str, tag: str) -> tuple[ImageReference, bool]:
     """Return the image that a query names, and whether it means all tags. `tag` may be a digest.
 
-    Raises InvalidReference, with Docker's words.
+    Raises InvalidReference, with Docker's message.
     """
     try:
         reference = parse_reference(name)
@@ -50,26 +50,26 @@ def platform_mismatch(name: str, image: pb.Image, platform: str) -> str:
 class PullLines:
     """The progress lines of one pull. The runtime does not report when a layer starts or finishes downloading."""
 
-    def __init__(self, wanted: ImageReference) -> None:
-        self._wanted = wanted
-        self._begun: set[str] = set()
-        self._has_head = False
+    def __init__(self, reference: ImageReference) -> None:
+        self._reference = reference
+        self._started_layers: set[str] = set()
+        self._header_sent = False
 
     def of(self, step: pb.PullProgress) -> list[Json]:
         lines: list[Json] = []
-        is_head = not step.layer and step.status.startswith("Pulling from")
-        if is_head:
+        is_header = not step.layer and step.status.startswith("Pulling from")
+        if is_header:
             return lines  # sent with the next line: a missing image must be an HTTP status, before any output
-        if not self._has_head:
-            self._has_head = True
-            wanted = self._wanted
-            lines.append({"status": f"Pulling from {wanted.repository}", "id": wanted.digest or wanted.tag})
+        if not self._header_sent:
+            self._header_sent = True
+            reference = self._reference
+            lines.append({"status": f"Pulling from {reference.repository}", "id": reference.digest or reference.tag})
         if step.HasField("image"):
             return [*lines, *self._digest(step.image)]
         if not step.layer:
             return [*lines, {"status": step.status}]
-        if step.layer not in self._begun and step.status != "Already exists":
-            self._begun.add(step.layer)
+        if step.layer not in self._started_layers and step.status != "Already exists":
+            self._started_layers.add(step.layer)
             lines.append(_layer_line("Pulling fs layer", step.layer))
         if step.status == "Downloading" and not step.current_bytes:
             return lines  # dockerd reports a download only once bytes have arrived
@@ -78,19 +78,19 @@ class PullLines:
         return [*lines, _layer_line(step.status, step.layer, step.current_bytes, step.total_bytes)]
 
     def _digest(self, image: pb.Image) -> list[Json]:
-        known = [name.partition("@") for name in image.details.digests]
-        digests = [digest for name, _, digest in known if name == self._wanted.name]
-        return [{"status": f"Digest: {self._wanted.digest or (digests[-1] if digests else image.digest)}"}]
+        repo_digests = [name.partition("@") for name in image.details.digests]
+        digests = [digest for name, _, digest in repo_digests if name == self._reference.name]
+        return [{"status": f"Digest: {self._reference.digest or (digests[-1] if digests else image.digest)}"}]
 
 
 def pulled_line(name: str, *, is_newer: bool) -> Json:
     return {"status": f"Status: {'Downloaded newer image' if is_newer else 'Image is up to date'} for {name}"}
 
 
-def pull_error(wanted: ImageReference, error: NotFound | PermissionDenied) -> NotFound:
+def pull_error(reference: ImageReference, error: NotFound | PermissionDenied) -> NotFound:
     """Docker returns 404 for both a missing image and denied access; clients distinguish them by the message."""
     if isinstance(error, PermissionDenied):
-        repository = ImageReference(wanted.registry, wanted.repository).familiar
+        repository = ImageReference(reference.registry, reference.repository).familiar
         return NotFound(
             f"pull access denied for {repository}, repository does not exist or may require 'docker login': "
             f"denied: {error.message.removeprefix(f'pull access denied for {repository}: ')}",
@@ -101,15 +101,15 @@ def pull_error(wanted: ImageReference, error: NotFound | PermissionDenied) -> No
     if error.reason == Reason.NO_MATCHING_PLATFORM:
         return NotFound(f"no matching manifest in the manifest list entries: {error.message}", remedy=error.remedy)
     cause = error.message.removesuffix(": manifest unknown")
-    return NotFound(f"manifest for {wanted.familiar} not found: manifest unknown: {cause}", remedy=error.remedy)
+    return NotFound(f"manifest for {reference.familiar} not found: manifest unknown: {cause}", remedy=error.remedy)
 
 
 def loaded_lines(loaded: pb.LoadImageResponse) -> list[Json]:
     names = dict.fromkeys(loaded.names)
-    nameless = [image.id for image in loaded.images if not any(name in names for name in image.references)]
+    untagged = [image.id for image in loaded.images if not any(name in names for name in image.references)]
     return [
         *({"stream": f"Loaded image: {parse_reference(name).familiar}\n"} for name in names),
-        *({"stream": f"Loaded image ID: {image_id}\n"} for image_id in nameless),
+        *({"stream": f"Loaded image ID: {image_id}\n"} for image_id in untagged),
     ]
 
 
@@ -128,6 +128,6 @@ def _layer_line(status: str, layer: str, current: int = 0, total: int = 0) -> Js
         return line
     if total <= 0:
         return {**line, "progressDetail": {"current": current}, "progress": f"{size(current, 4):>8}"}
-    done = min(_BAR, _BAR * current // total)
-    bar = f"[{'=' * done}>{' ' * (_BAR - done)}] {size(current, 4):>8}/{size(total, 4)}"
+    filled = min(_BAR_WIDTH, _BAR_WIDTH * current // total)
+    bar = f"[{'=' * filled}>{' ' * (_BAR_WIDTH - filled)}] {size(current, 4):>8}/{size(total, 4)}"
     return {**line, "progressDetail": {"current": current, "total": total}, "progress": bar}

@@ -11,30 +11,30 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 def check_removal(name: str, image: pb.Image, users: Sequence[pb.Container], *, force: bool) -> None:
     """Raise FailedPrecondition with Docker's message if `name` may not be removed. `users` are its containers."""
-    short = image.id.removeprefix("sha256:")[:12]
-    containers = [ContainerView(each) for each in users]
+    short_id = image.id.removeprefix("sha256:")[:12]
+    containers = [ContainerView(user) for user in users]
     if is_called(image, name):
         is_last = len(image.references) <= 1 and ("@" not in name or not names_of(image)[0])
         if containers and is_last and not force:
             raise FailedPrecondition(
                 f'conflict: unable to remove repository reference "{name}" (must force) - '
                 f"container {containers[0].id[:12]} "
-                f"is using its referenced image {short}",
+                f"is using its referenced image {short_id}",
                 remedy="",
             )
         return
     tags = names_of(image)[0]
-    if running := [each for each in containers if each.state in UP]:
+    if running := [container for container in containers if container.state in UP]:
         reason = f"(cannot be forced) - image is being used by running container {running[0].id[:12]}"
     elif force:
         return
-    elif len(tags) > 1 or len({parse_reference(each).name for each in image.references}) > 1:
+    elif len(tags) > 1 or len({parse_reference(ref).name for ref in image.references}) > 1:
         reason = "(must be forced) - image is referenced in multiple repositories"
     elif containers:
         reason = f"(must be forced) - image is being used by stopped container {containers[0].id[:12]}"
     else:
         return
-    raise FailedPrecondition(f"conflict: unable to delete {short} {reason}", remedy="")
+    raise FailedPrecondition(f"conflict: unable to delete {short_id} {reason}", remedy="")
 
 
 def removal_json(before: pb.Image, removed: pb.RemoveImageResponse) -> list[dict[str, str]]:
@@ -42,7 +42,7 @@ def removal_json(before: pb.Image, removed: pb.RemoveImageResponse) -> list[dict
 
     An image that is kept has lost its digests in the repositories where it no longer has a name.
     """
-    left = {parse_reference(name).name for name in before.references if name not in removed.untagged}
-    lost = [name for name in before.details.digests if name.partition("@")[0] not in left]
-    tags, digests = names_of(before if removed.deleted else pb.Image(references=[*removed.untagged, *lost]))
-    return [*({"Untagged": name} for name in (*tags, *digests)), *({"Deleted": each} for each in removed.deleted)]
+    remaining = {parse_reference(name).name for name in before.references if name not in removed.untagged}
+    removed_digests = [name for name in before.details.digests if name.partition("@")[0] not in remaining]
+    tags, digests = names_of(before if removed.deleted else pb.Image(references=[*removed.untagged, *removed_digests]))
+    return [*({"Untagged": name} for name in (*tags, *digests)), *({"Deleted": digest} for digest in removed.deleted)]

@@ -67,20 +67,20 @@ def merge_service_update(
     stored: ServiceSpec, request: RecordingObject, *, version: tuple[int, int], user_agent: str = ""
 ) -> ServiceSpec:
     """Return `stored` with the changes of a client of this API version. Raises InvalidArgument like `read_service`."""
-    known = _version_known_to_client(version, user_agent)
-    unknown = tuple(path for since, paths in _KNOWN_SINCE.items() if known < since for path in paths)
-    shown = read_service(RecordingObject(without(docker_spec(stored), unknown)))
+    client_version = _version_known_to_client(version, user_agent)
+    unknown_paths = tuple(path for since, paths in _KNOWN_SINCE.items() if client_version < since for path in paths)
+    base = read_service(RecordingObject(without(docker_spec(stored), unknown_paths)))
     sent = read_service(request)
     template = sent.task_template
     # Clients only get the platforms from the registry, and may skip that query if the image is unchanged.
-    if template.container_spec.image == shown.task_template.container_spec.image and not template.placement.platforms:
-        placement = replace(template.placement, platforms=shown.task_template.placement.platforms)
+    if template.container_spec.image == base.task_template.container_spec.image and not template.placement.platforms:
+        placement = replace(template.placement, platforms=base.task_template.placement.platforms)
         template = replace(template, placement=placement)
-    spec = _merged(stored, shown, replace(sent, name=sent.name or stored.name, task_template=template))
+    spec = _merged(stored, base, replace(sent, name=sent.name or stored.name, task_template=template))
     # The GPU count per task is a pyswarm-only field, and needs its reservation.
     if any(task_problems(spec.task_template)):
         spec = replace(spec, task_template=with_gpus_reserved(spec.task_template))
-    container = _consistent(spec.task_template.container_spec, stored.task_template.container_spec)
+    container = _made_consistent(spec.task_template.container_spec, stored.task_template.container_spec)
     if at(request.recorded, f"{_CONTAINER}.Privileges.NoNewPrivileges"):
         container = replace(container, new_privileges=False)
     return replace(spec, task_template=replace(spec.task_template, container_spec=container))
@@ -109,66 +109,66 @@ def _version_known_to_client(requested: tuple[int, int], user_agent: str) -> tup
     return _NEWEST_VERSION_OF.get(user_agent.partition(".")[0], max(requested, (1, 46)))
 
 
-def _consistent(merged: ContainerSpec, stored: ContainerSpec) -> ContainerSpec:
+def _made_consistent(merged: ContainerSpec, stored: ContainerSpec) -> ContainerSpec:
     """Adapt the result to the pyswarm-only fields that depend on what the client changed."""
     env = merged.env
     if merged.expand_variables and env != stored.env:
         # A variable can only refer to earlier ones, and Docker's CLI sorts them.
         positions = {name: position for position, name in enumerate(_variables(stored.env))}
-        env = tuple(sorted(env, key=lambda each: positions.get(each.partition("=")[0], len(positions))))
-    mounts = tuple(replace(each, create_subpath=each.create_subpath and bool(each.subpath)) for each in merged.mounts)
+        env = tuple(sorted(env, key=lambda entry: positions.get(entry.partition("=")[0], len(positions))))
+    mounts = tuple(replace(m, create_subpath=m.create_subpath and bool(m.subpath)) for m in merged.mounts)
     return replace(merged, env=env, mounts=mounts, healthcheck=without_unused_headers(merged.healthcheck))
 
 
-def _merged(stored: S, shown: S, sent: S) -> S:
-    names = (name for name in stored.__struct_fields__ if getattr(shown, name) != getattr(sent, name))
-    changes = {name: _merged_field(name, *(getattr(each, name) for each in (stored, shown, sent))) for name in names}
+def _merged(stored: S, base: S, sent: S) -> S:
+    names = (name for name in stored.__struct_fields__ if getattr(base, name) != getattr(sent, name))
+    changes = {name: _merged_field(name, *(getattr(spec, name) for spec in (stored, base, sent))) for name in names}
     return replace(stored, **changes)
 
 
-def _merged_field(name: str, stored: Any, shown: Any, sent: Any) -> Any:
-    """Return the new value of a field that was sent differently than it was shown."""
+def _merged_field(name: str, stored: Any, base: Any, sent: Any) -> Any:
+    """Return the new value of a field whose `sent` value differs from `base`, the value that the client read."""
     if (empty := _OPTIONAL.get(name)) is not None:
-        merged = _merged(stored or empty, shown or empty, sent or empty)
+        merged = _merged(stored or empty, base or empty, sent or empty)
         return None if merged == empty else merged
-    if all(isinstance(each, Struct) for each in (stored, shown, sent)):
-        return _merged(stored, shown, sent)
+    if all(isinstance(item, Struct) for item in (stored, base, sent)):
+        return _merged(stored, base, sent)
     if name in _ELEMENT_KEYS:
-        pairs = zip(filterfalse(is_hidden, stored), shown, strict=True)
-        known = {_ELEMENT_KEYS[name](was): (stored_item, was) for stored_item, was in pairs}
-        sent = tuple(_merged(*pair, each) if (pair := known.get(_ELEMENT_KEYS[name](each))) else each for each in sent)
+        pairs = zip(filterfalse(is_hidden, stored), base, strict=True)
+        by_key = {_ELEMENT_KEYS[name](old): (stored_item, old) for stored_item, old in pairs}
+        sent = tuple(_merged(*pair, item) if (pair := by_key.get(_ELEMENT_KEYS[name](item))) else item for item in sent)
         sent += tuple(filter(is_hidden, stored))
-        return stored if _in_any_order(sent) == _in_any_order(stored) else sent
+        return stored if _sorted_json(sent) == _sorted_json(stored) else sent
     if name == "networks":
-        return _networks(stored, sent)
+        return _merged_networks(stored, sent)
     if name == "env":
-        return stored if _variables(sent) == _variables(shown) else sent
+        return stored if _variables(sent) == _variables(base) else sent
     if name.startswith("capability_"):
-        shown, plain = ([each.upper().removeprefix("CAP_") for each in names] for names in (shown, sent))
-        return stored if set(shown) == set(plain) else sent
-    return stored if name in _UNORDERED and _in_any_order(sent) == _in_any_order(shown) else sent
+        base, requested = ([item.upper().removeprefix("CAP_") for item in names] for names in (base, sent))
+        return stored if set(base) == set(requested) else sent
+    return stored if name in _UNORDERED and _sorted_json(sent) == _sorted_json(base) else sent
 
 
-def _networks(stored: tuple[Any, ...], sent: tuple[Any, ...]) -> tuple[Any, ...]:
+def _merged_networks(stored: tuple[Any, ...], sent: tuple[Any, ...]) -> tuple[Any, ...]:
     """A client may name a network by id or by name; the managers normalize the list."""
-    known = {name: each for each in stored for name in (each.network_name, each.network_id)}
+    by_name = {name: net for net in stored for name in (net.network_name, net.network_id)}
     return tuple(
-        _merged(stored_item, NetworkReference("", each.network_name, stored_item.aliases, stored_item.options), each)
-        if (stored_item := known.get(each.network_name))
-        else each
-        for each in sent
+        _merged(stored_item, NetworkReference("", net.network_name, stored_item.aliases, stored_item.options), net)
+        if (stored_item := by_name.get(net.network_name))
+        else net
+        for net in sent
     )
 
 
 def _variables(env: tuple[str, ...]) -> dict[str, str]:
     """If a name occurs twice, the later value wins."""
-    return {each.partition("=")[0]: each for each in env}
+    return {entry.partition("=")[0]: entry for entry in env}
 
 
-def _in_any_order(values: tuple[Any, ...]) -> list[bytes]:
-    return sorted(msgspec.json.encode(_plain(each), order="sorted") for each in values)
+def _sorted_json(values: tuple[Any, ...]) -> list[bytes]:
+    return sorted(msgspec.json.encode(_as_values(value), order="sorted") for value in values)
 
 
-def _plain(value: Any) -> Any:
+def _as_values(value: Any) -> Any:
     """Equal records may be encoded differently: a default that was given explicitly is written out."""
-    return [_plain(each) for each in msgspec.structs.astuple(value)] if isinstance(value, Struct) else value
+    return [_as_values(field) for field in msgspec.structs.astuple(value)] if isinstance(value, Struct) else value

@@ -46,5 +46,7 @@ def new_network(body: JsonObject) -> NewNetwork:
     return NewNetwork(spec, driver == OVERLAY or scope == "swarm" or spec.config_only)
 
 
-def _subnet(sent: JsonObject) -> Subnet:
-    return Subnet(sent.text("Subnet"), sent.text("IPRange"), sent.text("Gateway"), sent.text_map("AuxiliaryAddresses"))
+def _subnet(entry: JsonObject) -> Subnet:
+    return Subnet(
+        entry.text("Subnet"), entry.text("IPRange"), entry.text("Gateway"), entry.text_map("AuxiliaryAddresses")
+    )

@@ -73,9 +73,7 @@ def check_unclaimed(destination: str, info: MachineInfo, *, owner: str, cluster_
 
 
 def is_in_other_cluster(info: MachineInfo, *, owner: str, cluster_id: str) -> bool:
-    """Return whether it is a node of another cluster. Until our cluster id is recorded, a machine with our mark counts
-    as ours.
-    """
+    """Until our cluster id is recorded, a machine with our owner marker counts as part of our cluster."""
     if not info.cluster_id:
         return False
     return info.cluster_id != cluster_id if cluster_id else not owner or info.owner != owner

@@ -40,15 +40,15 @@ class SshProvider:
         self._file = context.directory / "machines.json"
         self._claimed = records.read_file(self._file, ClaimedHosts) or ClaimedHosts()
         self._checked: dict[Host, MachineInfo] = {}
-        self._left: list[str] = []
+        self._release_failures: list[str] = []
 
     def check(self, desired: DesiredCluster) -> Sequence[str]:
-        known = {host.destination: host for host in self._claimed.hosts}
+        claimed = {host.destination: host for host in self._claimed.hosts}
         hosts = hosts_of(self._context.options)
         self._checked = dict(
-            run_parallel(hosts, lambda host: self._check_host(host, known.get(host.destination), desired))
+            run_parallel(hosts, lambda host: self._check_host(host, claimed.get(host.destination), desired))
         )
-        check_distinct([*self._claimed.hosts, *(host for host in self._checked if host.destination not in known)])
+        check_distinct([*self._claimed.hosts, *(host for host in self._checked if host.destination not in claimed)])
         return distribution_warnings({host.destination: info for host, info in self._checked.items()}) + [
             f"{host.destination} already has pyswarm {info.version}. This package replaces it, and stays installed "
             "after `down`."
@@ -56,11 +56,11 @@ class SshProvider:
             if info.version and not info.owner
         ]
 
-    def _check_host(self, host: Host, known: Host | None, desired: DesiredCluster) -> tuple[Host, MachineInfo]:
+    def _check_host(self, host: Host, claimed: Host | None, desired: DesiredCluster) -> tuple[Host, MachineInfo]:
         name, shell = host.destination, self._shell(host.destination)
-        if known and (host.role is not known.role or host.address not in ("", known.address)):
+        if claimed and (host.role is not claimed.role or host.address not in ("", claimed.address)):
             raise DeployError(
-                f"{name} is already the deployment's {known.role} at {known.address}",
+                f"{name} is already the deployment's {claimed.role} at {claimed.address}",
                 remedy="To change that, remove it with `pyswarm deploy scale --remove`, and add it again.",
             )
         if (result := shell.run("true")).status:
@@ -72,7 +72,7 @@ class SshProvider:
         check_unclaimed(name, info, owner=self._claimed.owner, cluster_id=self._cluster_id())
         assert desired.artefact is not None
         check_package_fits(name, info, desired.artefact, requirements_of(desired.artefact))
-        return known or replace(host, address=host.address or self._address(shell)), info
+        return claimed or replace(host, address=host.address or self._address(shell)), info
 
     def _address(self, shell: SshShell) -> str:
         """Return the machine's end of the ssh connection. This runs without sudo, which would drop the variable."""
@@ -127,11 +127,14 @@ class SshProvider:
     def destroy(self) -> None:
         names = [host.destination for host in self._claimed.hosts]
         failures = run_parallel(names, self._release)
-        self._left = list(filter(None, failures))
+        self._release_failures = list(filter(None, failures))
         self._forget_hosts([name for name, failure in zip(names, failures, strict=True) if not failure])
 
     def leftovers(self) -> Sequence[str]:
-        return [f"pyswarm on {each}" for each in self._left or (host.destination for host in self._claimed.hosts)]
+        return [
+            f"pyswarm on {name}"
+            for name in self._release_failures or (host.destination for host in self._claimed.hosts)
+        ]
 
     def _release(self, name: str) -> str:
         """Release a machine. Return the reason for a failure, or "" on success."""
@@ -160,8 +163,8 @@ class SshProvider:
         return SshShell(destination, ("-F", config) if config else ())
 
     def _forget_hosts(self, names: Sequence[str]) -> None:
-        gone = set(names)
-        self._save(replace(self._claimed, hosts=tuple(h for h in self._claimed.hosts if h.destination not in gone)))
+        removed = set(names)
+        self._save(replace(self._claimed, hosts=tuple(h for h in self._claimed.hosts if h.destination not in removed)))
 
     def _save(self, claimed: ClaimedHosts) -> None:
         records.write_file(self._file, claimed)

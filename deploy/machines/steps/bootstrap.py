@@ -19,10 +19,10 @@ def form_cluster(deployment: Deployment, cluster: Cluster, machines: Sequence[Ma
     _check_single_cluster(deployment, info)
     if artefact := deployment.record.desired.artefact:
         run_parallel(machines, lambda machine: _ensure_installed(deployment, machine, info[machine], artefact))
-    outside = [machine for machine in machines if not info[machine].cluster_id]
+    unjoined = [machine for machine in machines if not info[machine].cluster_id]
     if not deployment.record.cluster_id:
         first = next(machine for machine in machines if machine.role is Role.MANAGER)
-        outside.remove(first)
+        unjoined.remove(first)
         deployment.report(f"{first.id}: initializing the cluster")
         result = deployment.provider.shell(first).run(
             "pyswarm", "init", "--if-needed", "--quiet", "--advertise-addr", first.address, timeout_seconds=JOIN_SECONDS
@@ -32,25 +32,25 @@ def form_cluster(deployment: Deployment, cluster: Cluster, machines: Sequence[Ma
         )
         deployment.record_cluster_id(deployment.machine_info(first).cluster_id)
     for role in Role:
-        if joining := [machine for machine in outside if machine.role is role]:
-            _join(deployment, cluster, joining, role, excluding=[machine.id for machine in outside])
-            outside = [machine for machine in outside if machine.role is not role]
+        if joining := [machine for machine in unjoined if machine.role is role]:
+            _join(deployment, cluster, joining, role, excluding=[machine.id for machine in unjoined])
+            unjoined = [machine for machine in unjoined if machine.role is not role]
 
 
 def _check_single_cluster(deployment: Deployment, info: dict[Machine, MachineInfo]) -> None:
     # An `up` may have been interrupted between starting the first manager and recording its cluster id.
-    ours = deployment.record.cluster_id or next((each.cluster_id for each in info.values() if each.cluster_id), "")
-    if others := [machine.id for machine, each in info.items() if each.cluster_id not in ("", ours)]:
+    own_id = deployment.record.cluster_id or next((m.cluster_id for m in info.values() if m.cluster_id), "")
+    if others := [machine.id for machine, m in info.items() if m.cluster_id not in ("", own_id)]:
         raise DeployError(
             f"already in another cluster: {', '.join(others)}",
             remedy="Run `pyswarm leave` on them first.",
         )
-    if ours and len(info) == len(deployment.provider.machines()) and not any(f.is_manager for f in info.values()):
+    if own_id and len(info) == len(deployment.provider.machines()) and not any(m.is_manager for m in info.values()):
         raise DeployError(
             "none of the machines is a manager of the cluster any more",
             remedy="Run `pyswarm restore` on one of them, or start over after `pyswarm deploy down`.",
         )
-    deployment.record_cluster_id(ours)
+    deployment.record_cluster_id(own_id)
 
 
 def _ensure_installed(deployment: Deployment, machine: Machine, info: MachineInfo, artefact: Artefact) -> None:
@@ -83,7 +83,7 @@ def _join(
 
     def get_pending() -> Pending:
         cluster_state = cluster.state(excluding=excluding)
-        nodes = [each.node for each in cluster_state.members if each.node]
+        nodes = [member.node for member in cluster_state.members if member.node]
         managers[:] = [node.address for node in nodes if node.reachability == "reachable"]
         return {} if managers else {"a manager": cluster_state.query_error or "none is reachable"}
 

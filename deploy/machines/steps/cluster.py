@@ -9,7 +9,7 @@ from pyswarm.deploy.machines.steps.cluster_state import ClusterState, cluster_st
 from pyswarm.deploy.machines.steps.deployment import Deployment, checked_output
 from pyswarm.proto.errors import SwarmError, Unreachable
 
-_NAMES_AT_ONCE = 1000
+_INSPECT_BATCH_SIZE = 1000
 """A remote command is passed as a single argument, which is limited to 128 KiB."""
 
 
@@ -27,36 +27,34 @@ class Cluster:
     def state(self, *, excluding: Collection[str] = ()) -> ClusterState:
         machines = self._deployment.provider.machines()
         managers = [
-            each
-            for each in machines
-            if each.role is Role.MANAGER and each.state is MachineState.RUNNING and each.id not in excluding
+            m for m in machines if m.role is Role.MANAGER and m.state is MachineState.RUNNING and m.id not in excluding
         ]
         query_error = ""
-        for machine in sorted(managers, key=lambda each: each != self._last_manager):
+        for machine in sorted(managers, key=lambda manager: manager != self._last_manager):
             try:
                 nodes = self._nodes(machine)
             except (DeployError, Unreachable) as error:
                 query_error = query_error or str(error).strip()
             else:
                 self._last_manager = machine
-                return cluster_state_of(machines, [parse_node(each) for each in nodes])
+                return cluster_state_of(machines, [parse_node(node) for node in nodes])
         self._last_manager = None
         return cluster_state_of(machines, [], query_error=query_error or "no manager machine is running")
 
     def _nodes(self, machine: Machine) -> list[Any]:
-        listed = checked_output(self._on(machine, "node", "ls", "--format", "json"), machine.id, remedy="")
-        ids = [each["ID"] for each in parse_json_lines(listed)]
+        output = checked_output(self._run_on(machine, "node", "ls", "--format", "json"), machine.id, remedy="")
+        ids = [node["ID"] for node in parse_json_lines(output)]
         nodes: list[Any] = []
-        for start in range(0, len(ids), _NAMES_AT_ONCE):
-            result = self._on(
-                machine, "node", "inspect", "--format", "{{json .}}", *ids[start : start + _NAMES_AT_ONCE]
+        for start in range(0, len(ids), _INSPECT_BATCH_SIZE):
+            result = self._run_on(
+                machine, "node", "inspect", "--format", "{{json .}}", *ids[start : start + _INSPECT_BATCH_SIZE]
             )
             nodes += parse_json_lines(checked_output(result, machine.id, remedy=""))
         return nodes
 
     def raft(self, machine: Machine) -> Mapping[str, Any] | None:
         """Return `raft status` as this manager sees it; None while it knows of no quorum."""
-        result = self._on(machine, "raft", "status", "--format", "json")
+        result = self._run_on(machine, "raft", "status", "--format", "json")
         return next(iter(parse_json_lines(result.output)), None) if result.status == 0 else None
 
     def run(self, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> str:
@@ -65,15 +63,15 @@ class Cluster:
         return last_line(checked_output(result, f"{self.manager.id}: {' '.join(('pyswarm', *arguments))} failed"))
 
     def attempt(self, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> CommandResult:
-        return self._on(self.manager, *arguments, timeout_seconds=timeout_seconds)
+        return self._run_on(self.manager, *arguments, timeout_seconds=timeout_seconds)
 
-    def _on(self, machine: Machine, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> CommandResult:
+    def _run_on(self, machine: Machine, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> CommandResult:
         return self._deployment.provider.shell(machine).run("pyswarm", *arguments, timeout_seconds=timeout_seconds)
 
 
 def first_manager(deployment: Deployment, machines: Sequence[Machine]) -> Machine:
     """Return a manager that knows a leader, or else any reachable manager."""
-    reached: list[Machine] = []
+    reachable: list[Machine] = []
     failure: SwarmError = DeployError("no manager machine is running", remedy="`pyswarm deploy status` shows them.")
     for machine in machines:
         if machine.role is Role.MANAGER and machine.state is MachineState.RUNNING:
@@ -84,10 +82,10 @@ def first_manager(deployment: Deployment, machines: Sequence[Machine]) -> Machin
                 continue
             if any(info.get("LeaderNodeID") for info in parse_json_lines(result.output)):
                 return machine
-            reached.append(machine)
-    if not reached:
+            reachable.append(machine)
+    if not reachable:
         raise failure
-    return reached[0]
+    return reachable[0]
 
 
 def last_line(output: str) -> str:

@@ -34,7 +34,7 @@ class Member:
 
     @property
     def not_ready_reason(self) -> str:
-        """Why it is not ready, or "" if it is."""
+        """Why the member is not ready, or "" if it is ready."""
         if self.machine.state is not MachineState.RUNNING:
             return f"the machine is {self.machine.state}"
         if self.node is None:
@@ -60,12 +60,12 @@ def cluster_state_of(machines: Sequence[Machine], nodes: Sequence[Node], *, quer
     by_address = {node.address: node for node in sorted(nodes, key=lambda node: node.state == "ready") if node.address}
     ordered = sorted(machines, key=lambda machine: (machine.role, len(machine.id), machine.id))
     # An address may already belong to a new machine while a stopped one is still listed.
-    holder = {each.address: each.id for each in sorted(ordered, key=lambda each: each.state is MachineState.RUNNING)}
+    address_owners = {m.address: m.id for m in sorted(ordered, key=lambda m: m.state is MachineState.RUNNING)}
     members = tuple(
-        Member(each, by_address.get(each.address) if holder[each.address] == each.id else None) for each in ordered
+        Member(m, by_address.get(m.address) if address_owners[m.address] == m.id else None) for m in ordered
     )
-    placed = {member.node.id for member in members if member.node}
-    return ClusterState(members, tuple(node for node in nodes if node.id not in placed), query_error)
+    matched_ids = {member.node.id for member in members if member.node}
+    return ClusterState(members, tuple(node for node in nodes if node.id not in matched_ids), query_error)
 
 
 def parse_json_lines(output: str) -> list[Any]:
@@ -92,5 +92,5 @@ def parse_node(inspected: Mapping[str, Any]) -> Node:
         reachability=manager.get("Reachability", ""),
         is_leader=manager.get("Leader", False),
         version=inspected["Description"].get("Engine", {}).get("EngineVersion", ""),
-        problems=tuple(f"{each['What']}. {each['Remedy']}" for each in status.get("NetworkProblems", ())),
+        problems=tuple(f"{problem['What']}. {problem['Remedy']}" for problem in status.get("NetworkProblems", ())),
     )

@@ -26,7 +26,7 @@ from pyswarm.proto.errors import Unreachable
 def converge(
     deployment: Deployment, *, before: DeploymentRecord | None, remove: Sequence[Machine] = (), is_dry_run: bool = False
 ) -> ClusterState | None:
-    """Return the cluster's state once all nodes are ready, or None after a dry run. `remove` lists machine ids."""
+    """Return the cluster's state once all nodes are ready, or None after a dry run."""
     provider, desired, report = deployment.provider, deployment.record.desired, deployment.report
     validate_counts(desired)
     warnings = provider.check(desired)
@@ -100,8 +100,8 @@ def _set_registries(deployment: Deployment, cluster_state: ClusterState) -> None
         result = run_script(deployment.provider.shell(machine), "registries", *hosts)
         checked_output(result, f"failed to set the registries of {machine.id}")
 
-    members = [each for role in Role for each in active_members(cluster_state.members, role)]
-    run_parallel([each.machine for each in members if each.is_ready], set_on)
+    members = [member for role in Role for member in active_members(cluster_state.members, role)]
+    run_parallel([member.machine for member in members if member.is_ready], set_on)
 
 
 def _is_unchanged(record: DeploymentRecord, before: DeploymentRecord | None) -> bool:
@@ -118,11 +118,11 @@ def _machines_to_remove(
     record = deployment.record
     if deployment.spec.has_named_machines:
         listed = {machine for role in Role for machine in record.options.machines(role)}
-        to_remove = [each.machine for each in current.members if each.machine.id not in listed]
-        managers = [each.machine for each in active_members(current.members, Role.MANAGER)]
+        to_remove = [member.machine for member in current.members if member.machine.id not in listed]
+        managers = [member.machine for member in active_members(current.members, Role.MANAGER)]
         if record.cluster_id and managers and all(machine in to_remove for machine in managers):
             deployment.report(
-                "Warning: all managers are replaced. Nodes that are off meanwhile will not find the new ones."
+                "Warning: all managers are replaced. Nodes that are offline now will not find the new ones."
             )
         return to_remove
     if not surplus(current.members, record.desired):
@@ -135,13 +135,11 @@ def _machines_to_remove(
             "cannot remove machines before the cluster has formed",
             remedy="Finish `pyswarm deploy up` with the previous counts, or start over after `pyswarm deploy down`.",
         )
-    return [each.machine for each in surplus(cluster_state.members, record.desired)]
+    return [member.machine for member in surplus(cluster_state.members, record.desired)]
 
 
 def _including_removed(desired: DesiredCluster, current: ClusterState, to_remove: Sequence[Machine]) -> DesiredCluster:
-    """Return an interim desired state that still counts the machines to remove, so that the provider deletes none by
-    itself.
-    """
+    """Return an interim desired state that still counts `to_remove`, so that the provider deletes no machine."""
     if not to_remove:
         return desired
     managers, workers = (max(desired_count(desired, role), len(active_members(current.members, role))) for role in Role)
@@ -156,5 +154,5 @@ def _removal_notice(deployment: Deployment, machine: Machine) -> str:
         result = deployment.provider.shell(machine).run("pyswarm", "volume", "ls", "--format", "json")
     except Unreachable:
         return f"{line} It is unreachable."
-    volumes = [each["Name"] for each in parse_json_lines(result.output)]
+    volumes = [member["Name"] for member in parse_json_lines(result.output)]
     return f"{line} The cluster loses its volumes: {', '.join(volumes)}." if volumes else line

@@ -28,13 +28,13 @@ def decommission(deployment: Deployment, cluster: Cluster, machines: Sequence[Ma
     ids = {machine.id for machine in machines}
     members: list[Member] = []
 
-    def no_manager() -> Pending:
+    def pending_manager() -> Pending:
         cluster_state = cluster.state(excluding=ids)
-        members[:] = [each for each in cluster_state.members if each.machine.id in ids]
+        members[:] = [m for m in cluster_state.members if m.machine.id in ids]
         return {"a remaining manager": cluster_state.query_error} if cluster_state.query_error else {}
 
-    wait_until(deployment, no_manager)
-    nodes = [(each, each.node) for each in in_upgrade_order(members) if each.node]
+    wait_until(deployment, pending_manager)
+    nodes = [(member, member.node) for member in in_upgrade_order(members) if member.node]
     # Drain all of them first, or tasks would move to the node that is removed next.
     for member, node in nodes:
         deployment.report(f"{member.machine.id}: draining")
@@ -49,8 +49,7 @@ def decommission(deployment: Deployment, cluster: Cluster, machines: Sequence[Ma
         if member.is_ready:
             _leave(deployment, member.machine)
         if node.state == "down":
-            # It was not drained, so its cluster volumes have not moved. Without --force, the managers refuse if it has
-            # any.
+            # The node was not drained, so it may still hold cluster volumes. Without --force, the managers check that.
             result = cluster.attempt("node", "rm", node.id)
             checked_output(result, f"{member.machine.id} was not removed", remedy=_DOWN_REMEDY.format(node.id))
         else:
@@ -59,7 +58,7 @@ def decommission(deployment: Deployment, cluster: Cluster, machines: Sequence[Ma
 
 
 def _demote(deployment: Deployment, cluster: Cluster, machine: Machine, node: Node) -> None:
-    def too_few() -> Pending:
+    def pending_quorum() -> Pending:
         raft = cluster.raft(cluster.manager)
         if raft is None:
             return {"the managers": "they have no quorum"}
@@ -67,21 +66,21 @@ def _demote(deployment: Deployment, cluster: Cluster, machine: Machine, node: No
             return {}
         return dict.fromkeys(missing_managers(raft, but=node.id), f"it is needed for quorum without {machine.id}")
 
-    def still_votes() -> Pending:
+    def pending_demotion() -> Pending:
         cluster_state = cluster.state(excluding=[machine.id])
         if cluster_state.query_error:
             return {"a remaining manager": cluster_state.query_error}
-        votes = any(each.node and each.node.id == node.id and each.node.reachability for each in cluster_state.members)
-        return {machine.id: "it is still one of the managers"} if votes else {}
+        is_voter = any(m.node and m.node.id == node.id and m.node.reachability for m in cluster_state.members)
+        return {machine.id: "it is still one of the managers"} if is_voter else {}
 
-    wait_until(deployment, too_few)
+    wait_until(deployment, pending_quorum)
     deployment.report(f"{machine.id}: demoting to worker")
     cluster.run("node", "demote", node.id)
-    wait_until(deployment, still_votes)
+    wait_until(deployment, pending_demotion)
 
 
 def _leave(deployment: Deployment, machine: Machine) -> None:
-    """Ask the node to leave. A failure is only a warning: its certificate is void once its node is removed."""
+    """Ask the node to leave. A failure is only a warning: removing the node invalidates its certificate anyway."""
     try:
         result = deployment.provider.shell(machine).run("pyswarm", "leave", "--force", timeout_seconds=_LEAVE_SECONDS)
         checked_output(result, f"`pyswarm leave` failed on {machine.id}")

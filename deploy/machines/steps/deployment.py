@@ -77,22 +77,22 @@ def checked_output(result: CommandResult, failure: str, *, remedy: str = RETRY_R
     return result.output
 
 
-def run_parallel(items: Sequence[T], do: Callable[[T], R], *, at_once: int = _MAX_PARALLEL) -> list[R]:
-    """Run `do` for all items in parallel, and raise all failures together, so that the user can fix them in one go."""
+def run_parallel(items: Sequence[T], function: Callable[[T], R], *, at_once: int = _MAX_PARALLEL) -> list[R]:
+    """Call `function` on all items in parallel. Raise all failures together, so the user can fix them at once."""
 
-    def tried(item: T) -> R | SwarmError:
+    def result_or_error(item: T) -> R | SwarmError:
         try:
-            return do(item)
+            return function(item)
         except SwarmError as error:
             return error
 
     pool = ThreadPoolExecutor(at_once)
     try:
-        outcomes = list(pool.map(tried, items))
+        outcomes = list(pool.map(result_or_error, items))
     finally:
         # Start no further calls after Ctrl-C.
         pool.shutdown(cancel_futures=True)
-    if failures := [each for each in outcomes if isinstance(each, SwarmError)]:
+    if failures := [outcome for outcome in outcomes if isinstance(outcome, SwarmError)]:
         *first, last = failures
         raise DeployError("\n".join([*map(str, first), last.message]), remedy=last.remedy)
-    return [each for each in outcomes if not isinstance(each, SwarmError)]
+    return [outcome for outcome in outcomes if not isinstance(outcome, SwarmError)]

@@ -62,7 +62,7 @@ def parse_machine_info(output: str) -> MachineInfo:
 
 def distribution_warnings(machines: Mapping[str, MachineInfo]) -> list[str]:
     names = [name for name, info in machines.items() if info.distribution == "ubuntu"]
-    return [f"Ubuntu is the system of {', '.join(names)}. {UBUNTU_IS_UNTESTED}"] if names else []
+    return [f"Ubuntu is installed on {', '.join(names)}. {UBUNTU_IS_UNTESTED}"] if names else []
 
 
 def kind_of(artefact: Artefact) -> str:
@@ -80,15 +80,15 @@ def check_package_fits(machine: str, info: MachineInfo, artefact: Artefact, requ
             f"{machine} has pyswarm from the {info.kind}, and switching the package type would stop its containers",
             remedy=f"Pass the {info.kind} as --package.",
         )
-    built = _BUILT_FOR.search(artefact.name)
+    built_for = _BUILT_FOR.search(artefact.name)
     processor = info.architecture if artefact.is_deb else info.processor
-    if built and built[1] != processor:
+    if built_for and built_for[1] != processor:
         raise DeployError(
-            f"the package is for {built[1]}, and {machine} is {processor}",
+            f"the package is for {built_for[1]}, and {machine} is {processor}",
             remedy="Run `make package` on a machine with that CPU architecture.",
         )
     if (python := requirements.python) and python not in info.pythons:
-        usable = [each for each in info.pythons if each != "3.10"]
+        usable = [version for version in info.pythons if version != "3.10"]
         raise DeployError(
             f"the package is for Python {python}, and {machine} has {', '.join(info.pythons) or 'none'} in /usr/bin",
             remedy=f"Pass the py{usable[-1]} package. `make package PYTHONS=python{usable[-1]}` builds it."

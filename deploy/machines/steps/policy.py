@@ -35,21 +35,17 @@ def active_members(members: Sequence[Member], role: Role) -> list[Member]:
 
 def surplus(members: Sequence[Member], desired: DesiredCluster) -> list[Member]:
     """Return the members to remove in order to reach the desired counts."""
-    return [
-        each
-        for role in Role
-        for each in _least_needed(active_members(members, role), keep=desired_count(desired, role))
-    ]
+    return [m for role in Role for m in _least_needed(active_members(members, role), keep=desired_count(desired, role))]
 
 
 def _least_needed(members: Sequence[Member], *, keep: int) -> list[Member]:
     """Pick idle members first, so that an interrupted command picks the same ones again; then from the fullest zone."""
-    idle = [each for each in reversed(members) if _is_idle(each)]
-    to_remove = sorted(idle, key=lambda each: each.is_ready)[: max(len(members) - keep, 0)]
+    idle = [member for member in reversed(members) if _is_idle(member)]
+    to_remove = sorted(idle, key=lambda member: member.is_ready)[: max(len(members) - keep, 0)]
     zones: dict[str, list[tuple[int, Member]]] = defaultdict(list)
-    for position, each in enumerate(sorted(members, key=lambda each: not _leads(each))):
-        if not _is_idle(each):
-            zones[each.machine.zone].append((position, each))
+    for position, member in enumerate(sorted(members, key=lambda member: not _is_leader(member))):
+        if not _is_idle(member):
+            zones[member.machine.zone].append((position, member))
     fullest = [(-len(zone_members), -zone_members[-1][0], zone) for zone, zone_members in zones.items()]
     heapq.heapify(fullest)
     while len(members) - len(to_remove) > keep:
@@ -65,7 +61,7 @@ def _is_idle(member: Member) -> bool:
     return not member.is_ready or (member.node is not None and member.node.availability == "drain")
 
 
-def _leads(member: Member) -> bool:
+def _is_leader(member: Member) -> bool:
     return member.node is not None and member.node.is_leader
 
 
@@ -75,28 +71,24 @@ def is_manager(member: Member) -> bool:
 
 
 def in_upgrade_order(members: Sequence[Member]) -> list[Member]:
-    """Order managers before workers. Unhealthy managers come first, and the leader last so that there is only one
-    election.
-    """
-    return sorted(members, key=lambda each: (not is_manager(each), each.is_ready, _leads(each)))
+    """Order managers before workers: unhealthy managers first, and the leader last to cause only one election."""
+    return sorted(members, key=lambda member: (not is_manager(member), member.is_ready, _is_leader(member)))
 
 
 def missing_managers(raft: Mapping[str, Any], *, but: str = "") -> list[str]:
     """Return the managers in `raft status` that are not up-to-date voters, ignoring the node `but`."""
-    return [
-        each["Hostname"] or each["NodeID"] for each in raft["Members"] if each["NodeID"] != but and not _votes(each)
-    ]
+    return [m["Hostname"] or m["NodeID"] for m in raft["Members"] if m["NodeID"] != but and not _is_current_voter(m)]
 
 
 def votes(raft: Mapping[str, Any], node_id: str) -> bool:
-    return any(each["NodeID"] == node_id and _votes(each) for each in raft["Members"])
+    return any(member["NodeID"] == node_id and _is_current_voter(member) for member in raft["Members"])
 
 
-def _votes(manager: Mapping[str, Any]) -> bool:
+def _is_current_voter(manager: Mapping[str, Any]) -> bool:
     return bool(manager["Voter"]) and (manager["Lag"] or 0) <= _LAG_MAX
 
 
 def keeps_quorum_without(raft: Mapping[str, Any], node_id: str) -> bool:
     """Return whether the remaining managers have a majority among themselves once this one is removed."""
-    others = len([each for each in raft["Members"] if each["NodeID"] != node_id])
+    others = len([member for member in raft["Members"] if member["NodeID"] != node_id])
     return 2 * (others - len(missing_managers(raft, but=node_id))) > others

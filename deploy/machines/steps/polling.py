@@ -13,7 +13,7 @@ from pyswarm.proto.errors import SwarmError, Unreachable
 _FIRST_PAUSE_SECONDS = 0.2
 _PAUSE_SECONDS_MAX = 5.0
 _REPORT_INTERVAL_SECONDS = 30.0
-_NAMED_MAX = 8
+_LISTED_MAX = 8
 _LOGS_MAX = 2
 _LOG_LINES = 20
 
@@ -54,15 +54,15 @@ def wait_until_ready(
         cluster_state = cluster.state()
         pending = {"a manager": cluster_state.query_error} if cluster_state.query_error else {}
         for role in Role:
-            members = [each for each in active_members(cluster_state.members, role) if each.machine.id not in leaving]
-            ready = [each.machine.id for each in members if each.is_ready]
+            members = [m for m in active_members(cluster_state.members, role) if m.machine.id not in leaving]
+            ready = [m.machine.id for m in members if m.is_ready]
             for machine in ready:
                 if machine not in reported:
                     reported.add(machine)
                     deployment.report(f"{machine}: ready")
             if len(ready) < desired_count(desired, role):
-                why = "its node's state is unknown" if cluster_state.query_error else ""
-                pending |= {each.machine.id: why or each.not_ready_reason for each in members if not each.is_ready}
+                reason = "its node's state is unknown" if cluster_state.query_error else ""
+                pending |= {m.machine.id: reason or m.not_ready_reason for m in members if not m.is_ready}
                 pending |= {
                     f"{role} {n + 1}": "there is no machine" for n in range(len(members), desired_count(desired, role))
                 }
@@ -73,15 +73,15 @@ def wait_until_ready(
 
 
 def _lines(pending: Pending) -> Sequence[str]:
-    lines = [f"{what}: {why}" for what, why in pending.items()]
-    return lines if len(lines) <= _NAMED_MAX else [*lines[:_NAMED_MAX], f"{len(lines) - _NAMED_MAX} more"]
+    lines = [f"{subject}: {reason}" for subject, reason in pending.items()]
+    return lines if len(lines) <= _LISTED_MAX else [*lines[:_LISTED_MAX], f"{len(lines) - _LISTED_MAX} more"]
 
 
 def _timeout_error(deployment: Deployment, pending: Pending) -> DeployError:
     machines = {machine.id: machine for machine in deployment.provider.machines()}
-    for machine in [machines[what] for what in pending if what in machines][:_LOGS_MAX]:
+    for machine in [machines[subject] for subject in pending if subject in machines][:_LOGS_MAX]:
         deployment.report(f"--- the log of {machine.id}\n{log_of(deployment, machine, lines=_LOG_LINES)}")
-    is_ssh_blocked = deployment.spec.is_self_bootstrapping and any("timed out" in why for why in pending.values())
+    is_ssh_blocked = deployment.spec.is_self_bootstrapping and any("timed out" in reason for reason in pending.values())
     return DeployError(
         "\n  ".join([f"waited {deployment.interaction.timeout_seconds:g} s for", *_lines(pending)]),
         remedy="Check that --admin-from includes this machine's public address. " * is_ssh_blocked
@@ -95,11 +95,11 @@ def log_of(deployment: Deployment, machine: Machine, *, lines: int) -> str:
         result = run_script(deployment.provider.shell(machine), "logs", str(lines))
         if result.status == 0 and result.output.strip():
             return result.output.rstrip()
-        why = result.error_summary if result.status else "it has no pyswarm logs"
+        reason = result.error_summary if result.status else "it has no pyswarm logs"
     except (Unreachable, DeployError) as error:
-        why = error.message
+        reason = error.message
     try:
         console = deployment.provider.boot_log(machine)
     except SwarmError as error:
         console = f"({error.message})"
-    return "\n".join([f"({why})", *console.splitlines()[-lines:]])
+    return "\n".join([f"({reason})", *console.splitlines()[-lines:]])

@@ -7,9 +7,9 @@ from pyswarm.deploy.machines.interface import HOURS_A_MONTH, Price
 def price_text(price: Price) -> str:
     if not price.items:
         return price.note or "Nothing is billed."
-    sums = [None if each.dollars_an_hour is None else each.count * each.dollars_an_hour for each in price.items]
-    rows = [[each.what, f"{each.count:g}", *_cells(hour)] for each, hour in zip(price.items, sums, strict=True)]
-    total = ["at least" if None in sums else "in all", "", *_cells(sum(hour or 0 for hour in sums))]
+    costs = [None if item.dollars_an_hour is None else item.count * item.dollars_an_hour for item in price.items]
+    rows = [[item.what, f"{item.count:g}", *_cells(cost)] for item, cost in zip(price.items, costs, strict=True)]
+    total = ["at least" if None in costs else "in all", "", *_cells(sum(cost or 0 for cost in costs))]
     return f"{render_table(['WHAT', 'COUNT', 'AN HOUR', 'A MONTH'], [*rows, total])}\n{price.note}".rstrip()
 
 

@@ -1,5 +1,4 @@
-"""`upgrade`: install the package on one manager after another, then on the workers. Nothing is drained: containers keep
-running.
+"""`upgrade`: install the package on each manager in turn, then on the workers. Containers keep running.
 
 A manager is restarted only while all others are up-to-date voters, and the next one waits until it is back. A broken
 package therefore takes down one node, but never the quorum.
@@ -29,7 +28,7 @@ def upgrade(
     before, report = deployment.record, deployment.report
     desired = replace(before.desired, artefact=artefact)
     warnings = deployment.provider.check(desired)
-    if loss := next((each for each in warnings if isinstance(each, DataLossWarning)), None):
+    if loss := next((warning for warning in warnings if isinstance(warning, DataLossWarning)), None):
         raise DeployError(
             f"{desired.name} cannot be upgraded in its current state: on any change, {loss}",
             remedy=(
@@ -48,21 +47,17 @@ def upgrade(
             "there are more machines than requested, probably because a `scale` was interrupted",
             remedy=f"`pyswarm deploy up {before.provider} --name {desired.name}` drains and removes them.",
         )
-    members = [
-        each for each in in_upgrade_order(cluster_state.members) if each.machine.state is not MachineState.LEAVING
-    ]
-    infos = dict(
-        zip(members, run_parallel(members, lambda each: _checked_info(deployment, each, artefact)), strict=True)
-    )
-    behind = [each for each in members if artefact is None or not infos[each].has(artefact)]
+    members = [m for m in in_upgrade_order(cluster_state.members) if m.machine.state is not MachineState.LEAVING]
+    infos = dict(zip(members, run_parallel(members, lambda m: _checked_info(deployment, m, artefact)), strict=True))
+    outdated = [m for m in members if artefact is None or not infos[m].has(artefact)]
     if is_dry_run:
-        for each in behind:
-            report(f"{each.machine.id} ({each.machine.role}, {infos[each].version}) would be upgraded")
+        for m in outdated:
+            report(f"{m.machine.id} ({m.machine.role}, {infos[m].version}) would be upgraded")
         report("Nothing was changed.")
         return None
-    if behind and artefact:
+    if outdated and artefact:
         report("Make a backup first: once all managers use a new storage format, you cannot downgrade.")
-        deployment.interaction.confirm(f"Install {artefact.name} on {len(behind)} of {len(members)} machines?")
+        deployment.interaction.confirm(f"Install {artefact.name} on {len(outdated)} of {len(members)} machines?")
     with records.locked(deployment.directory, expected=before):
         if artefact:
             artefact = artefacts.stored_copy(
@@ -70,36 +65,32 @@ def upgrade(
             )
         deployment.save(before.with_desired(replace(desired, artefact=artefact)))
         unlock_key = "" if cluster_state.query_error else _unlock_key(cluster)
-        for each in filter(is_manager, members):
-            if each in behind:
-                _wait_until_safe_to_restart(deployment, cluster, each, is_alone=sum(map(is_manager, members)) == 1)
-                _install_or_restart(deployment, each.machine, artefact)
+        for m in filter(is_manager, members):
+            if m in outdated:
+                _wait_until_safe_to_restart(deployment, cluster, m, is_alone=sum(map(is_manager, members)) == 1)
+                _install_or_restart(deployment, m.machine, artefact)
             # This includes a machine that was upgraded just before an interruption.
-            _wait_until_rejoined(deployment, cluster, [each], unlock_key=unlock_key)
+            _wait_until_rejoined(deployment, cluster, [m], unlock_key=unlock_key)
         # Update the provider's package only now: a new machine must not be newer than the managers.
         if deployment.spec.is_self_bootstrapping:
             deployment.provider.apply(deployment.record.desired)
-        _upgrade_workers(
-            deployment, cluster, [each for each in members if not is_manager(each)], behind, workers_at_once
-        )
+        _upgrade_workers(deployment, cluster, [m for m in members if not is_manager(m)], outdated, workers_at_once)
         if artefact:
             artefacts.prune_packages(artefact, deployment.directory)
     return cluster.state()
 
 
 def _upgrade_workers(
-    deployment: Deployment, cluster: Cluster, workers: Sequence[Member], behind: Sequence[Member], at_once: int
+    deployment: Deployment, cluster: Cluster, workers: Sequence[Member], outdated: Sequence[Member], at_once: int
 ) -> None:
-    waiting = {each.machine.id for each in behind}
+    outdated_ids = {m.machine.id for m in outdated}
     # If the package has broken one worker, a retry must not spread it to the next.
-    if doubtful := [each for each in workers if each.machine.id not in waiting and not each.is_ready]:
-        _wait_until_rejoined(deployment, cluster, doubtful)
-    workers = [each for each in workers if each.machine.id in waiting]
+    if unready := [m for m in workers if m.machine.id not in outdated_ids and not m.is_ready]:
+        _wait_until_rejoined(deployment, cluster, unready)
+    workers = [m for m in workers if m.machine.id in outdated_ids]
     for start in range(0, len(workers), at_once):
         batch = workers[start : start + at_once]
-        run_parallel(
-            batch, lambda each: _install_or_restart(deployment, each.machine, deployment.record.desired.artefact)
-        )
+        run_parallel(batch, lambda m: _install_or_restart(deployment, m.machine, deployment.record.desired.artefact))
         _wait_until_rejoined(deployment, cluster, batch)
 
 
@@ -153,7 +144,7 @@ def _install_or_restart(deployment: Deployment, machine: Machine, artefact: Arte
 def _wait_until_rejoined(
     deployment: Deployment, cluster: Cluster, members: Sequence[Member], *, unlock_key: str = ""
 ) -> None:
-    machines = [each.machine for each in members]
+    machines = [member.machine for member in members]
     versions = {machine.id: deployment.machine_info(machine).version for machine in machines}
 
     def get_pending() -> Pending:
@@ -198,10 +189,10 @@ def _local_problem(deployment: Deployment, cluster: Cluster, machine: Machine, u
 
 def _not_at_version(cluster_state: ClusterState, versions: Mapping[str, str]) -> Pending:
     pending = {}
-    for each in cluster_state.members:
-        if (version := versions.get(each.machine.id)) is not None:
-            if each.not_ready_reason:
-                pending[each.machine.id] = each.not_ready_reason
-            elif each.node and each.node.version != version:
-                pending[each.machine.id] = f"{version} is installed, but its daemons still run {each.node.version}"
+    for member in cluster_state.members:
+        if (version := versions.get(member.machine.id)) is not None:
+            if member.not_ready_reason:
+                pending[member.machine.id] = member.not_ready_reason
+            elif member.node and member.node.version != version:
+                pending[member.machine.id] = f"{version} is installed, but its daemons still run {member.node.version}"
     return pending

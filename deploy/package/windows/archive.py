@@ -27,7 +27,7 @@ ENTRY_POINT = "pyswarm.worker.docker.windows.__main__"
 REQUIREMENTS = ("aiohttp", "cryptography", "grpcio", "msgspec", "protobuf")
 """The libraries that the agent imports; their dependencies are added."""
 
-_TOP = "pyswarm-agent"
+_TOP_DIRECTORY = "pyswarm-agent"
 _SITE = "python/Lib/site-packages"
 _SEARCH_PATH = "DLLs\r\nLib\r\nLib\\site-packages\r\nLib\\site-packages\\win32\r\nLib\\site-packages\\win32\\lib\r\n"
 """With a `._pth` file, Python ignores the environment, the registry and the current directory when it imports."""
@@ -39,7 +39,7 @@ _UNUSED_CONDA_FILES = (
     "Lib/tkinter/*", "Lib/turtle*", "Lib/venv/*",
 )  # fmt: skip
 _PYWIN32_FILES = ("win32/*.pyd", "win32/lib/*.py", "pywin32-*.dist-info/METADATA")
-_ONLY_TO_BUILD = (".c", ".cc", ".cpp", ".h", ".pxd", ".pxi", ".pyi", ".pyx")
+_BUILD_ONLY_SUFFIXES = (".c", ".cc", ".cpp", ".h", ".pxd", ".pxi", ".pyi", ".pyx")
 
 ArchiveFile = tuple[str, bytes]
 """A path below the archive's top directory, and the file's content."""
@@ -67,7 +67,7 @@ def write_archive(out: Path, sources: Path = SOURCES) -> Path:
     path = out / f"pyswarm-agent-{VERSION}-windows-amd64.zip"
     with ZipFile(path, "w", ZIP_DEFLATED) as archive:
         for name, content in sorted(files.items()):
-            archive.writestr(f"{_TOP}/{name}", content)
+            archive.writestr(f"{_TOP_DIRECTORY}/{name}", content)
     return path
 
 
@@ -89,7 +89,7 @@ def _wheel_files(wheel: Path) -> Iterator[ArchiveFile]:
     project = wheel.name.partition("-")[0]
     with ZipFile(wheel) as source:
         for name in source.namelist():
-            if name.endswith(("/", *_ONLY_TO_BUILD)):
+            if name.endswith(("/", *_BUILD_ONLY_SUFFIXES)):
                 continue
             if _matches(name, ("*.dist-info/licenses/*", "*.dist-info/LICEN[CS]E*")):
                 yield f"licenses/{project}/{name.partition('/')[2].removeprefix('licenses/')}", source.read(name)

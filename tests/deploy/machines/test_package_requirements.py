@@ -100,4 +100,4 @@ def test_an_ubuntu_machine_demands_the_package_for_its_python_and_is_warned_abou
     with pytest.raises(DeployError, match=f"Pass the py{python} package"):
         check_package_fits("w1", info, other, requirements_of(other))
     (warning,) = distribution_warnings({"w1": info, "w2": parse_machine_info("distribution=debian")})
-    assert warning == "Ubuntu is the system of w1. pyswarm is untested on Ubuntu."
+    assert warning == "Ubuntu is installed on w1. pyswarm is untested on Ubuntu."
