@@ -108,7 +108,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         inventory, cgroups = parts.inventory, parts.cgroups
         await parts.protection.enforce(parts.spawner.pid)
         execs = ExecLauncher(parts.preparer, parts.spawner, inventory.joinable, SYSTEM_ENTROPY)
-        adjustments = ContainerUpdater(inventory, parts.locks, parts.preparer)
+        updater = ContainerUpdater(inventory, parts.locks, parts.preparer)
         statistics = StatsCollector(inventory, cgroups, SYSTEM_CLOCK)
         files = FileCopier(parts.locks, parts.preparer, parts.mounted)
         volumes = NodeVolumes(parts.volumes, Plugins(str(paths.volumes)), inventory, parts.preparer.host)
@@ -116,8 +116,8 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         if isinstance(parts.images, RegistryImages):
             image_gc = ImageGcMonitor(paths, parts.images, inventory, config.images_remove_above_percent, SYSTEM_CLOCK)
         disk = Disk(parts.images, inventory, volumes, image_gc)
-        service = RuntimeService(parts, execs, adjustments, statistics, files, volumes, disk, tasks)
-        builder = BuilderService(paths.runtime / "build", parts, adjustments, tasks)
+        service = RuntimeService(parts, execs, updater, statistics, files, volumes, disk, tasks)
+        builder = BuilderService(paths.runtime / "build", parts, updater, tasks)
         services = [partial(add_RuntimeServicer_to_server, service), partial(add_BuilderServicer_to_server, builder)]
         exchange = ExchangeService(lambda: parts.images.exchange, serves=config.images_peers)
         services.append(partial(add_LayerExchangeServicer_to_server, exchange))

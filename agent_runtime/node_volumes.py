@@ -38,14 +38,17 @@ class NodeVolumes:
         with disk_errors("list the volumes", self._volumes.root):
             stored = await asyncio.to_thread(self._volumes.all)
         users = self._users()
-        return [*(self._named(volume, users) for volume in stored), *map(_message, self._unnamed())]
+        return [
+            *(self._named_volume_message(volume, users) for volume in stored),
+            *map(_anonymous_volume_message, self._anonymous_volumes()),
+        ]
 
     def _users(self) -> dict[str, list[str]]:
-        """The tasks of a converted volume do not use the directory that it was copied from."""
+        """Return the containers that use each volume. Once a volume is in the pool, its old directory is unused."""
         records = (entry.record for entry in self._inventory)
         return containers_by_volume(records, lambda mount: not self._volumes.is_in_pool(mount))
 
-    def _named(self, volume: Volume, users: Mapping[str, Sequence[str]]) -> pb.Volume:
+    def _named_volume_message(self, volume: Volume, users: Mapping[str, Sequence[str]]) -> pb.Volume:
         return pb.Volume(
             name=volume.name,
             created_at=volume.created_at,
@@ -57,7 +60,7 @@ class NodeVolumes:
             anonymous=ANONYMOUS_LABEL in volume.labels,
         )
 
-    def _unnamed(self) -> list[AnonymousVolume]:
+    def _anonymous_volumes(self) -> list[AnonymousVolume]:
         return [volume for entry in self._inventory for volume in anonymous_volumes_of(entry.record, self._host)]
 
     async def create(self, request: pb.CreateVolumeRequest) -> pb.Volume:
@@ -78,18 +81,18 @@ class NodeVolumes:
             except SwarmError:
                 await asyncio.to_thread(self._volumes.erase, self._volumes.unlink(request.name))
                 raise
-        return self._named(volume, self._users())
+        return self._named_volume_message(volume, self._users())
 
     async def remove(self, name: str) -> None:
         """Remove a volume and wait until its files are gone. Raises NotFound, or FailedPrecondition if it is in use."""
         ids = self._users().get(name)
         if ids is None:
-            ids = [volume.record.id for volume in self._unnamed() if volume.name == name]
+            ids = [volume.record.id for volume in self._anonymous_volumes() if volume.name == name]
         if ids:
             raise FailedPrecondition(
                 f"volume {name} is in use by {', '.join(ids)}", remedy="Remove these containers first."
             )
-        # Before the first await: a container that is created meanwhile would lose what it writes.
+        # Unlink before the first await, or a container that is created meanwhile would lose what it writes.
         origin = self._volumes.origin_of(name)
         try:
             removed = self._volumes.unlink(name)
@@ -116,7 +119,7 @@ class NodeVolumes:
             log.warning("failed to record a volume's removal; a new service may wait for it", volume=name, error=error)
 
 
-def _message(volume: AnonymousVolume) -> pb.Volume:
+def _anonymous_volume_message(volume: AnonymousVolume) -> pb.Volume:
     return pb.Volume(
         name=volume.name,
         created_at=volume.record.created.created_at,

@@ -12,8 +12,7 @@ _QUEUE_SIZE = 256
 async def stream_progress(
     work: Callable[[Callable[[T], None]], Awaitable[Sequence[T]]], tasks: asyncio.TaskGroup
 ) -> AsyncGenerator[T]:
-    """Yield the progress that `work` reports, then its results; raise what it raises. Closing the stream cancels
-    `work`.
+    """Yield the progress that `work` reports, then its results or its error. Closing the stream cancels `work`.
 
     If the reader is too slow, the oldest progress updates are dropped. Results are never dropped.
     """
@@ -25,7 +24,7 @@ async def stream_progress(
             updates.get_nowait()
         updates.put_nowait(step)
 
-    async def do() -> None:
+    async def run_work() -> None:
         nonlocal results
         try:
             results = await work(report)
@@ -33,7 +32,7 @@ async def stream_progress(
             results = error
         report(None)
 
-    task = tasks.create_task(do())
+    task = tasks.create_task(run_work())
     try:
         while (step := await updates.get()) is not None:
             yield step

@@ -22,7 +22,7 @@ _UNSUPPORTED = (errno.ENOTTY, errno.EOPNOTSUPP, errno.EINVAL)
 def mark_top_directory(directory: Path) -> bool:
     """Set `chattr +T`, which spreads out future subdirectories. Return whether the file system supports it.
 
-    Raises OSError. Needs to own the directory.
+    The caller must own the directory. Raises OSError.
     """
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

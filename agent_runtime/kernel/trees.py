@@ -39,42 +39,42 @@ def remove_tree(directory: str, *, native: bool = HAS_NATIVE) -> None:
         except OSError as error:
             if error.errno != errno.ENAMETOOLONG:
                 raise
-    _remove_level(directory)
+    _remove_iteratively(directory)
 
 
-def _remove_level(directory: str) -> None:
+def _remove_iteratively(directory: str) -> None:
     """Move each directory up to the top before emptying it. A container may nest millions of them, and neither paths
     nor the stack may grow with the depth.
     """
     top, numbers = tempfile.mkdtemp(dir=directory), count()
-    waiting: list[str] = []
+    pending: list[str] = []
 
-    def empty(emptied: str) -> None:
-        with os.scandir(emptied) as entries:
+    def empty(path: str) -> None:
+        with os.scandir(path) as entries:
             for entry in list(entries):
                 if not entry.is_dir(follow_symlinks=False):
                     os.unlink(entry.path)
                 elif entry.path != top:
-                    waiting.append(f"{top}/{next(numbers)}")
-                    os.rename(entry.path, waiting[-1])
+                    pending.append(f"{top}/{next(numbers)}")
+                    os.rename(entry.path, pending[-1])
 
     empty(directory)
-    while waiting:
-        emptied = waiting.pop()
-        empty(emptied)
-        os.rmdir(emptied)
+    while pending:
+        path = pending.pop()
+        empty(path)
+        os.rmdir(path)
     os.rmdir(top)
     os.rmdir(directory)
 
 
 def tree_bytes(directory: str, *, exclude: Collection[str] = ()) -> int:
     """Return the total file size of a tree, counting hard links once. Files that vanish meanwhile, are beyond PATH_MAX
-    or are in the directories `exclude` are not counted. Raises OSError.
+    or are below a directory in `exclude` are not counted. Raises OSError.
     """
     total, pending = 0, [directory]
     linked: set[int] = set()
     while pending:
-        for status, path in _listed(pending.pop()):
+        for status, path in _stat_entries(pending.pop()):
             if stat.S_ISDIR(status.st_mode):
                 if path not in exclude:
                     pending.append(path)
@@ -85,7 +85,7 @@ def tree_bytes(directory: str, *, exclude: Collection[str] = ()) -> int:
     return total
 
 
-def _listed(directory: str) -> Iterator[tuple[os.stat_result, str]]:
+def _stat_entries(directory: str) -> Iterator[tuple[os.stat_result, str]]:
     try:
         with os.scandir(directory) as entries:
             for entry in entries:

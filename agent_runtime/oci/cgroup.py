@@ -32,13 +32,13 @@ OWN_PARENT = "pyswarm-oci"
 _V2_CONTROLLERS_TO_ENABLE = ("cpu", "cpuset", "io", "memory", "pids", "hugetlb", "rdma")
 
 
-def path_of(wanted: str, container_id: str) -> str:
+def path_of(cgroups_path: str, container_id: str) -> str:
     """Return the container's cgroup path, relative to the root of each hierarchy."""
-    if wanted.startswith("/"):
-        path = PurePosixPath(wanted)
+    if cgroups_path.startswith("/"):
+        path = PurePosixPath(cgroups_path)
         parts = path.parts[1:]
     else:
-        parts = (OWN_PARENT, *PurePosixPath(wanted or container_id).parts)
+        parts = (OWN_PARENT, *PurePosixPath(cgroups_path or container_id).parts)
     if not parts:
         raise InvalidConfig("linux.cgroupsPath", "is the root of the hierarchy")
     return "/".join(parts)
@@ -73,7 +73,7 @@ class ContainerCgroup:
         return f"{self.cgroups.parent}/{self.name}" if self.cgroups.parent else self.name
 
     def directories(self) -> dict[str, Path]:
-        """Return the container's directory by the mount point's name, and the v2 one under ""."""
+        """Return the container's directories, keyed by mount point name. The v2 directory has the key ""."""
         layout = self.cgroups.layout
         directories = {top.name: top / self.path for top in dict.fromkeys(layout.v1.values())}
         if layout.unified:
@@ -97,32 +97,32 @@ class ContainerCgroup:
         self.limit(resources)
 
     def limit(self, resources: Resources) -> None:
-        """Set the limits of a new cgroup. Raises as `make`."""
+        """Set the limits of a new cgroup. Raises the same errors as `make`."""
         self.apply(resources)
-        self._default_devices(resources)
+        self._allow_default_devices(resources)
 
     def apply(self, resources: Resources) -> None:
         """Write the limits. Raises OSError, and InvalidConfig for a limit that this machine does not support."""
-        layout, before = self.cgroups.layout, self.current_limits()
-        settings = [s for s in cgroup_files.v1_files(resources, before) if s.controller in layout.v1]
-        settings += [s for s in cgroup_files.v2_files(resources, before) if not self._is_in_v1(s.controller)]
+        layout, current = self.cgroups.layout, self.current_limits()
+        settings = [s for s in cgroup_files.v1_files(resources, current) if s.controller in layout.v1]
+        settings += [s for s in cgroup_files.v2_files(resources, current) if not self._is_in_v1(s.controller)]
         for setting in settings:
             self._write(setting)
         for key in resources.unified:
             if self._is_in_v1(key.partition(".")[0]):
                 raise InvalidConfig(f"linux.resources.unified.{key}", "this controller is in a v1 hierarchy here")
         requested = {s.controller for s in cgroup_files.v1_files(resources) if not s.optional}
-        known = {*layout.v1, *self._v2_controllers(), "blkio" if self._has_io() else "", "devices"}
-        for controller in sorted(requested - known):
+        available = {*layout.v1, *self._v2_controllers(), "blkio" if "io" in self._v2_controllers() else "", "devices"}
+        for controller in sorted(requested - available):
             raise InvalidConfig("linux.resources", f"this machine has no cgroup controller {controller}")
 
     def ignored(self, resources: Resources) -> list[str]:
         """Return warnings for the limits that the kernel accepted but ignores."""
         memory = self.cgroups.layout.v1.get("memory")
         fields = cgroup_files.v1_ignored(resources.memory, lambda file: self._read(memory, file))
-        return [f"memory.{each} has no effect: this kernel ignores it on cgroup v1" for each in fields]
+        return [f"memory.{field} has no effect: this kernel ignores it on cgroup v1" for field in fields]
 
-    def _default_devices(self, resources: Resources) -> None:
+    def _allow_default_devices(self, resources: Resources) -> None:
         if not resources.devices:
             return
         if "devices" in self.cgroups.layout.v1:
@@ -145,9 +145,6 @@ class ContainerCgroup:
         unified = self.cgroups.layout.unified
         return (unified / "cgroup.controllers").read_text().split() if unified else ()
 
-    def _has_io(self) -> bool:
-        return "io" in self._v2_controllers()
-
     def current_limits(self) -> cgroup_files.CurrentLimits:
         """Return the current limits, which affect how others are written."""
         v1, unified = self.cgroups.layout.v1, self.cgroups.layout.unified
@@ -155,11 +152,11 @@ class ContainerCgroup:
             quota, period = self._read(v1["cpu"], "cpu.cfs_quota_us"), self._read(v1["cpu"], "cpu.cfs_period_us")
         else:
             quota, _, period = self._read(unified, "cpu.max").partition(" ")
-        both = int(self._read(v1.get("memory"), "memory.memsw.limit_in_bytes") or -1)
-        alone = "" if "memory" in v1 else self._read(unified, "memory.max")
+        memory_and_swap = int(self._read(v1.get("memory"), "memory.memsw.limit_in_bytes") or -1)
+        memory = "" if "memory" in v1 else self._read(unified, "memory.max")
         return cgroup_files.CurrentLimits(
-            memory=int(alone) if alone.isdecimal() else -1,
-            memory_and_swap=-1 if both > V1_UNLIMITED_BYTES else both,
+            memory=int(memory) if memory.isdecimal() else -1,
+            memory_and_swap=-1 if memory_and_swap > V1_UNLIMITED_BYTES else memory_and_swap,
             cpu_quota=int(quota) if quota.isdecimal() else -1,
             cpu_period=int(period or cgroup_files.NEW_CGROUP_LIMITS.cpu_period),
         )
@@ -203,9 +200,9 @@ class ContainerCgroup:
     def processes(self) -> set[int]:
         pids: set[int] = set()
         for directory in self.directories().values():
-            for inner in _tree(directory):
+            for cgroup_dir in _tree(directory):
                 try:
-                    pids.update(int(line) for line in (inner / "cgroup.procs").read_text().split())
+                    pids.update(int(line) for line in (cgroup_dir / "cgroup.procs").read_text().split())
                 except OSError as error:
                     if error.errno not in (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP):
                         raise
@@ -214,9 +211,9 @@ class ContainerCgroup:
     def remove(self) -> None:
         """Remove the cgroup and its descendants. Raises OSError if they still have processes."""
         for directory in self.directories().values():
-            for inner in _tree(directory)[:-1]:
+            for cgroup_dir in _tree(directory)[:-1]:
                 with suppress(FileNotFoundError):
-                    os.rmdir(inner)
+                    os.rmdir(cgroup_dir)
         self.cgroups.remove(self.name)
         self._remove_own_parent()
 

@@ -20,17 +20,17 @@ from pyswarm.proto.errors import InvalidArgument
 NONE = ""
 
 
-def choose_path(wanted: str, container_id: str, resources: Resources) -> str:
+def choose_path(cgroups_path: str, container_id: str, resources: Resources) -> str:
     """Return the path of a container's cgroup in every hierarchy, or NONE. Raises InvalidConfig."""
     if not in_user_namespace():
-        return path_of(wanted, container_id)
+        return path_of(cgroups_path, container_id)
     layout = cgroup_layout.detect(cgroup_layout.V1_EVERY_CONTROLLER)
     if not layout.v1 and layout.unified is not None:
-        path = path_of(wanted, container_id)
-        if not wanted.startswith("/"):
+        path = path_of(cgroups_path, container_id)
+        if not cgroups_path.startswith("/"):
             own = own_path(Path("/proc/self/cgroup").read_text().splitlines())
             path = f"{os.path.dirname(own)}/{path}".lstrip("/")
-        if _may_make(layout.unified / path):
+        if _can_create(layout.unified / path):
             return path
     if limits := requested_limits(resources):
         raise InvalidConfig(
@@ -41,31 +41,31 @@ def choose_path(wanted: str, container_id: str, resources: Resources) -> str:
     return NONE
 
 
-def directories_to_join(cgroup: ContainerCgroup, wanted: Sequence[str], first_process: int) -> dict[str, Path]:
+def directories_to_join(cgroup: ContainerCgroup, subgroups: Sequence[str], first_process: int) -> dict[str, Path]:
     """Return the directories that an exec process must join, as `ContainerCgroup.directories` does.
 
-    `wanted` names cgroups below the container's own: `PATH`, or `CONTROLLER[,CONTROLLER]:PATH` in v1 hierarchies.
+    `subgroups` names cgroups below the container's own: `PATH`, or `CONTROLLER[,CONTROLLER]:PATH` in v1 hierarchies.
     Raises InvalidArgument.
     """
     directories, layout = cgroup.directories(), cgroup.cgroups.layout
-    if layout.unified and not wanted and (directories[""] / "cgroup.subtree_control").read_text().strip():
-        # The container has created child cgroups, as systemd does, so its own cannot hold processes. Join that of its
-        # main process.
+    if layout.unified and not subgroups and (directories[""] / "cgroup.subtree_control").read_text().strip():
+        # The container has created child cgroups, as systemd does, so its own cgroup cannot hold processes. Join the
+        # cgroup of its main process.
         path = own_path(Path(f"/proc/{first_process}/cgroup").read_text().splitlines())
         directories[""] = layout.unified / path.lstrip("/")
-    for text in wanted:
+    for text in subgroups:
         names, _, path = text.rpartition(":")
-        tops = (
+        hierarchies = (
             {layout.v1[name].name if name in layout.v1 else name for name in names.split(",")}
             if names
             else {*directories}
         )
-        if ".." in path.split("/") or not tops <= directories.keys():
+        if ".." in path.split("/") or not hierarchies <= directories.keys():
             raise InvalidArgument(
                 f"--cgroup {text}: no such cgroup in the container", remedy="Use a path below the container's cgroup."
             )
-        for top in tops:
-            directories[top] /= path.lstrip("/")
+        for hierarchy in hierarchies:
+            directories[hierarchy] /= path.lstrip("/")
     return directories
 
 
@@ -80,7 +80,7 @@ def requested_limits(resources: Resources) -> list[str]:
     return sorted({setting.file for setting in files if setting.controller != "devices"})
 
 
-def _may_make(directory: Path) -> bool:
+def _can_create(directory: Path) -> bool:
     """Whether we may create this cgroup and move processes into it."""
     parent = directory.parent
     while not parent.exists():

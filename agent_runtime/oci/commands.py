@@ -42,19 +42,19 @@ def run(arguments: argparse.Namespace, messages: Messages) -> int:
     elif command == "list":
         observe.show_list(root, as_json=arguments.format == "json", quiet=arguments.quiet)
     elif command == "create":
-        create(root, _creation(arguments), messages.warn)
+        create(root, _create_options(arguments), messages.warn)
     elif command == "run":
         return _run(root, arguments, messages)
     elif command == "delete":
         _delete(root, arguments, messages)
     else:
-        return _on_container(root, root.load(arguments.id), arguments, messages)
+        return _run_container_command(root, root.load(arguments.id), arguments, messages)
     return 0
 
 
 def _default_root(arguments: argparse.Namespace) -> Path:
-    by_user = arguments.in_user_namespace or rootless.is_ordinary_user() or rootless.is_users_root()
-    return rootless.default_root() if by_user else DEFAULT_ROOT
+    is_rootless = arguments.in_user_namespace or rootless.is_ordinary_user() or rootless.is_users_root()
+    return rootless.default_root() if is_rootless else DEFAULT_ROOT
 
 
 def _enter_user_namespace(root: StateRoot, arguments: argparse.Namespace) -> None:
@@ -67,7 +67,9 @@ def _enter_user_namespace(root: StateRoot, arguments: argparse.Namespace) -> Non
             rootless.enter_existing(container.pid)
 
 
-def _on_container(root: StateRoot, container: Container, arguments: argparse.Namespace, messages: Messages) -> int:
+def _run_container_command(
+    root: StateRoot, container: Container, arguments: argparse.Namespace, messages: Messages
+) -> int:
     command = arguments.command
     if command == "start":
         lifecycle.start(root, container, messages.warn)
@@ -91,7 +93,7 @@ def _on_container(root: StateRoot, container: Container, arguments: argparse.Nam
     return 0
 
 
-def _creation(arguments: argparse.Namespace) -> CreateOptions:
+def _create_options(arguments: argparse.Namespace) -> CreateOptions:
     listen_fds = os.environ.get("LISTEN_FDS", "")
     sockets = int(listen_fds) if listen_fds.isdecimal() else 0
     preserved = arguments.preserve_fds + sockets
@@ -122,14 +124,14 @@ def _delete(root: StateRoot, arguments: argparse.Namespace, messages: Messages) 
 
 
 def _run(root: StateRoot, arguments: argparse.Namespace, messages: Messages) -> int:
-    """Create, start, wait, delete: the exit code is the program's."""
+    """Create and start a container, wait for it and delete it. Return the program's exit code."""
     terminals: list[int] = []
-    wanted = _creation(arguments)
+    options = _create_options(arguments)
     if not arguments.detach and not arguments.console_socket:
-        wanted = replace(wanted, keep_terminal=terminals.append)
+        options = replace(options, keep_terminal=terminals.append)
     if not arguments.detach:
         syscalls.prctl(n.PR_SET_CHILD_SUBREAPER, 1)
-    container = create(root, wanted, messages.warn)
+    container = create(root, options, messages.warn)
     try:
         lifecycle.start(root, container, messages.warn)
         if arguments.detach:

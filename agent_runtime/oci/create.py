@@ -43,7 +43,7 @@ from pyswarm.agent_runtime.oci.state import Container, StateRoot, make_fifo
 from pyswarm.agent_runtime.oci.status import CREATED, CREATING, oci_state, owner
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 
-_LARGEST_CONFIG_BYTES = 16 * 1024 * 1024
+_MAX_CONFIG_BYTES = 16 * 1024 * 1024
 
 
 @dataclass(frozen=True)
@@ -56,14 +56,14 @@ class CreateOptions:
     pid_file: str = ""
     preserved: int = 0
     sockets: int = 0
-    """How many of the preserved descriptors are those of `LISTEN_FDS`, which come first: sd_listen_fds(3)."""
+    """How many of the preserved descriptors come from `LISTEN_FDS`. They come first; see sd_listen_fds(3)."""
     pivot: bool = True
     new_keyring: bool = True
     keep_terminal: Callable[[int], None] | None = None
     entered: bool = False
-    """We are in the container's user namespace already (`rootless.py`)."""
+    """Whether this process is already in the container's user namespace (`rootless.py`)."""
     by_systemd: bool = False
-    """`linux.cgroupsPath` names a scope that systemd creates."""
+    """Whether `linux.cgroupsPath` names a scope that systemd creates."""
 
 
 def load(path: Path, warn: Callable[[str], None]) -> Spec:
@@ -85,7 +85,7 @@ def load(path: Path, warn: Callable[[str], None]) -> Spec:
 
 def decode(content: bytes) -> Spec:
     """Return the checked spec. Raises InvalidConfig, and nothing else."""
-    if len(content) > _LARGEST_CONFIG_BYTES:
+    if len(content) > _MAX_CONFIG_BYTES:
         raise InvalidConfig("$", "is too large")
     try:
         spec = runtime_spec.decode_config(content)
@@ -103,34 +103,34 @@ def grantable_capabilities() -> frozenset[str]:
     return own_capabilities("CapPrm") & own_capabilities("CapBnd")
 
 
-def create(root: StateRoot, wanted: CreateOptions, warn: Callable[[str], None]) -> Container:
+def create(root: StateRoot, options: CreateOptions, warn: Callable[[str], None]) -> Container:
     """Create a container. Raises SwarmError, leaving nothing behind."""
-    bundle = Path(os.path.realpath(wanted.bundle))
+    bundle = Path(os.path.realpath(options.bundle))
     spec = load(bundle / "config.json", warn)
-    if wanted.entered:
+    if options.entered:
         spec = without_user_namespace(spec)
     rootfs = rootfs_path(spec, bundle)
-    if spec.process.terminal and wanted.keep_terminal is None:
-        terminal.check_console_socket(wanted.console_socket)
-    if not spec.process.terminal and wanted.console_socket:
+    if spec.process.terminal and options.keep_terminal is None:
+        terminal.check_console_socket(options.console_socket)
+    if not spec.process.terminal and options.console_socket:
         raise InvalidArgument(
             "--console-socket is given, but process.terminal is not set", remedy="Omit the flag or set the field."
         )
     resources, unit = spec.linux.resources, None
-    if wanted.by_systemd:
-        unit = scope.scope_of(spec.linux.cgroups_path, wanted.id, of_user=in_user_namespace())
+    if options.by_systemd:
+        unit = scope.scope_of(spec.linux.cgroups_path, options.id, of_user=in_user_namespace())
         cgroup = ContainerCgroup.of(scope.cgroup_path_of(unit))
     else:
-        cgroup = ContainerCgroup.of(choose_path(spec.linux.cgroups_path, wanted.id, resources))
+        cgroup = ContainerCgroup.of(choose_path(spec.linux.cgroups_path, options.id, resources))
     container = Container(
-        id=wanted.id, bundle=str(bundle), rootfs=str(rootfs), pid=0, start_ticks=0,
+        id=options.id, bundle=str(bundle), rootfs=str(rootfs), pid=0, start_ticks=0,
         created=timestamp(), cgroup=cgroup.path, owner=owner(),
         annotations=spec.annotations, scope=unit.name if unit else "",
     )  # fmt: skip
-    abandoned.clean(root, wanted.id, warn)
+    abandoned.clean(root, options.id, warn)
     _check_cgroup_unused(cgroup, warn)
     with root.claim(container) as directory, ExitStack() as undo:
-        undo.callback(root.forget, wanted.id)
+        undo.callback(root.forget, options.id)
         with ExitStack() as stack:
             undo.callback(scope.forget, container.scope, warn)
             undo.callback(cgroup.remove)
@@ -139,12 +139,12 @@ def create(root: StateRoot, wanted: CreateOptions, warn: Callable[[str], None]) 
                 cgroup.limit(resources)
             else:
                 cgroup.make(resources)
-            for words in cgroup.ignored(resources):
-                warn(f"config.json: linux.resources.{words}")
+            for warning in cgroup.ignored(resources):
+                warn(f"config.json: linux.resources.{warning}")
             make_fifo(directory / "go")
             make_fifo(directory / "report")
-            root.save_config(wanted.id, spec)
-            created = _Creator(root, wanted, spec, container, cgroup, stack, undo, warn).create()
+            root.save_config(options.id, spec)
+            created = _Creator(root, options, spec, container, cgroup, stack, undo, warn).create()
         undo.pop_all()
         return created
 
@@ -175,21 +175,23 @@ class _Creator:
     def create(self) -> Container:
         spec = with_cgroup_mounts(self.spec, self.cgroup)
         cgroup_files = [Path(file) for file in self.cgroup.cgroups.attach_files(self.cgroup.name)]
-        given = of_command_line(spec, cgroup_files=len(cgroup_files), in_user_namespace=in_user_namespace())
+        handover = of_command_line(spec, cgroup_files=len(cgroup_files), in_user_namespace=in_user_namespace())
         opened = OpenDescriptors(self.stack)
-        own = self.root.directory(self.options.id)
-        open_all(spec, Path(self.container.bundle), Path(self.container.rootfs), cgroup_files, given, opened, own)
-        spec = self._completed_from_rootfs(spec, opened.by_name["rootfs"])
-        report, sync = self._pipes(opened)
+        state_dir = self.root.directory(self.options.id)
+        open_all(
+            spec, Path(self.container.bundle), Path(self.container.rootfs), cgroup_files, handover, opened, state_dir
+        )
+        spec = self._complete_from_rootfs(spec, opened.by_name["rootfs"])
+        report, sync = self._open_pipes(opened)
         initial_mounts = HostMounts(None if self.options.pivot else kernel_mounts_outside(Path(self.container.rootfs)))
         program = compile_container(
-            spec, given, initial_mounts, seccomp=seccomp_filter(self.spec.linux.seccomp, self.root.filters),
+            spec, handover, initial_mounts, seccomp=seccomp_filter(self.spec.linux.seccomp, self.root.filters),
             is_directory=frozenset(opened.directories), new_keyring=self.options.new_keyring,
             preserved=self.options.preserved,
         )  # fmt: skip
         os.chdir(self.container.rootfs)
         clone_cgroup = self.cgroup.cgroups.clone_target(self.cgroup.name)
-        child = clone(spec, program, opened.in_order(given), clone_cgroup, self.stack)
+        child = clone(spec, program, opened.in_order(handover), clone_cgroup, self.stack)
         os.chdir(self.container.bundle)  # where runc and crun run hooks, too
         self.undo.callback(self._kill, child)
         for name in ("report", "sync"):  # close the child's ends, or we would never see EOF
@@ -201,7 +203,7 @@ class _Creator:
         steps = steps_of(program)
         synchronize(sync, report, steps, spec.process, {
             HOOKS: lambda: self._run_hooks(container, child),
-            CONSOLE: lambda: self._terminal(child),
+            CONSOLE: lambda: self._hand_over_terminal(child),
             LISTENER: lambda: seccomp_listener.hand_over(spec, container, child.pid, child.pidfd),
         })  # fmt: skip
         first = next(index for index, step in enumerate(steps) if step.label == WAIT_LABEL)
@@ -211,7 +213,7 @@ class _Creator:
             write_pid_file(Path(self.options.pid_file), child.pid)
         return container
 
-    def _completed_from_rootfs(self, spec: Spec, rootfs: int) -> Spec:
+    def _complete_from_rootfs(self, spec: Spec, rootfs: int) -> Spec:
         """Complete the spec from the rootfs: HOME, and mount destinations behind symlinks."""
         passwd = read_file(rootfs, "/etc/passwd")
         process = with_default_environment(spec.process, passwd, sockets=self.options.sockets)
@@ -219,32 +221,34 @@ class _Creator:
         spec = msgspec.structs.replace(spec, process=process, root=root)
         return with_links_followed(spec, partial(follow_links, rootfs))
 
-    def _pipes(self, opened: OpenDescriptors) -> tuple[int, socket.socket]:
+    def _open_pipes(self, opened: OpenDescriptors) -> tuple[int, socket.socket]:
         """Create the pipes and the socket for communicating with the child; return our ends."""
         report = os.open(self.root.report(self.options.id), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         self.stack.callback(os.close, report)
         opened.by_name["report"] = os.open(self.root.report(self.options.id), os.O_WRONLY | os.O_CLOEXEC)
         # O_RDWR: writers come and go, and the child would mistake an EOF for the signal to start.
         opened.add("go", os.open(self.root.go(self.options.id), os.O_RDWR | os.O_CLOEXEC))
-        ours, childs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self.stack.callback(ours.close)
-        opened.by_name["sync"] = childs.detach()
-        return report, ours
+        parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.stack.callback(parent_end.close)
+        opened.by_name["sync"] = child_end.detach()
+        return report, parent_end
 
     def _run_hooks(self, container: Container, child: Child) -> None:
-        state, wanted = oci_state(container, CREATING), self.spec.hooks
+        state, spec_hooks = oci_state(container, CREATING), self.spec.hooks
         self.root.hooks_begun(container.id).touch()
-        self.undo.callback(hooks.run_and_warn, "poststop", wanted.poststop, oci_state(container, "stopped"), self.warn)
+        self.undo.callback(
+            hooks.run_and_warn, "poststop", spec_hooks.poststop, oci_state(container, "stopped"), self.warn
+        )
         # The order is the specification's; prestart hooks get the status `created`, as with runc and crun.
-        hooks.run_hooks("prestart", wanted.prestart, oci_state(container, CREATED))
-        hooks.run_hooks("createRuntime", wanted.create_runtime, state)
+        hooks.run_hooks("prestart", spec_hooks.prestart, oci_state(container, CREATED))
+        hooks.run_hooks("createRuntime", spec_hooks.create_runtime, state)
         # Before pivot_root: the host's files are visible, and the container's are at its rootfs path.
         hooks.run_inside(
-            "createContainer", wanted.create_container, state,
+            "createContainer", spec_hooks.create_container, state,
             pidfd=child.pidfd, cwd=container.rootfs, env=self.spec.process.env,
         )  # fmt: skip
 
-    def _terminal(self, child: Child) -> None:
+    def _hand_over_terminal(self, child: Child) -> None:
         master = terminal.fetch(child.pidfd)
         if self.options.keep_terminal is not None:
             self.options.keep_terminal(master)
@@ -275,7 +279,7 @@ def seccomp_filter(seccomp: Seccomp | None, cache: Path) -> Filter:
 
 
 def chown_standard_streams(uid: int) -> None:
-    """Let a user open our standard streams again, as /dev/stdout: pipes and sockets only."""
+    """Change the owner of our standard streams, if pipes or sockets, so that the user can reopen /dev/stdout."""
     for descriptor in (0, 1, 2):
         mode = os.fstat(descriptor).st_mode
         if uid and (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)):

@@ -22,7 +22,7 @@ _CGROUPS = Mount("/sys/fs/cgroup", "cgroup", "cgroup", ("nosuid", "noexec", "nod
 
 
 def example_spec() -> Spec:
-    """Return the spec of a shell on a read-only rootfs, with a terminal, as runc's `spec` has it."""
+    """Return the spec of a shell on a read-only rootfs, with a terminal, like `runc spec`."""
     namespaces = ["pid", "network", "ipc", "uts", "mount"]
     if not layout.detect().v1:
         namespaces.append("cgroup")  # as in runc and crun: tools written for them may add it themselves
@@ -66,7 +66,7 @@ def write_spec(bundle: Path, *, rootless: bool) -> None:
 def _without_empty(value: Any) -> Any:
     """Remove empty fields, recursively."""
     if not isinstance(value, dict):
-        return [_without_empty(each) for each in value] if isinstance(value, list | tuple) else value
+        return [_without_empty(item) for item in value] if isinstance(value, list | tuple) else value
     cleaned = {name: _without_empty(field_value) for name, field_value in value.items()}
     return {name: field_value for name, field_value in cleaned.items() if field_value not in (None, "", [], {})}
 

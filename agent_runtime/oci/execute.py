@@ -78,32 +78,32 @@ def request_of(arguments: argparse.Namespace) -> ExecOptions:
     )  # fmt: skip
 
 
-def execute(root: StateRoot, container: Container, wanted: ExecOptions, warn: Callable[[str], None]) -> int:
-    """Execute a program in a container; returns its exit code, or 0 at once when detached. Raises SwarmError."""
-    allowed = (CREATED, RUNNING, PAUSED) if wanted.ignore_paused else (CREATED, RUNNING)
+def execute(root: StateRoot, container: Container, options: ExecOptions, warn: Callable[[str], None]) -> int:
+    """Execute a program in a container and return its exit code, or 0 at once when detached. Raises SwarmError."""
+    allowed = (CREATED, RUNNING, PAUSED) if options.ignore_paused else (CREATED, RUNNING)
     require_status(status_of(root, container), allowed, "execute in", container.id)
     spec = root.config(container.id)
-    process = process_of(spec, wanted)
+    process = process_of(spec, options)
     validate_process(process)
     process = with_checked_profile(process)
     sets, warnings = grantable(process.capabilities, grantable_capabilities())
     for warning in warnings:
         warn(f"process.capabilities: {warning}")
     process = with_default_environment(msgspec.structs.replace(process, capabilities=sets), _passwd(container))
-    if process.terminal and wanted.detach:
-        terminal.check_console_socket(wanted.console_socket)
-    if not wanted.detach:
+    if process.terminal and options.detach:
+        terminal.check_console_socket(options.console_socket)
+    if not options.detach:
         syscalls.prctl(n.PR_SET_CHILD_SUBREAPER, 1)
     terminals: list[int] = []
     with ExitStack() as stack:
-        pid = _join(root, container, spec, process, wanted, terminals, stack)
-        if wanted.pid_file:
+        pid = _join(root, container, spec, process, options, terminals, stack)
+        if options.pid_file:
             try:
-                write_pid_file(Path(wanted.pid_file), pid)
+                write_pid_file(Path(options.pid_file), pid)
             except OSError:
                 os.kill(pid, signal.SIGKILL)  # without the PID file, the caller could not track it
                 raise
-    if wanted.detach:
+    if options.detach:
         return 0
     forward_signals(pid)
     if terminals:
@@ -124,46 +124,46 @@ def _passwd(container: Container) -> str:
         os.close(root)
 
 
-def process_of(spec: Spec, wanted: ExecOptions) -> Process:
+def process_of(spec: Spec, options: ExecOptions) -> Process:
     """Return the process to execute. Raises InvalidConfig, InvalidArgument."""
-    if wanted.process_file:
+    if options.process_file:
         try:
-            process = runtime_spec.decode_process(Path(wanted.process_file).read_bytes())
+            process = runtime_spec.decode_process(Path(options.process_file).read_bytes())
         except (msgspec.MsgspecError, RecursionError) as error:
-            raise InvalidConfig(f"process ({wanted.process_file})", str(error)) from error
+            raise InvalidConfig(f"process ({options.process_file})", str(error)) from error
         except OSError as error:
             raise InvalidArgument(
-                f"cannot read {wanted.process_file}: {os.strerror(error.errno or 0)}", remedy="Give a process.json."
+                f"cannot read {options.process_file}: {os.strerror(error.errno or 0)}", remedy="Give a process.json."
             ) from error
     else:
-        if not wanted.args:
+        if not options.args:
             raise InvalidArgument("no command to execute", remedy="Name a program, or a --process file.")
         # The exec inherits the main process's limits and priority, but not its terminal or size.
-        process = msgspec.structs.replace(spec.process, args=wanted.args, terminal=wanted.tty, console_size=None)
+        process = msgspec.structs.replace(spec.process, args=options.args, terminal=options.tty, console_size=None)
     process = msgspec.structs.replace(
         process,
-        terminal=process.terminal or wanted.tty,
-        env=(*process.env, *wanted.env),
-        cwd=wanted.cwd or process.cwd,
-        no_new_privileges=process.no_new_privileges or wanted.no_new_privileges,
-        user=_user(process.user, wanted),
-        apparmor_profile=wanted.apparmor_profile or process.apparmor_profile,
+        terminal=process.terminal or options.tty,
+        env=(*process.env, *options.env),
+        cwd=options.cwd or process.cwd,
+        no_new_privileges=process.no_new_privileges or options.no_new_privileges,
+        user=_user(process.user, options),
+        apparmor_profile=options.apparmor_profile or process.apparmor_profile,
     )
-    if wanted.capabilities:
-        sets, more = process.capabilities, wanted.capabilities
-        widened = Capabilities((*sets.bounding, *more), (*sets.effective, *more), (*sets.permitted, *more))
+    if options.capabilities:
+        sets, added = process.capabilities, options.capabilities
+        widened = Capabilities((*sets.bounding, *added), (*sets.effective, *added), (*sets.permitted, *added))
         process = msgspec.structs.replace(process, capabilities=widened)
     return process
 
 
-def _user(own: runtime_spec.User, wanted: ExecOptions) -> runtime_spec.User:
-    if wanted.user:
-        uid, _, gid = wanted.user.partition(":")
+def _user(user: runtime_spec.User, options: ExecOptions) -> runtime_spec.User:
+    if options.user:
+        uid, _, gid = options.user.partition(":")
         if not uid.isdecimal() or (gid and not gid.isdecimal()):
-            raise InvalidArgument(f"invalid --user {wanted.user!r}: expected UID[:GID]", remedy="Give numbers.")
-        own = runtime_spec.User(int(uid), int(gid) if gid else own.gid, (), own.umask)
-    groups = (*own.additional_gids, *wanted.additional_gids)
-    return msgspec.structs.replace(own, additional_gids=groups)
+            raise InvalidArgument(f"invalid --user {options.user!r}: expected UID[:GID]", remedy="Give numbers.")
+        user = runtime_spec.User(int(uid), int(gid) if gid else user.gid, (), user.umask)
+    groups = (*user.additional_gids, *options.additional_gids)
+    return msgspec.structs.replace(user, additional_gids=groups)
 
 
 def _join(
@@ -171,7 +171,7 @@ def _join(
     container: Container,
     spec: Spec,
     process: Process,
-    wanted: ExecOptions,
+    options: ExecOptions,
     terminals: list[int],
     stack: ExitStack,
 ) -> int:
@@ -186,46 +186,46 @@ def _join(
         require_status("stopped", (RUNNING,), "execute in", container.id)
         raise AssertionError("unreachable")
     close_later(pidfd)
-    report, childs_report = os.pipe2(os.O_CLOEXEC)
+    report, child_report = os.pipe2(os.O_CLOEXEC)
     close_later(report)
-    ours, childs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    stack.callback(ours.close)
-    directories = directories_to_join(ContainerCgroup.of(container.cgroup), wanted.cgroups, container.pid)
+    parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    stack.callback(parent_end.close)
+    directories = directories_to_join(ContainerCgroup.of(container.cgroup), options.cgroups, container.pid)
     clone_cgroup = directories.pop("", None)
     files = [
         close_later(os.open(directory / "tasks", os.O_WRONLY | os.O_CLOEXEC)) for directory in directories.values()
     ]
     seccomp: Filter = seccomp_filter(spec.linux.seccomp, root.filters)
     flags = _foreign_namespaces(container.pid)
-    given = JoinHandover(len(files))
-    program = compile_join(process, given, namespaces=flags, seccomp=seccomp, preserved=wanted.preserved)
+    handover = JoinHandover(len(files))
+    program = compile_join(process, handover, namespaces=flags, seccomp=seccomp, preserved=options.preserved)
     into = close_later(os.open(clone_cgroup, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) if clone_cgroup else None
     chown_standard_streams(process.user.uid)
-    slots = [pidfd, childs_report, childs.fileno(), *files]
+    slots = [pidfd, child_report, child_end.fileno(), *files]
     syscalls.prctl(n.PR_SET_DUMPABLE, 0)
     child = executor.clone(program.encode(), slots, into_cgroup=into, beside=pidfd, shares_memory=False, last=True)
     syscalls.prctl(n.PR_SET_DUMPABLE, 1)
     os.close(child.report)
-    os.close(childs_report)
-    childs.close()
-    childs_pidfd = close_later(os.pidfd_open(child.pid))
+    os.close(child_report)
+    child_end.close()
+    child_pidfd = close_later(os.pidfd_open(child.pid))
     set_oom_score(child.pid, process)
     os.write(child.gate, b"1")
     os.close(child.gate)
 
     def take_terminal() -> None:
-        master = terminal.fetch(childs_pidfd)
-        if wanted.console_socket:
-            terminal.hand_over(wanted.console_socket, master)
+        master = terminal.fetch(child_pidfd)
+        if options.console_socket:
+            terminal.hand_over(options.console_socket, master)
         else:
             terminals.append(master)
 
     handlers = {
         CONSOLE: take_terminal,
-        LISTENER: lambda: seccomp_listener.hand_over(spec, container, child.pid, childs_pidfd),
+        LISTENER: lambda: seccomp_listener.hand_over(spec, container, child.pid, child_pidfd),
     }
     try:
-        synchronize(ours, report, steps_of(program), process, handlers, until_executed=True)
+        synchronize(parent_end, report, steps_of(program), process, handlers, until_executed=True)
     except StartFailed:
         os.waitpid(child.pid, 0)
         raise

@@ -7,6 +7,7 @@ container's namespaces, the others in ours.
 import os
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -37,15 +38,15 @@ def run_inside(
     environment gets the container's, `env`, so that ours does not leak into the container. Raises HookFailed.
     """
     for index, hook in enumerate(hooks):
-        own = hook if hook.env is not None else msgspec.structs.replace(hook, env=tuple(env))
-        in_namespaces(pidfd, cwd, lambda index=index, own=own: _run(f"hooks.{kind}[{index}]", own, state))  # type: ignore[misc]
+        with_env = hook if hook.env is not None else msgspec.structs.replace(hook, env=tuple(env))
+        in_namespaces(pidfd, cwd, partial(_run, f"hooks.{kind}[{index}]", with_env, state))
 
 
 def _run(name: str, hook: Hook, state: Mapping[str, Any]) -> None:
     environment = None if hook.env is None else dict(line.split("=", 1) for line in hook.env if "=" in line)
     command = list(hook.args) or [hook.path]
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command, executable=hook.path, env=environment, input=msgspec.json.encode(state), timeout=hook.timeout,
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False,
         )  # fmt: skip
@@ -53,13 +54,13 @@ def _run(name: str, hook: Hook, state: Mapping[str, Any]) -> None:
         raise HookFailed(f"{name}: {hook.path} timed out after {hook.timeout} s") from None
     except OSError as error:
         raise HookFailed(f"{name}: cannot execute {hook.path}: {os.strerror(error.errno or 0)}") from error
-    if done.returncode != 0:
-        output = done.stdout.decode(errors="replace").strip()[-2000:]
-        raise HookFailed(f"{name}: {hook.path} exited with status {done.returncode}: {output}")
+    if result.returncode != 0:
+        output = result.stdout.decode(errors="replace").strip()[-2000:]
+        raise HookFailed(f"{name}: {hook.path} exited with status {result.returncode}: {output}")
 
 
 def in_namespaces(pidfd: int, cwd: str, work: Callable[[], None]) -> None:
-    """Do `work` in a child that has joined all namespaces of a process, below its root. Raises HookFailed."""
+    """Run `work` in a child that has joined all namespaces of a process, below its root. Raises HookFailed."""
     read, write = os.pipe2(os.O_CLOEXEC)
     child = os.fork()
     if child == 0:

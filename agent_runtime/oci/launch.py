@@ -28,8 +28,8 @@ _ENOENT, _EACCES, _ENOTDIR, _EISDIR = 2, 13, 20, 21
 
 
 class StartFailed(FailedPrecondition):
-    """The child failed to set up or execute the container. `exit_code` is a shell's for a program that cannot be
-    executed, else 1.
+    """The child failed to set up or execute the container. `exit_code` is 126 or 127, as in a shell, if the program
+    cannot be executed, and 1 otherwise.
     """
 
     code = "start-failed"
@@ -51,7 +51,7 @@ class Child:
 def clone(
     spec: Spec, program: Program, descriptors: Sequence[int], clone_cgroup: Path | None, stack: ExitStack
 ) -> Child:
-    """Clone the child, which waits at its gate. The working directory must be the rootfs. Raises OSError."""
+    """Clone the child, which blocks on its `gate` pipe. The working directory must be the rootfs. Raises OSError."""
     into = None
     if clone_cgroup is not None:
         into = os.open(clone_cgroup, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -77,10 +77,10 @@ def _time_namespace(spec: Spec) -> ExitStack:
     stack = ExitStack()
     if not any(namespace.type == "time" and not namespace.path for namespace in spec.linux.namespaces):
         return stack
-    own = os.open("/proc/self/ns/time", os.O_RDONLY | os.O_CLOEXEC)
-    stack.callback(os.close, own)
+    original = os.open("/proc/self/ns/time", os.O_RDONLY | os.O_CLOEXEC)
+    stack.callback(os.close, original)
     unshare(n.CLONE_NEWTIME)
-    stack.callback(syscall, "setns", own, n.CLONE_NEWTIME)
+    stack.callback(syscall, "setns", original, n.CLONE_NEWTIME)
     for clock, offset in spec.linux.time_offsets.items():
         try:
             Path("/proc/self/timens_offsets").write_text(f"{clock} {offset.secs} {offset.nanosecs}")
@@ -91,9 +91,9 @@ def _time_namespace(spec: Spec) -> ExitStack:
 
 
 def set_from_outside(child: Child, spec: Spec) -> None:
-    """Apply the settings that need the host's root to the child, while it waits at its gate."""
-    own_user = any(each.type == "user" and not each.path for each in spec.linux.namespaces)
-    if own_user:
+    """Apply the settings that need the host's root to the child, while it blocks on its `gate` pipe."""
+    has_user_namespace = any(ns.type == "user" and not ns.path for ns in spec.linux.namespaces)
+    if has_user_namespace:
         try:
             write_id_maps(child.pid, spec.linux.uid_mappings, spec.linux.gid_mappings)
         except OSError as error:
@@ -127,11 +127,11 @@ def synchronize(
     while True:
         ready = {descriptor for descriptor, _ in poll.poll()}
         if sync.fileno() in ready:
-            word = sync.recv(1)
-            if word == READY:
+            request = sync.recv(1)
+            if request == READY:
                 return
-            if word:
-                handlers[word]()
+            if request:
+                handlers[request]()
                 sync.send(b"1")
                 continue
             poll.unregister(sync)
@@ -146,24 +146,24 @@ def explain_report(data: bytes, steps: Sequence[ProgramStep], process: Process, 
     """Raise StartFailed for a failure record. Do nothing for EOF, which means that the child executed or was killed."""
     if len(data) != FAILURE.size:
         return
-    index, number = FAILURE.unpack(data)
+    index, error_number = FAILURE.unpack(data)
     name = process.args[0]
     if index - first >= len(steps):
         raise StartFailed(f'process.args: "{name}": executable file not found in $PATH', 127)
     step = steps[index - first]
-    reason = os.strerror(number)
-    if step.label == FIND_LABEL and "/" not in name and number != _EACCES:
+    reason = os.strerror(error_number)
+    if step.label == FIND_LABEL and "/" not in name and error_number != _EACCES:
         raise StartFailed(f'process.args: "{name}": executable file not found in $PATH', 127)
     if step.call != "execve" and step.label != FIND_LABEL:
         raise StartFailed(f"config.json: {step.field}: cannot {step.label}: {reason}", 1)
-    if number == _ENOENT:
+    if error_number == _ENOENT:
         reason = "no such file or directory in the rootfs (or its interpreter is missing)"
-    if number == _EISDIR:
+    if error_number == _EISDIR:
         reason = "permission denied: it is a directory"
-    exit_code = 127 if number in (_ENOENT, _ENOTDIR) else 126
+    exit_code = 127 if error_number in (_ENOENT, _ENOTDIR) else 126
     # In lower case: Docker looks for "permission denied" to choose its own exit code.
     raise StartFailed(f'process.args: cannot execute "{name}": {reason.lower()}', exit_code)
 
 
 def steps_of(program: Program) -> tuple[ProgramStep, ...]:
-    return tuple(ProgramStep(each.call, each.label, each.field) for each in program.operations)
+    return tuple(ProgramStep(step.call, step.label, step.field) for step in program.operations)

@@ -20,7 +20,7 @@ from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import CREATED, PAUSED, RUNNING, STOPPED, oci_state, status_of
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
-_DEATH_SECONDS = 10.0
+_EXIT_TIMEOUT_SECONDS = 10.0
 
 
 def require_status(status: str, allowed: tuple[str, ...], verb: str, container_id: str) -> None:
@@ -36,12 +36,12 @@ def start(root: StateRoot, container: Container, warn: Callable[[str], None]) ->
     """Let a created container execute its program. Raises SwarmError naming what failed."""
     require_status(status_of(root, container), (CREATED,), "start", container.id)
     spec = root.config(container.id)
-    inside = [
-        _wrap_in_exec(root, container, spec.process, each, f"hook-{at}")
-        for at, each in enumerate(spec.hooks.start_container)
+    start_hooks = [
+        _wrap_in_exec(root, container, spec.process, hook, f"hook-{index}")
+        for index, hook in enumerate(spec.hooks.start_container)
     ]
     try:
-        hooks.run_hooks("startContainer", inside, oci_state(container, CREATED))
+        hooks.run_hooks("startContainer", start_hooks, oci_state(container, CREATED))
     except hooks.HookFailed:
         _destroy(root, container, warn)
         raise
@@ -66,13 +66,13 @@ def _wrap_in_exec(root: StateRoot, container: Container, process: Process, hook:
     the container, as with runc.
     """
     env = process.env if hook.env is None else hook.env
-    wanted = msgspec.structs.replace(
+    hook_process = msgspec.structs.replace(
         process, args=(hook.path, *hook.args[1:]), env=env, cwd="/", terminal=False, console_size=None
     )
     file = root.directory(container.id) / name
-    file.write_bytes(msgspec.json.encode(wanted))
-    words = ("--root", str(root.path), "exec", "--process", str(file), container.id)
-    return Hook(sys.executable, (sys.executable, "-m", "pyswarm.agent_runtime.oci.main", *words), (), hook.timeout)
+    file.write_bytes(msgspec.json.encode(hook_process))
+    args = ("--root", str(root.path), "exec", "--process", str(file), container.id)
+    return Hook(sys.executable, (sys.executable, "-m", "pyswarm.agent_runtime.oci.main", *args), (), hook.timeout)
 
 
 def kill(root: StateRoot, container: Container, number: int, *, everyone: bool) -> None:
@@ -105,7 +105,7 @@ def kill(root: StateRoot, container: Container, number: int, *, everyone: bool) 
 
 
 def signal_number(text: str) -> int:
-    """Return the number of `9`, `KILL` or `SIGKILL`."""
+    """Return the number of a signal given as `9`, `KILL` or `SIGKILL`."""
     if text.isdecimal() and int(text) < signal.NSIG:  # 0 only checks that the process exists
         return int(text)
     name = text.upper()
@@ -132,7 +132,7 @@ def _destroy(root: StateRoot, container: Container, warn: Callable[[str], None])
     cgroup = ContainerCgroup.of(container.cgroup)
     if status_of(root, container) != STOPPED:
         kill(root, container, signal.SIGKILL, everyone=False)
-        _wait_for_death(container)
+        _wait_for_exit(container)
     remove_cgroup(cgroup)
     scope.forget(container.scope, warn)
     spec = root.config(container.id)
@@ -140,14 +140,14 @@ def _destroy(root: StateRoot, container: Container, warn: Callable[[str], None])
     hooks.run_and_warn("poststop", spec.hooks.poststop, oci_state(container, STOPPED), warn)
 
 
-def _wait_for_death(container: Container) -> None:
+def _wait_for_exit(container: Container) -> None:
     pidfd = open_pidfd(container.process)
     if pidfd is None:
         return
     try:
         poll = select.poll()
         poll.register(pidfd, select.POLLIN)
-        if not poll.poll(_DEATH_SECONDS * 1000):
+        if not poll.poll(_EXIT_TIMEOUT_SECONDS * 1000):
             raise FailedPrecondition(
                 f"container {container.id} could not be killed",
                 remedy="Use `ps` to see what its processes are waiting for.",

@@ -44,14 +44,14 @@ def _parser() -> argparse.ArgumentParser:
     version = f"pyswarm-oci version {VERSION}\nspec: {commands.OCI_VERSION}"
     parser.add_argument("--version", "-v", action="version", version=version)
     subparsers = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
-    for name, add in _COMMANDS.items():
-        command = subparsers.add_parser(name, help=add.__doc__, description=add.__doc__)
-        add(command)
+    for name, add_arguments in _COMMANDS.items():
+        command = subparsers.add_parser(name, help=add_arguments.__doc__, description=add_arguments.__doc__)
+        add_arguments(command)
     return parser
 
 
 def _path(text: str) -> str:
-    """Return an absolute path, or "" for none, because it is used after changing the working directory."""
+    """Make a path absolute, because it is used after the working directory changes. "" stays empty."""
     return os.path.abspath(text) if text else ""
 
 

@@ -25,14 +25,14 @@ def show_list(root: StateRoot, *, as_json: bool, quiet: bool) -> None:
         return
     states = [full_state(root, container) for container in containers]
     if as_json:
-        print(_compact(states))
+        print(_compact_json(states))
         return
     rows = [_COLUMNS, *(tuple(str(state[column.lower()]) for column in _COLUMNS) for state in states)]
     _print_table(rows)
 
 
 def _print_table(rows: Sequence[Sequence[str]]) -> None:
-    widths = [max(len(row[at]) for row in rows) for at in range(len(rows[0]))]
+    widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
     for row in rows:
         print("   ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
 
@@ -43,23 +43,21 @@ def show_processes(container: Container, *, as_json: bool, options: Sequence[str
     if as_json:
         print(json.dumps(sorted(pids)))
         return
-    done = subprocess.run(["ps", *(options or ["-ef"])], capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        raise InvalidArgument(f"ps: {done.stderr.strip()}", remedy="Pass valid ps options.")
-    head, *lines = done.stdout.splitlines()
-    if "PID" not in head.split():
+    result = subprocess.run(["ps", *(options or ["-ef"])], capture_output=True, text=True, check=False)
+    if result.returncode != 0:
+        raise InvalidArgument(f"ps: {result.stderr.strip()}", remedy="Pass valid ps options.")
+    header, *lines = result.stdout.splitlines()
+    if "PID" not in header.split():
         raise InvalidArgument("the ps output has no PID column", remedy="Pass options that include it, such as -ef.")
-    pid_column = head.split().index("PID")
-    print(head)
+    pid_column = header.split().index("PID")
+    print(header)
     for line in lines:
         if int(line.split()[pid_column]) in pids:
             print(line)
 
 
 def show_events(root: StateRoot, container: Container, *, interval: str, once: bool) -> None:
-    """Print a line of JSON with the container's resource usage every `interval` until it stops, and one for each OOM
-    event.
-    """
+    """Print the resource usage as a JSON line every `interval`, and a line per OOM event, until the container stops."""
     require_status(status_of(root, container), (CREATED, RUNNING, PAUSED), "watch", container.id)
     cgroup, seconds = ContainerCgroup.required(container.cgroup, "read its resource usage"), seconds_of(interval)
     kills = cgroup.cgroups.oom_kills(cgroup.name)
@@ -77,10 +75,10 @@ def show_events(root: StateRoot, container: Container, *, interval: str, once: b
 
 def _print_event(kind: str, container_id: str, data: Any) -> None:
     event = {"type": kind, "id": container_id, **({"data": data} if data else {})}
-    print(_compact(event), flush=True)
+    print(_compact_json(event), flush=True)
 
 
-def _compact(value: Any) -> str:
+def _compact_json(value: Any) -> str:
     """Return compact JSON as runc writes it, because scripts grep it."""
     return json.dumps(value, separators=(",", ":"))
 

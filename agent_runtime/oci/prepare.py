@@ -45,24 +45,24 @@ def in_its_mount_namespace(spec: Spec) -> Iterator[None]:
     """If the container joins a mount namespace, enter it temporarily to resolve the paths of config.json: the rootfs
     may be mounted only there. Raises InvalidConfig.
     """
-    joined = next((at for at, each in enumerate(spec.linux.namespaces) if each.type == "mount" and each.path), None)
+    joined = next((index for index, ns in enumerate(spec.linux.namespaces) if ns.type == "mount" and ns.path), None)
     if joined is None:
         yield
         return
     field = f"linux.namespaces[{joined}]"
     with ExitStack() as stack:
-        own, root, cwd = (os.open(path, os.O_RDONLY | os.O_CLOEXEC) for path in ("/proc/self/ns/mnt", "/", "."))
-        for descriptor in (own, root, cwd):
+        original, root, cwd = (os.open(path, os.O_RDONLY | os.O_CLOEXEC) for path in ("/proc/self/ns/mnt", "/", "."))
+        for descriptor in (original, root, cwd):
             stack.callback(os.close, descriptor)
-        theirs = open_namespace(field, spec.linux.namespaces[joined])
-        stack.callback(os.close, theirs)
-        if os.path.sameopenfile(own, theirs):
+        target = open_namespace(field, spec.linux.namespaces[joined])
+        stack.callback(os.close, target)
+        if os.path.sameopenfile(original, target):
             reject(f"{field}.path", "is the host's mount namespace: the host's root would be replaced")
-        syscall("setns", theirs, n.CLONE_NEWNS)
+        syscall("setns", target, n.CLONE_NEWNS)
         try:
             yield
         finally:
-            syscall("setns", own, n.CLONE_NEWNS)
+            syscall("setns", original, n.CLONE_NEWNS)
             os.fchdir(root)
             os.chroot(".")
             os.fchdir(cwd)
@@ -73,7 +73,7 @@ def with_cgroup_mounts(spec: Spec, cgroup: ContainerCgroup) -> Spec:
     one bind mount per v1 hierarchy.
     """
     expanded: list[Mount] = []
-    after: list[Mount] = []
+    submounts: list[Mount] = []
     for mount in spec.mounts:
         if mount.type not in ("cgroup", "cgroup2") or mount_options.parse(mount.options).binds:
             expanded.append(mount)
@@ -86,8 +86,8 @@ def with_cgroup_mounts(spec: Spec, cgroup: ContainerCgroup) -> Spec:
         expanded.append(Mount(mount.destination, "tmpfs", "tmpfs", (*_without_data(mount.options), "mode=755")))
         for name, directory in directories.items():
             target = f"{mount.destination.rstrip('/')}/{name or 'unified'}"
-            after.append(Mount(target, "bind", str(directory), ("bind", *mount.options)))
-    return msgspec.structs.replace(spec, mounts=(*expanded, *after))
+            submounts.append(Mount(target, "bind", str(directory), ("bind", *mount.options)))
+    return msgspec.structs.replace(spec, mounts=(*expanded, *submounts))
 
 
 def _without_data(options: Sequence[str]) -> tuple[str, ...]:
@@ -96,7 +96,7 @@ def _without_data(options: Sequence[str]) -> tuple[str, ...]:
 
 
 class OpenDescriptors:
-    """Descriptors by the names of a `Handover`; closed with the stack."""
+    """Open descriptors, keyed by their names in a `Handover`. The exit stack closes them."""
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
@@ -108,8 +108,8 @@ class OpenDescriptors:
         self.by_name[name] = descriptor
         return descriptor
 
-    def in_order(self, given: Handover) -> list[int]:
-        return [self.by_name[name] for name in given.names]
+    def in_order(self, handover: Handover) -> list[int]:
+        return [self.by_name[name] for name in handover.names]
 
 
 def open_all(
@@ -117,27 +117,27 @@ def open_all(
     bundle: Path,
     rootfs: Path,
     cgroup_files: Sequence[Path],
-    given: Handover,
+    handover: Handover,
     opened: OpenDescriptors,
-    own: Path,
+    state_dir: Path,
 ) -> None:
-    """Open everything but the pipes. `own` is a directory that exists for the container's lifetime. Raises
-    InvalidConfig naming the field, OSError.
+    """Open everything but the pipes. `state_dir` exists for the container's lifetime. Raises OSError, or InvalidConfig
+    naming the field.
     """
     with in_its_mount_namespace(spec):
-        opened.add("rootfs", _rootfs(rootfs, spec.linux.rootfs_propagation))
+        opened.add("rootfs", _clone_rootfs(rootfs, spec.linux.rootfs_propagation))
         _open_sources(spec, bundle, opened)
     for index, path in enumerate(cgroup_files):
         opened.add(f"cgroup {index}", os.open(path, os.O_WRONLY | os.O_CLOEXEC))
     for index, namespace in enumerate(spec.linux.namespaces):
         if namespace.path and namespace.type != "pid":
             opened.add(f"namespace {namespace.type}", open_namespace(f"linux.namespaces[{index}]", namespace))
-    listed = {f"device {device.path}": index for index, device in enumerate(spec.linux.devices)}
-    for name in given.names:
+    device_indexes = {f"device {device.path}": index for index, device in enumerate(spec.linux.devices)}
+    for name in handover.names:
         if name.startswith("device "):
             try:
-                if name in listed and not in_user_namespace():
-                    opened.add(name, _device(spec, listed[name], own))
+                if name in device_indexes and not in_user_namespace():
+                    opened.add(name, _create_device(spec, device_indexes[name], state_dir))
                 else:
                     opened.add(name, mounts.clone_tree(Path(name.removeprefix("device ")), recursive=False))
             except OSError as error:
@@ -156,7 +156,7 @@ def _open_sources(spec: Spec, bundle: Path, opened: OpenDescriptors) -> None:
             opened.directories.add(f"mounts[{index}]")
 
 
-def _device(spec: Spec, index: int, directory: Path) -> int:
+def _create_device(spec: Spec, index: int, directory: Path) -> int:
     """Create a device node for a container in a user namespace, where mknod is denied, and return a mount of it."""
     device, node = spec.linux.devices[index], directory / f"device-{index}"
     os.mknod(node, DEVICE_TYPES[device.type], os.makedev(device.major, device.minor))
@@ -207,7 +207,7 @@ def _copy_up(mount: Mount, rootfs: int) -> int:
     return tree
 
 
-def _rootfs(path: Path, propagation: str) -> int:
+def _clone_rootfs(path: Path, propagation: str) -> int:
     tree = mounts.clone_tree(path)
     # It may receive the host's mounts, but must never propagate to the host before the root is changed.
     receives_mounts = propagation.removeprefix("r") in ("shared", "slave")
@@ -251,14 +251,14 @@ def _bind_source(field: str, mount: Mount, bundle: Path, spec: Spec) -> int:
     return tree
 
 
-def _set_propagation(tree: int, wanted: Propagation | None) -> None:
+def _set_propagation(tree: int, requested: Propagation | None) -> None:
     """Make the source's submounts private, unless shared or slave propagation is requested, so that no part of the
-    container exchanges mounts with the host unasked.
+    container exchanges mounts with the host by accident.
     """
-    if wanted is None or wanted.flag not in (n.MS_SHARED, n.MS_SLAVE):
+    if requested is None or requested.flag not in (n.MS_SHARED, n.MS_SLAVE):
         mounts.change(tree, propagation=n.MS_PRIVATE, recursive=True)
-    if wanted is not None:
-        mounts.change(tree, propagation=wanted.flag, recursive=wanted.recursive or wanted.flag == n.MS_SLAVE)
+    if requested is not None:
+        mounts.change(tree, propagation=requested.flag, recursive=requested.recursive or requested.flag == n.MS_SLAVE)
 
 
 def _map_ids(tree: int, uids: Sequence[IdMapping], gids: Sequence[IdMapping], *, recursive: bool) -> None:
@@ -297,5 +297,5 @@ def user_namespace(uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> int:
 
 def write_id_maps(pid: int, uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> None:
     for name, mappings in (("gid_map", gids), ("uid_map", uids)):
-        lines = "".join(f"{each.container_id} {each.host_id} {each.size}\n" for each in mappings)
+        lines = "".join(f"{mapping.container_id} {mapping.host_id} {mapping.size}\n" for mapping in mappings)
         Path(f"/proc/{pid}/{name}").write_text(lines)

@@ -42,7 +42,7 @@ def is_ordinary_user() -> bool:
 
 
 def is_users_root() -> bool:
-    """Whether an ordinary user has made us root of a user namespace, as rootless podman does: /run is not ours."""
+    """Whether an ordinary user has made us root of a user namespace, as rootless podman does, so /run is off limits."""
     return in_user_namespace() and bool(os.environ.get("XDG_RUNTIME_DIR"))
 
 
@@ -58,16 +58,16 @@ def default_root() -> Path:
 
 def enter_new(spec: Spec) -> NoReturn:
     """Re-execute as root of a new user namespace with the ID mappings of `spec`. Raises SwarmError."""
-    if not any(each.type == "user" and not each.path for each in spec.linux.namespaces):
+    if not any(ns.type == "user" and not ns.path for ns in spec.linux.namespaces):
         raise InvalidConfig(
             "linux.namespaces",
             "a rootless container needs a new user namespace: `spec --rootless` writes one",
         )
-    for name, mappings, own in (
+    for name, mappings, caller_id in (
         ("uidMappings", spec.linux.uid_mappings, os.getuid()), ("gidMappings", spec.linux.gid_mappings, os.getgid()),
     ):  # fmt: skip
-        if not any((each.container_id, each.host_id) == (0, own) for each in mappings):
-            raise InvalidConfig(f"linux.{name}", f"does not map 0 to the caller's ID {own}")
+        if not any((mapping.container_id, mapping.host_id) == (0, caller_id) for mapping in mappings):
+            raise InvalidConfig(f"linux.{name}", f"does not map 0 to the caller's ID {caller_id}")
     helper, go, error_read = _start_helper(spec.linux.uid_mappings, spec.linux.gid_mappings)
     try:
         unshare(n.CLONE_NEWUSER | n.CLONE_NEWNS)
@@ -98,8 +98,8 @@ def enter_existing(pid: int) -> NoReturn:
 def _reexec() -> NoReturn:
     os.setresgid(0, 0, 0)
     os.setresuid(0, 0, 0)
-    given = len(sys.argv) - 1
-    program = sys.orig_argv[: len(sys.orig_argv) - given]
+    argument_count = len(sys.argv) - 1
+    program = sys.orig_argv[: len(sys.orig_argv) - argument_count]
     os.execv(sys.executable, [*program, ENTERED, *sys.argv[1:]])
 
 
@@ -108,14 +108,14 @@ def _start_helper(uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> tuple
 
     Returns its PID, a descriptor to release it, and one on which it reports errors.
     """
-    ours, (wait, go), (error_read, error_write) = os.getpid(), os.pipe2(os.O_CLOEXEC), os.pipe2(os.O_CLOEXEC)
+    own_pid, (wait, go), (error_read, error_write) = os.getpid(), os.pipe2(os.O_CLOEXEC), os.pipe2(os.O_CLOEXEC)
     helper = os.fork()
     if helper == 0:
         try:
             os.close(go)
             os.close(error_read)
             if os.read(wait, 1) == b"1":
-                _map_ids(ours, uids, gids)
+                _map_ids(own_pid, uids, gids)
         except BaseException as error:  # noqa: BLE001 - a child must not return into its parent's code
             os.write(error_write, (str(error) or repr(error)).encode()[:4000])
         finally:
@@ -130,22 +130,22 @@ def _map_ids(pid: int, uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> 
         # The kernel requires this before an unprivileged process may write gid_map.
         Path(f"/proc/{pid}/setgroups").write_text("deny")
     for name, program, mappings in (("gid_map", "newgidmap", gids), ("uid_map", "newuidmap", uids)):
-        lines = [[str(each.container_id), str(each.host_id), str(each.size)] for each in mappings]
+        lines = [[str(mapping.container_id), str(mapping.host_id), str(mapping.size)] for mapping in mappings]
         if len(mappings) == 1 and mappings[0].size == 1:
             Path(f"/proc/{pid}/{name}").write_text(" ".join(lines[0]))
             continue
         if shutil.which(program) is None:
             raise OSError(f"mapping subordinate IDs needs {program}, which is not installed")
-        words = [word for line in lines for word in line]
-        done = subprocess.run([program, str(pid), *words], capture_output=True, text=True, check=False)
-        if done.returncode != 0:
-            raise OSError(done.stderr.strip() or f"{program} exited with status {done.returncode}")
+        arguments = [word for line in lines for word in line]
+        result = subprocess.run([program, str(pid), *arguments], capture_output=True, text=True, check=False)
+        if result.returncode != 0:
+            raise OSError(result.stderr.strip() or f"{program} exited with status {result.returncode}")
 
 
 def without_user_namespace(spec: Spec) -> Spec:
     """Return the spec of a container whose user namespace is the one we are in."""
     linux = spec.linux
-    others = tuple(each for each in linux.namespaces if each.type != "user")
+    others = tuple(namespace for namespace in linux.namespaces if namespace.type != "user")
     return msgspec.structs.replace(
         spec, linux=msgspec.structs.replace(linux, namespaces=others, uid_mappings=(), gid_mappings=())
     )
@@ -163,25 +163,25 @@ def rootless_spec(spec: Spec) -> Spec:
     )
     # The terminal group must be mapped, like any other group.
     mounts = tuple(
-        msgspec.structs.replace(mount, options=tuple(each for each in mount.options if not each.startswith("gid=")))
+        msgspec.structs.replace(mount, options=tuple(opt for opt in mount.options if not opt.startswith("gid=")))
         for mount in spec.mounts
     )
     return msgspec.structs.replace(spec, linux=linux, mounts=mounts)
 
 
-def _mappings(own: int, granted: Path) -> tuple[IdMapping, ...]:
+def _mappings(caller_id: int, subid_file: Path) -> tuple[IdMapping, ...]:
     """Map 0 to the caller's ID, and the IDs from 1 on to the subordinate ranges (subuid(5))."""
-    mappings = [IdMapping(0, own, 1)]
+    mappings = [IdMapping(0, caller_id, 1)]
     names = {str(os.getuid())}
     try:
         names.add(pwd.getpwuid(os.getuid()).pw_name)
     except KeyError:
         pass  # a user without a name may be granted ids by number
-    lines = granted.read_text().splitlines() if granted.exists() else []
+    lines = subid_file.read_text().splitlines() if subid_file.exists() else []
     for line in lines:
         name, _, numbers = line.partition(":")
         first, _, count = numbers.partition(":")
         if name in names and first.isdecimal() and count.isdecimal():
-            inside = mappings[-1].container_id + mappings[-1].size
-            mappings.append(IdMapping(inside, int(first), int(count)))
+            container_id = mappings[-1].container_id + mappings[-1].size
+            mappings.append(IdMapping(container_id, int(first), int(count)))
     return tuple(mappings)

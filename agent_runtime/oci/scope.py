@@ -1,7 +1,7 @@
 """`--systemd-cgroup`: a container's cgroup as a systemd scope, with its name, path and limits.
 
 systemd owns the cgroup tree and would reset unknown limits at its next reload, so limits are set as properties of the
-scope as well as in files. A scope needs a process to start: a placeholder fills it until the container's main process
+scope as well as in files. A scope needs a process to start: a placeholder runs in it until the container's main process
 is cloned into it.
 """
 
@@ -21,31 +21,31 @@ from pyswarm.agent_runtime.kernel.cgroups.limits import PERIOD_MICROSECONDS, Set
 from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 
-_LEFT_OVER_SECONDS = 10.0
-_NUMBERS = {
+_STALE_SCOPE_TIMEOUT_SECONDS = 10.0
+_NUMERIC_PROPERTIES = {
     "memory.max": "MemoryMax", "memory.low": "MemoryLow", "memory.high": "MemoryHigh",
     "memory.swap.max": "MemorySwapMax", "pids.max": "TasksMax", "cpu.weight": "CPUWeight",
 }  # fmt: skip
-_SETS = {"cpuset.cpus": "AllowedCPUs", "cpuset.mems": "AllowedMemoryNodes"}
+_CPUSET_PROPERTIES = {"cpuset.cpus": "AllowedCPUs", "cpuset.mems": "AllowedMemoryNodes"}
 
 
 @dataclass(frozen=True)
 class Scope:
-    """`of_user`: the scope belongs to the calling user's systemd instance."""
+    """If `of_user` is set, the scope belongs to the calling user's systemd instance."""
 
     name: str
     slice: str
     of_user: bool = False
 
 
-def scope_of(wanted: str, container_id: str, *, of_user: bool = False) -> Scope:
+def scope_of(cgroups_path: str, container_id: str, *, of_user: bool = False) -> Scope:
     """Return the scope that `linux.cgroupsPath` names as `slice:prefix:name`. Pure; raises InvalidConfig."""
     default_slice = "user.slice" if of_user else "system.slice"
-    if not wanted:
+    if not cgroups_path:
         return Scope(f"pyswarm-oci-{container_id}.scope", default_slice, of_user)
-    parts = wanted.split(":")
-    if len(parts) != 3 or not parts[2] or "/" in wanted:
-        reject("linux.cgroupsPath", f"{wanted!r} is not slice:prefix:name, which --systemd-cgroup requires")
+    parts = cgroups_path.split(":")
+    if len(parts) != 3 or not parts[2] or "/" in cgroups_path:
+        reject("linux.cgroupsPath", f"{cgroups_path!r} is not slice:prefix:name, which --systemd-cgroup requires")
     if parts[0] and not parts[0].endswith(".slice"):
         reject("linux.cgroupsPath", f"{parts[0]!r} is not a slice: the name must end in .slice")
     name = f"{parts[1]}-{parts[2]}.scope" if parts[1] else f"{parts[2]}.scope"
@@ -63,18 +63,18 @@ def directory_of(slice_name: str) -> str:
 def properties(settings: Iterable[Setting]) -> list[systemd.Property]:
     """Return the unit properties that correspond to these cgroup v2 settings, where there are any. Pure."""
     unit_properties: list[systemd.Property] = []
-    for each in settings:
-        if each.file in _NUMBERS:
-            unit_properties.append((_NUMBERS[each.file], ("t", _number(each.value))))
-        elif each.file in _SETS:
-            unit_properties.append((_SETS[each.file], ("ay", _mask(each.value))))
-        elif each.file == "cpu.max":
-            quota, _, period = each.value.partition(" ")
+    for setting in settings:
+        if setting.file in _NUMERIC_PROPERTIES:
+            unit_properties.append((_NUMERIC_PROPERTIES[setting.file], ("t", _number(setting.value))))
+        elif setting.file in _CPUSET_PROPERTIES:
+            unit_properties.append((_CPUSET_PROPERTIES[setting.file], ("ay", _mask(setting.value))))
+        elif setting.file == "cpu.max":
+            quota, _, period = setting.value.partition(" ")
             length = int(period or PERIOD_MICROSECONDS)
             per_second = systemd.NO_LIMIT if quota == "max" else -(-int(quota) * 1_000_000 // length)
             unit_properties += [("CPUQuotaPerSecUSec", ("t", per_second)), ("CPUQuotaPeriodUSec", ("t", length))]
-        elif each.file == "io.weight" and each.value.startswith("default "):
-            unit_properties.append(("IOWeight", ("t", int(each.value.removeprefix("default ")))))
+        elif setting.file == "io.weight" and setting.value.startswith("default "):
+            unit_properties.append(("IOWeight", ("t", int(setting.value.removeprefix("default ")))))
     return unit_properties
 
 
@@ -117,7 +117,7 @@ def started(scope: Scope, resources: Resources) -> Iterator[None]:
         _run_placeholder(wait, end)
     os.close(wait)
     try:
-        wanted: list[systemd.Property] = [
+        unit_properties: list[systemd.Property] = [
             ("Description", ("s", f"container {scope.name.removesuffix('.scope')}")),
             ("Slice", ("s", scope.slice)),
             ("Delegate", ("b", True)),
@@ -127,7 +127,7 @@ def started(scope: Scope, resources: Resources) -> Iterator[None]:
             *properties(cgroup_files.v2_files(resources)),
         ]
         with systemd.Manager(of_user=scope.of_user) as manager:
-            _start(manager, scope.name, placeholder, wanted)
+            _start(manager, scope.name, placeholder, unit_properties)
         yield
     finally:
         os.close(end)
@@ -146,12 +146,12 @@ def _run_placeholder(wait: int, end: int) -> None:
         os._exit(0)
 
 
-def _start(manager: systemd.Manager, name: str, process: int, wanted: list[systemd.Property]) -> None:
+def _start(manager: systemd.Manager, name: str, pid: int, unit_properties: list[systemd.Property]) -> None:
     """Start a scope. If one with this name is left from a container that just exited, wait for its removal."""
-    deadline = time.monotonic() + _LEFT_OVER_SECONDS
+    deadline = time.monotonic() + _STALE_SCOPE_TIMEOUT_SECONDS
     while True:
         try:
-            manager.start_scope(name, [process], wanted)
+            manager.start_scope(name, [pid], unit_properties)
             return
         except systemd.UnitExists as error:
             if time.monotonic() > deadline:
@@ -162,7 +162,7 @@ def _start(manager: systemd.Manager, name: str, process: int, wanted: list[syste
 
 
 def forget(name: str, warn: Callable[[str], None]) -> None:
-    """Stop the scope of a container that is gone; "" for none.
+    """Stop the scope of a container that is gone. Does nothing if `name` is empty.
 
     systemd notices an empty cgroup only after a delay, and may never notice one that was removed meanwhile.
     """
@@ -174,9 +174,9 @@ def forget(name: str, warn: Callable[[str], None]) -> None:
             warn(f"failed to stop {name}: {error.message}")
 
 
-def limit(scope: Scope, resources: Resources, in_force: cgroup_files.CurrentLimits) -> None:
+def limit(scope: Scope, resources: Resources, current: cgroup_files.CurrentLimits) -> None:
     """Update the scope's properties, so that systemd preserves the changed limits."""
-    wanted = properties(cgroup_files.v2_files(resources, in_force))
-    if wanted:
+    changed = properties(cgroup_files.v2_files(resources, current))
+    if changed:
         with systemd.Manager(of_user=scope.of_user) as manager:
-            manager.set_properties(scope.name, wanted)
+            manager.set_properties(scope.name, changed)

@@ -27,7 +27,7 @@ _ID = re.compile(r"[\w+.-]{1,1024}", re.ASCII)
 
 
 class ProgramStep(msgspec.Struct, frozen=True):
-    """An operation of the start program that is still to come, for `start` to explain a failure."""
+    """A pending operation of the start program, stored so that `start` can explain its failure."""
 
     call: str
     label: str
@@ -85,26 +85,28 @@ class StateRoot:
                 raise AlreadyExists(
                     f"container with id {container.id} already exists", remedy=f"Delete it: `delete {container.id}`."
                 ) from None
-            held = os.open(self._claim(container.id), os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-            fcntl.lockf(held, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            os.write(held, msgspec.json.encode(container))
+            claim_fd = os.open(self._claim_file(container.id), os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+            fcntl.lockf(claim_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            os.write(claim_fd, msgspec.json.encode(container))
         try:
             yield self.directory(container.id)
         finally:
-            os.close(held)
+            os.close(claim_fd)
 
     @contextmanager
     def abandoned(self, container_id: str) -> Iterator[Container | None]:
         """Lock an id whose creator was killed, and yield what it was creating. Yields None if it is not abandoned."""
-        held = -1
+        claim_fd = -1
         if is_id(container_id) and self.directory(container_id).is_dir():
             with self._claims_lock():
-                held = self._take_abandoned(container_id)
+                claim_fd = self._take_abandoned(container_id)
         try:
-            yield None if held < 0 else _decode_claim(container_id, os.pread(held, os.fstat(held).st_size, 0))
+            yield (
+                None if claim_fd < 0 else _decode_claim(container_id, os.pread(claim_fd, os.fstat(claim_fd).st_size, 0))
+            )
         finally:
-            if held >= 0:
-                os.close(held)
+            if claim_fd >= 0:
+                os.close(claim_fd)
 
     def _take_abandoned(self, container_id: str) -> int:
         """Lock and return the descriptor of an abandoned claim; -1 if there is none."""
@@ -112,18 +114,18 @@ class StateRoot:
             return -1
         try:
             # A creator that was killed between its first two steps has no file yet.
-            held = os.open(self._claim(container_id), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            claim_fd = os.open(self._claim_file(container_id), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except FileNotFoundError:
             return -1
         try:
-            fcntl.lockf(held, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.lockf(claim_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            os.close(held)
+            os.close(claim_fd)
             return -1
         if (self.directory(container_id) / "state.json").exists():
-            os.close(held)
+            os.close(claim_fd)
             return -1  # the creation has just completed
-        return held
+        return claim_fd
 
     @contextmanager
     def _claims_lock(self) -> Iterator[None]:
@@ -135,7 +137,7 @@ class StateRoot:
         finally:
             os.close(descriptor)
 
-    def _claim(self, container_id: str) -> Path:
+    def _claim_file(self, container_id: str) -> Path:
         return self.directory(container_id) / "claim.json"
 
     def hooks_begun(self, container_id: str) -> Path:
@@ -148,7 +150,7 @@ class StateRoot:
         temporary.rename(temporary.with_name("state.json"))
 
     def load(self, container_id: str) -> Container:
-        """Raises NotFound, also for one that another process is creating."""
+        """Raises NotFound, also for a container that another process is still creating."""
         try:
             if not is_id(container_id):
                 raise FileNotFoundError
@@ -177,7 +179,7 @@ class StateRoot:
         shutil.rmtree(self.directory(container_id))
 
     def go(self, container_id: str) -> Path:
-        """The FIFO on which a created container waits; it is gone once it was started."""
+        """The FIFO on which a created container waits. `start` removes it."""
         return self.directory(container_id) / "go"
 
     def report(self, container_id: str) -> Path:

@@ -47,8 +47,8 @@ def oci_state(container: Container, status: str) -> dict[str, Any]:
 
 def full_state(root: StateRoot, container: Container) -> dict[str, Any]:
     """Return the output of the `state` command: the specification's fields and runc's."""
-    more = {"rootfs": container.rootfs, "created": container.created, "owner": container.owner}
-    return {**oci_state(container, status_of(root, container)), **more}
+    runc_fields = {"rootfs": container.rootfs, "created": container.created, "owner": container.owner}
+    return {**oci_state(container, status_of(root, container)), **runc_fields}
 
 
 def owner() -> str:

@@ -61,12 +61,12 @@ def raw(descriptor: int) -> Iterator[None]:
     if not os.isatty(descriptor):
         yield
         return
-    before = termios.tcgetattr(descriptor)
+    saved_attributes = termios.tcgetattr(descriptor)
     tty.setraw(descriptor)
     try:
         yield
     finally:
-        termios.tcsetattr(descriptor, termios.TCSADRAIN, before)
+        termios.tcsetattr(descriptor, termios.TCSADRAIN, saved_attributes)
 
 
 def resize(master: int) -> None:
@@ -112,7 +112,8 @@ def relay(master: int, pidfd: int) -> None:
                     if events & ~select.POLLOUT and not _copy_output(master):
                         poll.unregister(master)
                 elif descriptor == pidfd:
-                    _drain(master)
+                    while _copy_output(master):
+                        pass
                     return
     finally:
         signal.signal(signal.SIGWINCH, signal.SIG_DFL)
@@ -131,14 +132,9 @@ def _write_input(master: int, data: bytes) -> bytes:
 def _copy_output(master: int) -> bool:
     try:
         data = os.read(master, _CHUNK)
-    except OSError:  # EIO: the last process of the terminal has closed it; or, at the end, nothing is left
+    except OSError:  # EIO if the last process has closed the terminal, or EAGAIN once it is drained
         return False
     view = memoryview(data)
     while view:
         view = view[os.write(1, view) :]
     return bool(data)
-
-
-def _drain(master: int) -> None:
-    while _copy_output(master):
-        pass

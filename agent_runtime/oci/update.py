@@ -48,8 +48,8 @@ def update(root: StateRoot, container: Container, arguments: argparse.Namespace,
     resources = wanted_resources(arguments)
     cgroup = ContainerCgroup.required(container.cgroup, "limit it")
     cgroup.apply(resources)
-    for words in cgroup.ignored(resources):
-        warn(f"resources.{words}")
+    for warning in cgroup.ignored(resources):
+        warn(f"resources.{warning}")
     if container.scope:
         scope.limit(scope.Scope(container.scope, "", in_user_namespace()), resources, cgroup.current_limits())
 

@@ -85,7 +85,7 @@ def _mark_converted(local: Volumes, volume: pb.JobVolume) -> None:
 
 
 async def _archive_with_space(pool: Pool, source: Path) -> AsyncGenerator[bytes, None]:
-    """Yield an archive, and grow the pool ahead of it, so that a conversion never fills it for the other volumes."""
+    """Yield an archive, growing the pool as it goes, so that a conversion never fills the pool for other volumes."""
     granted_bytes = 0
     async with aclosing(tar.archive(source)) as chunks:
         async for chunk in chunks:

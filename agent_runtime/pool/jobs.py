@@ -19,7 +19,7 @@ from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
-_WITHOUT_COPY = (pb.VolumeJob.CONFIGURE, pb.VolumeJob.DESTROY)
+_ACTIONS_WITHOUT_COPY = (pb.VolumeJob.CONFIGURE, pb.VolumeJob.DESTROY)
 _BUG_REMEDY = "Report this as a bug in pyswarm."
 
 
@@ -51,8 +51,8 @@ class PoolJobs:
                 await pool.on_disk("sync the volume pool", btrfs.sync, pool.root)
                 await pool.update_reservations()
             results = [
-                await pool.on_disk("read the volume pool", _result, await pool.find(each.pool.volume_id), job, each)
-                for each in job.volumes
+                await pool.on_disk("read the volume pool", _result, await pool.find(volume.pool.volume_id), job, volume)
+                for volume in job.volumes
             ]
         return pb.VolumeJobResult(volumes=results, pause_seconds=pause_seconds)
 
@@ -115,7 +115,7 @@ class PoolJobs:
                 await pool.on_disk(f"activate volume {volume.name}", transitions.activate, directory, volume, others)
 
     async def _configure(self, volume: pb.JobVolume) -> None:
-        """The monitor grows the pool for a larger reservation, as far as the disk allows."""
+        """Apply the volume's limits. If its reservation increases, the monitor grows the pool as far as it can."""
         action, directory = f"set the limits of volume {volume.name}", await self._pool.volume(volume)
         await self._pool.on_disk(action, transitions.check_current, directory, volume)
         await self._pool.on_disk(action, transitions.configure, directory, volume.pool)
@@ -138,11 +138,11 @@ def _validate(job: pb.VolumeJob) -> None:
         check_id(volume.pool.volume_id, "volume")
         if job.action not in (pb.VolumeJob.DISCARD, pb.VolumeJob.DESTROY):
             check_volume_name(volume.name)
-        if volume.copy_id or job.action not in _WITHOUT_COPY:
+        if volume.copy_id or job.action not in _ACTIONS_WITHOUT_COPY:
             check_id(volume.copy_id, "copy")
         if min(volume.pool.limit_bytes, volume.pool.required_bytes) < 0:
             raise InvalidArgument(f"job {job.id} has a negative size", remedy=_BUG_REMEDY)
-    if job.action != pb.VolumeJob.DISCARD and len({each.pool.volume_id for each in job.volumes}) < len(job.volumes):
+    if job.action != pb.VolumeJob.DISCARD and len({vol.pool.volume_id for vol in job.volumes}) < len(job.volumes):
         raise InvalidArgument(f"job {job.id} names a volume twice", remedy=_BUG_REMEDY)
 
 

@@ -6,7 +6,7 @@
                        restored/<id>    the id of the backup from which that copy was restored
                        replication/     the snapshots of moves and standbys (`replication/`)
 
-A copy or a snapshot has its id only once it is complete and synced.
+A copy or a snapshot appears under its id only once it is complete and synced.
 """
 
 import errno
@@ -25,14 +25,14 @@ from pyswarm.agent_runtime.volume.copies.store import check_id
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition
 
-_RECORD = "user.pyswarm"
+_RECORD_XATTR = "user.pyswarm"
 """Unlike a file, an attribute can be written when the pool has no space left for data."""
 UNFINISHED: Final = ".new-"
 """The name prefix of a snapshot whose set is not complete yet."""
 
 
 class VolumeRecord(Struct, frozen=True):
-    """`epoch` is the last that this node was granted. `sealed_by` is the operation that has sealed the active copy."""
+    """`epoch` is the latest epoch granted to this node. `sealed_by` is the operation that sealed the active copy."""
 
     name: str = ""
     active_copy_id: str = ""
@@ -90,7 +90,7 @@ class VolumeDirectory:
         return self.copy(record.active_copy_id)
 
     def create(self, name: str) -> None:
-        """Create whatever is missing of the directory."""
+        """Create the subdirectories and the record, if they are missing."""
         for subdirectory in ("copies", "snapshots", "restored", "replication"):
             (self.path / subdirectory).mkdir(parents=True, exist_ok=True)
         if not self.read_record().name:
@@ -99,7 +99,7 @@ class VolumeDirectory:
     def read_record(self) -> VolumeRecord:
         """The record is blank while the directory is being created or deleted."""
         try:
-            return msgspec.json.decode(os.getxattr(self.path, _RECORD), type=VolumeRecord)
+            return msgspec.json.decode(os.getxattr(self.path, _RECORD_XATTR), type=VolumeRecord)
         except OSError as error:
             if error.errno not in (errno.ENOENT, errno.ENODATA):
                 raise
@@ -107,12 +107,12 @@ class VolumeDirectory:
         except msgspec.DecodeError as error:
             raise FailedPrecondition(
                 f"the record of {self.path} is damaged: {error}",
-                remedy=f"Delete it with `setfattr -x {_RECORD} {self.path}`, then run `pyswarm volume restore`.",
+                remedy=f"Delete it with `setfattr -x {_RECORD_XATTR} {self.path}`, then run `pyswarm volume restore`.",
             ) from error
 
     def write_record(self, record: VolumeRecord) -> None:
         """Replace the record atomically. It and all earlier changes to the pool are durable on return."""
-        os.setxattr(self.path, _RECORD, msgspec.json.encode(record))
+        os.setxattr(self.path, _RECORD_XATTR, msgspec.json.encode(record))
         btrfs.sync(self.path)
 
 

@@ -51,7 +51,7 @@ class PoolMounts:
         return Pool(PoolFile(self._runtime_directory), self._tasks)
 
     def delete_unfinished_pool(self) -> None:
-        """Free the gibibyte that a crash during the pool's creation leaves. Call before the first job."""
+        """Delete the 1 GiB file that a crash during the pool's creation leaves behind. Call before the first job."""
         if path_exists(unfinished := self._runtime_directory / f"{POOL_FILE}.new"):
             unfinished.unlink()
 
@@ -82,7 +82,7 @@ class PoolMounts:
             await self.pool.on_disk(f"mount volume {mount.source}", self._link, mount, directories)
 
     def populate(self, mount: types.Mount, rootfs: int) -> None:
-        """Copy the image's files into a linked volume if that is empty, durably. Blocking."""
+        """If a linked volume is empty, copy the image's files into it and sync them. Blocking."""
         from pyswarm.agent_runtime.kernel import btrfs
 
         if not self._local.is_in_pool(mount):

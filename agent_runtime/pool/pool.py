@@ -38,13 +38,14 @@ _THREADS_MAX = 32
 
 
 class Pool:
-    """Constructing it touches no disk. `tasks` owns its monitors. Methods raise SwarmError in place of OSError."""
+    """The constructor does no I/O. `tasks` owns the monitors. Methods raise SwarmError instead of OSError."""
 
     def __init__(self, storage: PoolStorage, tasks: asyncio.TaskGroup) -> None:
         self.storage = storage
         self.root = storage.root
         self._tasks = tasks
-        # A separate thread pool, so that a stalled disk does not delay container starts, nor pulls a freeze.
+        # A separate thread pool, so that a stalled disk cannot delay container starts, and image pulls cannot prolong a
+        # freeze.
         self._threads = ThreadPoolExecutor(_THREADS_MAX, "pool")
         self._is_open = False
         self._is_closed = False
@@ -67,7 +68,7 @@ class Pool:
             self._monitors = [self._tasks.create_task(_repeat(*check), name="volume-pool") for check in checks]
 
     def close(self) -> None:
-        """The pool stays mounted."""
+        """Stop the monitors. The pool stays mounted."""
         self._is_closed = True
         for monitor in self._monitors:
             monitor.cancel()
@@ -160,7 +161,7 @@ class Pool:
         await self.ensure_space(required_bytes)
         async with self.scratch() as temporary:
             staging = Staging(temporary / "data", temporary / "scratch")
-            await self.on_disk(action, _lay_out, staging)
+            await self.on_disk(action, _create_staging, staging)
             with disk_errors(action, self.root):
                 yield staging
             await self.on_disk(action, _publish, staging.data, directory, volume.copy_id, backup_id)
@@ -263,7 +264,7 @@ def _clone(source: Path, directory: VolumeDirectory, copy_id: str) -> StoredCopy
     return StoredCopy(btrfs.usage(copy).referenced_bytes, "")
 
 
-def _lay_out(staging: Staging) -> None:
+def _create_staging(staging: Staging) -> None:
     staging.scratch.mkdir()
     btrfs.create_subvolume(staging.data)
     staging.data.chmod(0o755)

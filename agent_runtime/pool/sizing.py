@@ -9,7 +9,7 @@ _HEADROOM_BYTES_MIN, _HEADROOM_BYTES_MAX = 768 << 20, 2 << 30
 
 
 class PoolSpace(NamedTuple):
-    """`unallocated_bytes` are in no btrfs chunk yet. `growable_bytes` are what the disk can still give to the pool."""
+    """`unallocated_bytes` is the space outside btrfs chunks. `growable_bytes` is how much the pool can still grow."""
 
     size_bytes: int
     free_bytes: int
@@ -23,7 +23,7 @@ def growable_bytes(*, disk_bytes: int, disk_free_bytes: int) -> int:
 
 
 def metadata_growth_bytes(*, metadata_free_bytes: int, disk_bytes: int, disk_free_bytes: int) -> int:
-    """Return the growth that lets volumes leave a full pool. It may use half of what is otherwise left to the host."""
+    """Return the growth needed to move volumes out of a full pool. It may use half of the host's reserve."""
     has_room = disk_free_bytes - _METADATA_STEP_BYTES >= disk_bytes // 20
     return _METADATA_STEP_BYTES if metadata_free_bytes < _METADATA_STEP_BYTES // 4 and has_room else 0
 

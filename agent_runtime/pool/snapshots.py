@@ -67,7 +67,7 @@ class Snapshotter:
             raise
 
     async def is_unchanged(self, directory: VolumeDirectory, snapshot: Path) -> bool:
-        """Return whether `snapshot` was taken of the active copy, and nothing was written to that since."""
+        """Return whether `snapshot` was taken of the active copy, and the copy has not changed since."""
         return await self._pool.on_disk("compare a volume with its snapshot", _is_unchanged, directory, snapshot)
 
     async def _attempt(self, action: str, snapshots: Sequence[_Snapshot]) -> tuple[bool, Freeze]:
@@ -101,7 +101,7 @@ def check_no_nested_subvolume(volume_name: str, copy: Path) -> None:
 
 
 def _plan(destinations: Mapping[VolumeDirectory, Path]) -> list[_Snapshot]:
-    return [_Snapshot(each.read_record().name, each.active_copy(), path) for each, path in destinations.items()]
+    return [_Snapshot(volume.read_record().name, volume.active_copy(), path) for volume, path in destinations.items()]
 
 
 def _create(snapshots: Sequence[_Snapshot]) -> None:
@@ -125,6 +125,6 @@ def _delete_unfinished(snapshots: Sequence[_Snapshot]) -> None:
 
 def _is_unchanged(directory: VolumeDirectory, snapshot: Path) -> bool:
     copy = directory.active_copy()
-    btrfs.sync(copy)  # a write may count only once it is on disk
+    btrfs.sync(copy)  # a write may be detected only once it is on disk
     current, earlier = btrfs.subvolume_info(copy), btrfs.subvolume_info(snapshot)
     return earlier.parent_uuid == current.uuid and earlier.ctransid == current.ctransid

@@ -142,7 +142,7 @@ class PoolFile:
         sync_directory(self._image.parent)
 
     def _fill_holes(self) -> None:
-        """Moving the data root to another disk makes the file sparse."""
+        """Reallocate the file's holes: moving the data root to another disk makes the file sparse."""
         status = self._image.stat()
         missing_bytes = status.st_size - status.st_blocks * 512
         if missing_bytes > self._growable_bytes():
@@ -192,16 +192,18 @@ class DedicatedPool:
         return path_exists(self.root)
 
     def mount(self) -> None:
-        point = self.root.parent.resolve()
+        mount_point = self.root.parent.resolve()
         if path_exists(self._image):
             raise FailedPrecondition(
                 f"`volumes.pool` is set, but this node already has the pool {self._image}",
                 remedy="Remove the setting. To change pools, first move the volumes away and delete that file.",
             )
-        if not (point.is_mount() and btrfs.is_btrfs(point) and os.statvfs(point).f_flag & os.ST_NODEV):
+        if not (
+            mount_point.is_mount() and btrfs.is_btrfs(mount_point) and os.statvfs(mount_point).f_flag & os.ST_NODEV
+        ):
             raise FailedPrecondition(
-                f"`volumes.pool` names {point}, which is not a btrfs mount with the option nodev",
-                remedy=f"Mount it: `mount -t btrfs -o noatime,nodev DEVICE {point}`.",
+                f"`volumes.pool` names {mount_point}, which is not a btrfs mount with the option nodev",
+                remedy=f"Mount it: `mount -t btrfs -o noatime,nodev DEVICE {mount_point}`.",
             )
         self.root.mkdir(mode=0o700, exist_ok=True)
         btrfs.enable_quotas(self.root)

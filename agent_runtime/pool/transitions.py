@@ -30,16 +30,16 @@ def check_activatable(directory: VolumeDirectory, volume: pb.JobVolume) -> bool:
 
 
 def activate(directory: VolumeDirectory, volume: pb.JobVolume, all_volumes: Iterable[VolumeDirectory]) -> None:
-    wanted = volume.pool
-    if directory.read_record().epoch == wanted.epoch:
+    desired = volume.pool
+    if directory.read_record().epoch == desired.epoch:
         return  # a repeated job must not lift a later seal
     # Mounts find a volume by name, and this node may have missed the removal of an earlier one.
     for other in all_volumes:
         if other != directory and other.read_record().name == volume.name:
             retire(other)
-    _make_writable(directory.copy(volume.copy_id), wanted.limit_bytes)
+    _make_writable(directory.copy(volume.copy_id), desired.limit_bytes)
     directory.write_record(
-        VolumeRecord(volume.name, volume.copy_id, wanted.epoch, "", wanted.limit_bytes, wanted.required_bytes)
+        VolumeRecord(volume.name, volume.copy_id, desired.epoch, "", desired.limit_bytes, desired.required_bytes)
     )
 
 
@@ -48,7 +48,7 @@ def retire(directory: VolumeDirectory) -> None:
 
 
 def check_current(directory: VolumeDirectory, volume: pb.JobVolume) -> None:
-    """Raise FailedPrecondition unless the volume is active here, in no later epoch than the job's."""
+    """Raise FailedPrecondition unless the volume is active here and its epoch is not later than the job's."""
     directory.active_copy()
     if (record := directory.read_record()).epoch > volume.pool.epoch:
         raise _outdated(record, volume)
@@ -64,7 +64,7 @@ def check_sealable(directory: VolumeDirectory, volume: pb.JobVolume) -> None:
 def seal(directory: VolumeDirectory, operation_id: str) -> None:
     record, copy, final = directory.read_record(), directory.active_copy(), directory.final_snapshot(operation_id)
     if record.sealed_by != operation_id:
-        btrfs.delete_subvolume(final)  # one from an earlier epoch lacks the later writes
+        btrfs.delete_subvolume(final)  # a final snapshot from an earlier epoch lacks the later writes
         directory.write_record(replace(record, sealed_by=operation_id))
     btrfs.set_limit(copy, 0)  # a subvolume at its limit cannot even change its flags
     if not path_exists(final):
@@ -72,11 +72,11 @@ def seal(directory: VolumeDirectory, operation_id: str) -> None:
     btrfs.set_read_only(copy, True)
 
 
-def configure(directory: VolumeDirectory, wanted: pb.PoolVolume) -> None:
+def configure(directory: VolumeDirectory, desired: pb.PoolVolume) -> None:
     record = directory.read_record()
     if not record.sealed_by:
-        _make_writable(directory.active_copy(), wanted.limit_bytes)
-    directory.write_record(replace(record, limit_bytes=wanted.limit_bytes, required_bytes=wanted.required_bytes))
+        _make_writable(directory.active_copy(), desired.limit_bytes)
+    directory.write_record(replace(record, limit_bytes=desired.limit_bytes, required_bytes=desired.required_bytes))
 
 
 def discard(directory: VolumeDirectory, copy_id: str) -> None:

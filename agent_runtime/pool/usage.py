@@ -22,7 +22,7 @@ def reserved_bytes(directories: Iterable[VolumeDirectory]) -> int:
 
 
 def used_bytes(directory: VolumeDirectory, copy_id: str) -> int:
-    """Return what counts towards a copy's limit; 0 if there is no such copy."""
+    """Return the bytes that count towards a copy's limit, or 0 if there is no such copy."""
     return _usage(directory.copy(copy_id)).referenced_bytes if copy_id else 0
 
 

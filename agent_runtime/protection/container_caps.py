@@ -20,7 +20,7 @@ from pyswarm.common.log import get_logger
 
 log = get_logger(__name__)
 
-_EARLIER_LIMIT = "user.pyswarm.earlier-limit."
+_ORIGINAL_LIMIT_XATTR = "user.pyswarm.earlier-limit."
 """An extended attribute of the containers' parent cgroup: the limit that it had before it was first capped."""
 
 
@@ -64,7 +64,7 @@ class ContainerCaps:
 
     def cap_new(self, container_id: str) -> None:
         """Cap a container outside the parent cgroup before it starts. `enforce` refines the limit. Raises OSError."""
-        top = self._top_of(self._cgroups.path_of(container_id))
+        top = self._capped_cgroup_of(self._cgroups.path_of(container_id))
         for controller in self._controllers:
             cap, cgroup = self._caps[controller.name], controller.mount / top
             if cap != UNLIMITED and (limit := controller.read_limit(cgroup)) > cap:
@@ -87,7 +87,7 @@ class ContainerCaps:
     def _enforce(self, controller: Controller) -> None:
         cap, parent = self._caps[controller.name], controller.mount / self._cgroups.parent
         if controller.name not in self._parent_ceilings:
-            self._parent_ceilings[controller.name] = _earlier_limit(controller, parent)
+            self._parent_ceilings[controller.name] = _original_limit(controller, parent)
             if cap == UNLIMITED:
                 controller.write_limit(parent, self._parent_ceilings[controller.name])
         if cap == UNLIMITED:
@@ -112,9 +112,9 @@ class ContainerCaps:
         """Return the topmost cgroups of ours that hold containers, each with its ceiling if that is known."""
         cgroups = self._cgroups
         ceilings: dict[str, int | None] = {cgroups.parent: self._parent_ceilings[controller.name]}
-        for container_id, place in cgroups.paths.known.copy().items():
-            top = self._top_of(place)
-            if top == place:
+        for container_id, path in cgroups.paths.known.copy().items():
+            top = self._capped_cgroup_of(path)
+            if top == path:
                 limits = self._limits_of(container_id)
                 ceilings[top] = None if limits is None else controller.own_limit(limits)
             else:
@@ -122,10 +122,10 @@ class ContainerCaps:
         self.cgroup_count = len(ceilings)
         return {controller.mount / top: ceiling for top, ceiling in ceilings.items()}
 
-    def _top_of(self, place: str) -> str:
+    def _capped_cgroup_of(self, path: str) -> str:
         """Return the cgroup to limit for a container. Under a user-specified parent, that is the container's own."""
         return next(
-            (top for top in (self._cgroups.parent, self._cgroups.separate_parent) if place.startswith(f"{top}/")), place
+            (top for top in (self._cgroups.parent, self._cgroups.separate_parent) if path.startswith(f"{top}/")), path
         )
 
     def _log_deferral(self, resource: str, *, is_deferred: bool) -> None:
@@ -182,9 +182,9 @@ def _unreclaimable_v2(cgroup: Path) -> int:
     return max(0, int(_read(cgroup / "memory.current")) - max(0, cache - unwritten))
 
 
-def _earlier_limit(controller: Controller, parent: Path) -> int:
+def _original_limit(controller: Controller, parent: Path) -> int:
     """Return the limit that an administrator gave the parent cgroup, and remember it for the next runtime."""
-    attribute = _EARLIER_LIMIT + controller.name
+    attribute = _ORIGINAL_LIMIT_XATTR + controller.name
     try:
         return int(os.getxattr(parent, attribute))
     except OSError as error:

@@ -35,7 +35,7 @@ class DaemonPriority:
         self._cgroup = cgroups.daemons
         self._protected_bytes = protected_bytes
         self._oom_score_adj: int | None = None
-        """What the daemons' score is lowered to; None if the runtime could not lower its own."""
+        """The daemons' target OOM score, or None if the runtime could not lower its own."""
         self._last_failure = ""
 
     def lower_own_oom_score(self) -> None:
@@ -105,7 +105,7 @@ class DaemonPriority:
 
 
 def may_be_moved(proc_cgroup: str, *, controller: str) -> bool:
-    """Decide from the text of /proc/PID/cgroup (pure). `controller` is empty for cgroup v2.
+    """Decide from the text of /proc/PID/cgroup whether a process may be moved. `controller` is empty for cgroup v2.
 
     A process stays where a service manager or an administrator has put it.
     """
@@ -122,10 +122,10 @@ def _cgroups_of(pid: int) -> str:
         return ""
 
 
-def _lower_oom_score(pid: int, at_most: int) -> int:
-    """Return the process's score, which is left alone if it is lower already."""
+def _lower_oom_score(pid: int, max_score: int) -> int:
+    """Lower a process's OOM score to `max_score` unless it is already lower, and return the resulting score."""
     path = f"/proc/{pid}/oom_score_adj"
     score = int(small_files.read(path))
-    if score > at_most:
-        small_files.write_kernel_file(path, b"%d" % at_most)
-    return min(score, at_most)
+    if score > max_score:
+        small_files.write_kernel_file(path, b"%d" % max_score)
+    return min(score, max_score)

@@ -31,7 +31,7 @@ log = get_logger(__name__)
 
 
 class StoredSnapshot(NamedTuple):
-    """`uuid` is that of the original, so it is the same on every node."""
+    """`uuid` is the original snapshot's UUID, so it is the same on every node."""
 
     is_internal: bool
     subvolume_id: int
@@ -55,12 +55,12 @@ class SnapshotCatalog:
     def replica(self, directory: VolumeDirectory) -> Replica | None:
         """Return the recorded replica if its snapshot exists."""
         replica = self.state(directory).replica
-        return replica if replica and any(each.uuid == replica.uuid for each in list_snapshots(directory)) else None
+        return replica if replica and any(snap.uuid == replica.uuid for snap in list_snapshots(directory)) else None
 
     def commit(self, changes: Mapping[VolumeDirectory, ReplicationState], *, even_if_full: bool = False) -> None:
         """Store the states atomically and durably, then delete the snapshots that they do not keep.
 
-        With `even_if_full`, a full pool keeps them in memory only. Losing a hold costs at most a full transfer.
+        With `even_if_full`, the states stay in memory if the pool is full. A lost hold only costs a full transfer.
         """
         with self._lock:
             states = self._load() | {directory.volume_id: state for directory, state in changes.items()}
@@ -123,7 +123,7 @@ def list_snapshots(directory: VolumeDirectory) -> list[StoredSnapshot]:
 
 
 def snapshot_path(directory: VolumeDirectory, uuid: str) -> Path:
-    """Raises Unavailable if it is missing, because another round can succeed."""
+    """Raises Unavailable if the snapshot is missing, because another round can succeed."""
     for snapshot in list_snapshots(directory):
         if snapshot.uuid == uuid:
             return snapshot.path

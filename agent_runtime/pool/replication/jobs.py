@@ -81,7 +81,7 @@ class ReplicationJobs:
         return report
 
     async def _promote(self, volumes: _Volumes) -> pb.VolumeJobResult:
-        sources = [await self._pool.on_disk("read a replica", self._clone_source, *each) for each in volumes.items()]
+        sources = [await self._pool.on_disk("read a replica", self._clone_source, *item) for item in volumes.items()]
         result = pb.VolumeJobResult()
         for source, volume in zip(sources, volumes.values(), strict=True):
             result.volumes.add(name=volume.name, size_bytes=(await self._pool.clone(source, volume)).size_bytes)
@@ -146,7 +146,7 @@ class ReplicationJobs:
         btrfs.sync(directory.path)
 
     def _add_replicas(self, report: pb.PoolReport) -> list[VolumeDirectory]:
-        """Return the active volumes that have an expired hold."""
+        """Add the replicas' epochs and ages to the report. Return the active volumes that have an expired hold."""
         expired = []
         for entry in report.volumes:
             directory = VolumeDirectory(self._pool.root / "volumes" / entry.volume_id)

@@ -45,7 +45,7 @@ class SnapshotOffers:
             return await pool.on_disk(_ACTION, self._hold, job, paths, parents)
 
     async def _are_unchanged(self, directories: Collection[VolumeDirectory], parents: _Parents) -> bool:
-        """If so, the parents match the volumes as of the first check, and no freeze is needed."""
+        """Whether every volume still matches its parent snapshot, in which case no freeze is needed."""
         for directory in directories:
             parent = parents.get(directory)
             # A named snapshot cannot serve as the replica, because the user may discard it.

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 HOLD_SECONDS: Final = 86400.0
 """How long a primary keeps a snapshot for a peer that has stopped pulling."""
 PEERS_MAX: Final = 2
-"""A standby, and the destination of a move."""
+"""A volume has at most two peers: a standby and the destination of a move."""
 
 
 class Timestamp(Struct, frozen=True):
@@ -48,10 +48,10 @@ def with_hold(
 ) -> ReplicationState:
     """Replace a peer's hold. An identical one is renewed only when half expired, so idle rounds write nothing."""
     hold = Hold(peer_node_id, tuple(sorted(set(uuids) - {""})), now + HOLD_SECONDS + 2 * interval_seconds)
-    for each in state.holds:
-        if replace(each, expires_at=hold.expires_at) == hold and hold.expires_at - each.expires_at < HOLD_SECONDS / 2:
+    for old in state.holds:
+        if replace(old, expires_at=hold.expires_at) == hold and hold.expires_at - old.expires_at < HOLD_SECONDS / 2:
             return state
-    others = sorted((each for each in state.holds if each.peer_node_id != peer_node_id), key=lambda h: -h.expires_at)
+    others = sorted((old for old in state.holds if old.peer_node_id != peer_node_id), key=lambda h: -h.expires_at)
     return replace(state, holds=(hold, *others)[:PEERS_MAX])
 
 

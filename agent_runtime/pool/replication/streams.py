@@ -98,16 +98,16 @@ async def _running_btrfs(transfer: pb.SnapshotTransfer, command: str, *arguments
 
 
 def _spawn(command: str, arguments: Sequence[str | Path], fifo_path: str, output: int) -> int:
-    """If this daemon dies, the agent closes the FIFO, which ends the process."""
+    """Start btrfs and return its PID. If this daemon dies, the agent closes the FIFO, which ends btrfs."""
     if (program := shutil.which("btrfs")) is None:
         raise FailedPrecondition("btrfs-progs is not installed", remedy="Install it: `apt install btrfs-progs`.")
-    number, mode = (1, os.O_WRONLY) if command == "send" else (0, os.O_RDONLY)
+    fifo_fd, mode = (1, os.O_WRONLY) if command == "send" else (0, os.O_RDONLY)
     fifo = os.open(fifo_path, mode | os.O_NONBLOCK | os.O_NOFOLLOW)
     try:
         if not stat.S_ISFIFO(os.fstat(fifo).st_mode):
             raise InvalidArgument(f"{fifo_path} is not a FIFO", remedy="Report this as a bug in pyswarm.")
         os.set_blocking(fifo, True)
-        streams = [(os.POSIX_SPAWN_DUP2, fifo if each == number else output, each) for each in range(3)]
+        streams = [(os.POSIX_SPAWN_DUP2, fifo if fd == fifo_fd else output, fd) for fd in range(3)]
         argv = ("btrfs", "--quiet", command, *arguments)
         return os.posix_spawn(
             program, argv, {}, file_actions=streams, setsid=True, setsigmask=[], setsigdef=[signal.SIGPIPE]
