@@ -41,7 +41,7 @@ SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGUSR2, signal.SIGUSR1, signal
 """In the order in which they are handled when several are pending."""
 
 
-class _Ended(Exception):
+class _Shutdown(Exception):
     """Ends all tasks of the daemon."""
 
 
@@ -69,8 +69,8 @@ class WorkerDaemon:
                 await self._start_member(node, standalone, tasks)
                 while await self._handle_signal(await self._next_signal(), standalone, tasks):
                     pass
-                raise _Ended
-        except* _Ended:
+                raise _Shutdown
+        except* _Shutdown:
             log.info("stopped")
         finally:
             if standalone is not None:
@@ -153,8 +153,7 @@ def main() -> None:
     repair_timeouts()
     failure: BaseException | None = None
     try:
-        # Use uvloop, like the manager and the runtime: starting a task takes dozens of loop iterations, which it speeds
-        # up.
+        # Use uvloop, like the manager and the runtime: it speeds up the dozens of loop iterations of a task's start.
         uvloop.run(_run(paths, settings), loop_factory=GrpcUvloop)
     except* SwarmError as group:
         failure = first_error(group)

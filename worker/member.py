@@ -62,7 +62,7 @@ async def create_member(
 
 
 def _detect_data_path(paths: NodePaths, node: NodeRecord) -> DataPath:
-    # A route to a local address has that address as its source; the advertised one may be a router's, though.
+    # A route to a local address has that address as its source, but the advertised address may belong to a router.
     towards = node.advertise_addr or (node.managers[0].addr if node.managers else "")
     return data_path_of(paths, address=node.data_path_addr, towards=towards)
 
@@ -194,7 +194,7 @@ class NativeMember:
         return describe_node(self._declared, current if current.address else self._data_path)
 
     async def _leave_group(self) -> None:
-        """Ask the local manager, which alone has a manager certificate. A locked manager does not respond."""
+        """Leave the Raft group via the local manager, which has the certificate. A locked manager does not respond."""
         if not self._role.may_be_manager:
             return
         request = raft_pb2.RaftLeaveRequest(node_id=self._node.node_id)

@@ -24,7 +24,7 @@ _NANO: Final = 1_000_000_000
 def describe_engine_node(
     info: EngineInfo, settings: NodeSettings, join_labels: Iterable[tuple[str, str]] = ()
 ) -> NodeDescription:
-    """Of labels with the same name, `config.toml` overrides `join --label`, which overrides the Engine's own."""
+    """For labels with the same name, `config.toml` overrides `join --label`, which overrides the Engine's labels."""
     # Tasks cannot be given GPUs on such a node.
     generic = tuple(resource for resource in settings.node_generic_resources if resource.kind != GPU)
     return NodeDescription(

@@ -54,7 +54,7 @@ class EngineMonitor:
         self._is_responding = True
         self._down_since: float | None = None
         self.has_changed = asyncio.Event()
-        """Set if the Engine has come back with another description, for example after an upgrade."""
+        """Set if the Engine has come back with a different description, for example after an upgrade."""
         self.is_abandoned = asyncio.Event()
         """Set once Docker Engine has been down so long that its containers are considered lost."""
 
@@ -62,11 +62,9 @@ class EngineMonitor:
         return self._conditions.conditions()
 
     async def run(self) -> None:
-        """Run until cancelled."""
         await self._conditions.run()
 
     async def responds(self) -> bool:
-        """Check now whether Docker Engine responds."""
         return not await self._probe(set())
 
     async def _probe(self, _active: set[str]) -> Findings:

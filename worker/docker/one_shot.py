@@ -1,4 +1,4 @@
-"""The one-shot that pyswarmd runs when a node that uses Docker Engine joins or leaves.
+"""The one-shot helper that pyswarmd runs when a node that uses Docker Engine joins or leaves.
 
     echo '{"op": "leave", "has_agent_left": true}' | python -m pyswarm.worker.docker.one_shot --root ROOT
 

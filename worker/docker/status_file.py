@@ -18,7 +18,7 @@ _NAME = "agent-status.json"
 
 @dataclass(frozen=True)
 class AgentStatus:
-    """`has_session`: the agent has opened one since it started. `problem` is why the node does not work now."""
+    """`has_session`: the agent has opened a session since it started. `problem`: why the node is not working."""
 
     has_session: bool = False
     problem: str = ""

@@ -1,4 +1,4 @@
-"""The images that the managers have assigned to this node. Those to retain are written to a file for image GC."""
+"""The images that the managers have assigned to this node. Pinned images are written to a file for image GC."""
 
 import asyncio
 from collections.abc import Iterable, Mapping
@@ -17,7 +17,7 @@ class SourcesUnreachable(Unavailable):
 
 
 class AssignedImages:
-    """Keyed by digest, or by reference if it has no digest."""
+    """Images are keyed by digest, or by reference if they have no digest."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -31,9 +31,9 @@ class AssignedImages:
 
     def take(self, images: Mapping[str, pb.AssignedImage]) -> None:
         if images:
-            self.ticket_key = next((each.ticket_key for each in images.values() if each.ticket_key), self.ticket_key)
+            self.ticket_key = next((image.ticket_key for image in images.values() if image.ticket_key), self.ticket_key)
             self.awaited.update(
-                id for id, assignment in images.items() if _is_wanted(assignment) > _is_wanted(self.images.get(id))
+                id for id, assignment in images.items() if _has_ticket(assignment) > _has_ticket(self.images.get(id))
             )
             self._set_images({**self.images, **images})
 
@@ -58,5 +58,5 @@ class AssignedImages:
                 log.warning("failed to write the list of pinned images", file=self._file, reason=error)
 
 
-def _is_wanted(assignment: pb.AssignedImage | None) -> bool:
+def _has_ticket(assignment: pb.AssignedImage | None) -> bool:
     return assignment is not None and assignment.HasField("ticket")

@@ -24,7 +24,7 @@ log = get_logger(__name__)
 
 RETRY_SECONDS = 5.0
 CHECK_INTERVAL_SECONDS = 60.0
-"""The longest that an image stays missing after a user has removed it from a node that should hold it."""
+"""The maximum time that an image stays missing after a user removes it from a node that should hold it."""
 
 
 class ImageDistribution:
@@ -70,21 +70,20 @@ class ImageDistribution:
         return latest if latest.HasField("ticket") else assignment
 
     async def run(self, hold: Callable[[pb.AssignedImage], Coroutine[Any, Any, None]]) -> None:
-        """Run until cancelled. `hold` runs for each image that this node holds, and restarts when that is confirmed."""
+        """Run until cancelled. `hold` runs for each held image, and is restarted when `is_confirmed` changes."""
         hold_tasks: dict[tuple[str, str, bool], asyncio.Task[None]] = {}
         try:
             async with asyncio.TaskGroup() as group:
                 while True:
                     self.assigned.changed.clear()
                     images = self.assigned.images.values()
-                    wanted = {(t.id, t.reference, t.is_confirmed): t for t in images if t.why == FOR_THE_CLUSTER}
-                    for key in hold_tasks.keys() - wanted.keys():
+                    to_hold = {(i.id, i.reference, i.is_confirmed): i for i in images if i.why == FOR_THE_CLUSTER}
+                    for key in hold_tasks.keys() - to_hold.keys():
                         hold_tasks.pop(key).cancel()
-                    for key in wanted.keys() - hold_tasks.keys():
-                        hold_tasks[key] = group.create_task(hold(wanted[key]), name=f"keep-{key[0]}")
-                    is_done = await self._set_serving(
-                        is_open=bool(self.port) and any(t.may_be_asked_for for t in images)
-                    )
+                    for key in to_hold.keys() - hold_tasks.keys():
+                        hold_tasks[key] = group.create_task(hold(to_hold[key]), name=f"keep-{key[0]}")
+                    should_serve = bool(self.port) and any(image.may_be_asked_for for image in images)
+                    is_done = await self._set_serving(is_open=should_serve)
                     with suppress(TimeoutError):
                         async with asyncio.timeout(None if is_done else RETRY_SECONDS):
                             await self.assigned.changed.wait()
@@ -128,17 +127,17 @@ async def hold_image(
     while True:
         try:
             await ensure_image(assignment.reference)
-            has_it: bool | None = True
+            is_present: bool | None = True
         except SwarmError as error:
             log.warning("failed to fetch a cluster image", image=assignment.reference, reason=error.message)
-            has_it = None if isinstance(error, Unreachable) else False  # a runtime restart loses no images
-        is_reported = has_it in (None, assignment.is_confirmed)
+            is_present = None if isinstance(error, Unreachable) else False  # a runtime restart loses no images
+        is_reported = is_present in (None, assignment.is_confirmed)
         if not is_reported:
-            request = pb.ConfirmClusterImageRequest(digest=assignment.id, has_it=bool(has_it))
+            request = pb.ConfirmClusterImageRequest(digest=assignment.id, has_it=bool(is_present))
             try:
                 await ClusterImagesStub(pool.channel()).ConfirmClusterImage(request)
             except SwarmError as error:
                 log.warning(
                     "failed to report an image to the managers", image=assignment.reference, reason=error.message
                 )
-        await asyncio.sleep(CHECK_INTERVAL_SECONDS if has_it and is_reported else RETRY_SECONDS)
+        await asyncio.sleep(CHECK_INTERVAL_SECONDS if is_present and is_reported else RETRY_SECONDS)

@@ -67,42 +67,37 @@ class Fetcher:
         def make_request() -> pb.ImageRequest:
             return pb.ImageRequest(digest=digest, ticket=assignment().ticket)
 
-        sources = [Source(each, self._certificates, make_request) for each in assignment().sources]
+        sources = [Source(peer, self._certificates, make_request) for peer in assignment().sources]
         attempt = _Attempt(
             self._runtime, pb.BeginImageRequest(reference=reference, is_of_cluster=is_of_cluster), digest, status
         )
-        known = {
+        bad_sources = {
             source: description for source in sources if (description := self._bad_data.get((digest, source.node_id)))
         }
         try:
-            if not await attempt.run([source for source in sources if source not in known], accepts_slow=False):
+            if not await attempt.run([source for source in sources if source not in bad_sources], accepts_slow=False):
                 try:
                     await self._pull(digest, pull, is_of_cluster=is_of_cluster)
                 except SwarmError as error:
-                    slow = [
-                        source for source, source_error in attempt.failures.items() if isinstance(source_error, TooSlow)
-                    ]
+                    slow = [source for source, failure in attempt.failures.items() if isinstance(failure, TooSlow)]
                     if not slow or not await attempt.run(slow, accepts_slow=True):
-                        raise _failure(error, attempt.failures, list(known.values()), is_of_cluster) from error
+                        raise _combined_error(
+                            error, attempt.failures, list(bad_sources.values()), is_of_cluster
+                        ) from error
             problems = [
-                _describe_failure(s, source_error)
-                for s, source_error in attempt.failures.items()
-                if not isinstance(source_error, NotFound)
+                _describe_failure(source, failure)
+                for source, failure in attempt.failures.items()
+                if not isinstance(failure, NotFound)
             ]
-            return "; ".join([*known.values(), *problems])
+            return "; ".join([*bad_sources.values(), *problems])
         finally:
             for source in sources:
                 await source.close()
-                if (source_error := attempt.failures.get(source)) is not None:
-                    log.warning(
-                        "failed to fetch an image from a node",
-                        image=reference,
-                        reason=_describe_failure(source, source_error),
-                    )
+                if (failure := attempt.failures.get(source)) is not None:
+                    reason = _describe_failure(source, failure)
+                    log.warning("failed to fetch an image from a node", image=reference, reason=reason)
                     if source in attempt.bad_data_sources:
-                        _cache_bounded(
-                            self._bad_data, (digest, source.node_id), _describe_failure(source, source_error)
-                        )
+                        _cache_bounded(self._bad_data, (digest, source.node_id), reason)
 
     async def _pull(self, digest: str, pull: Callable[[], Awaitable[object]], *, is_of_cluster: bool) -> None:
         now = asyncio.get_running_loop().time
@@ -171,7 +166,7 @@ class _Attempt:
                 if step.missing:
                     self._totals = _initial_totals(documents, step.missing)
                 try:
-                    await run_in_dedicated_task(partial(self._layers, step.missing), name="layers")
+                    await run_in_dedicated_task(partial(self._fetch_layers, step.missing), name="layers")
                 except* (SwarmError, _NoSource) as failures:
                     failure = failures.exceptions[0]
                 if isinstance(failure, _NoSource):
@@ -182,19 +177,19 @@ class _Attempt:
             call.cancel()
         return True
 
-    async def _layers(self, missing: Iterable[pb.MissingLayer]) -> None:
+    async def _fetch_layers(self, missing: Iterable[pb.MissingLayer]) -> None:
         async with asyncio.TaskGroup() as group:
             for layer in missing:
                 is_received = asyncio.Event()
-                group.create_task(self._layer(layer, is_received), name=f"layer-{layer.position}")
+                group.create_task(self._fetch_layer(layer, is_received), name=f"layer-{layer.position}")
                 await is_received.wait()
 
-    async def _layer(self, layer: pb.MissingLayer, is_received: asyncio.Event) -> None:
+    async def _fetch_layer(self, layer: pb.MissingLayer, is_received: asyncio.Event) -> None:
         for source in list(self._sources):
             for _ in range(LAYER_RESTARTS_MAX):
                 if source not in self._sources:
                     break
-                failure = await self._layer_from(source, layer, is_received)
+                failure = await self._fetch_layer_from(source, layer, is_received)
                 if failure is None:
                     self._report(source, layer, "Pull complete")
                     is_received.set()
@@ -208,7 +203,7 @@ class _Attempt:
                     self._drop(source, failure)
         raise _NoSource
 
-    async def _layer_from(
+    async def _fetch_layer_from(
         self, source: Source, layer: pb.MissingLayer, is_received: asyncio.Event
     ) -> SwarmError | None:
         """Transfer one layer; return the source's error, or None on success."""
@@ -216,7 +211,7 @@ class _Attempt:
             relay = _Relay(
                 pb.LayerChunk(digest=self._digest, position=layer.position),
                 partial(self._read_layer, source, layer),
-                partial(self._note_progress, source, layer, is_received),
+                partial(self._record_progress, source, layer, is_received),
             )
             try:
                 if await relay.run(self._runtime):
@@ -228,7 +223,7 @@ class _Attempt:
 
     def _read_layer(self, source: Source, layer: pb.MissingLayer) -> AsyncGenerator[pb.LayerChunk]:
         async def is_whole_elsewhere() -> bool:
-            for other in [each for each in self._sources if each is not source]:
+            for other in [peer for peer in self._sources if peer is not source]:
                 with suppress(SwarmError):  # its error is reported when it is tried as a source
                     if layer.diff_id in (await other.documents(seconds=1.0)).whole:
                         return True
@@ -236,7 +231,7 @@ class _Attempt:
 
         return source.layer(layer.diff_id, accepts_slow=self._accepts_slow, is_whole_elsewhere=is_whole_elsewhere)
 
-    def _note_progress(
+    def _record_progress(
         self, source: Source, layer: pb.MissingLayer, is_received: asyncio.Event, received: int, is_unpacking: bool
     ) -> None:
         self._report(source, layer, "Extracting" if is_unpacking else "Downloading", received)
@@ -254,13 +249,13 @@ class _Attempt:
 
     def _drop(self, source: Source, error: SwarmError) -> None:
         self.failures[source] = error
-        self._sources = [each for each in self._sources if each is not source]
+        self._sources = [other for other in self._sources if other is not source]
 
 
 class _Relay:
     """One call that passes a layer from a source to the runtime.
 
-    `on_progress` gets the bytes received, by this call or the pull that it waits for, and whether they are all there.
+    `on_progress` gets the bytes received (by this call or by the pull it waits for) and whether the layer is complete.
     """
 
     def __init__(
@@ -328,27 +323,20 @@ def _initial_totals(documents: pb.ImageDocuments, missing: Iterable[pb.MissingLa
     return totals
 
 
-def _describe_failure(source: Source, source_error: SwarmError) -> str:
-    if isinstance(source_error, PeerPortClosed):
-        return source_error.message
-    return (
-        f"{source.name}: {source_error.code}: {source_error.message}"
-        if isinstance(source_error, WrongDigest)
-        else f"{source.name}: {source_error.message}"
-    )
+def _describe_failure(source: Source, error: SwarmError) -> str:
+    if isinstance(error, PeerPortClosed):
+        return error.message
+    code = f"{error.code}: " if isinstance(error, WrongDigest) else ""
+    return f"{source.name}: {code}{error.message}"
 
 
-def _failure(
-    error: SwarmError, failures: dict[Source, SwarmError], known: list[str], is_of_cluster: bool
+def _combined_error(
+    error: SwarmError, failures: dict[Source, SwarmError], bad_data: list[str], is_of_cluster: bool
 ) -> SwarmError:
     """Return the registry's error combined with the peers'. For a cluster image, the caller keeps waiting instead."""
-    description = "; ".join(
-        [*known, *(_describe_failure(source, source_error) for source, source_error in failures.items())]
-    )
+    description = "; ".join([*bad_data, *(_describe_failure(source, failure) for source, failure in failures.items())])
     if is_of_cluster and not isinstance(error, ResourceExhausted | Unreachable):
-        all_ports_closed = bool(failures) and all(
-            isinstance(source_error, PeerPortClosed) for source_error in failures.values()
-        )
+        all_ports_closed = bool(failures) and all(isinstance(failure, PeerPortClosed) for failure in failures.values())
         return (SourcesUnreachable if all_ports_closed else Unavailable)(
             f"failed to fetch the cluster image from any node: {description or 'all nodes that hold it are down'}",
             remedy="`pyswarm image ls --cluster` shows the nodes that hold it.",

@@ -14,7 +14,7 @@ class PullStatus:
         self.restart("waiting for the runtime")
 
     def restart(self, waiting_for: str) -> None:
-        """Begin another attempt. `waiting_for` is shown until a layer is on its way."""
+        """Begin another attempt. `waiting_for` is shown until the first layer starts to download."""
         self.current_bytes = 0
         self._total_bytes = 0
         self._waiting_for = waiting_for

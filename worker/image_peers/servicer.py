@@ -20,7 +20,7 @@ from pyswarm.worker.image_peers.speed import chunk_bytes
 log = get_logger(__name__)
 
 READERS_MAX = 8
-"""Nodes that may read layers at once. Two are assigned for each image; the others use this node as a fallback."""
+"""How many nodes may read layers at once. Two are assigned for each image; others use this node as a fallback."""
 STREAMS_PER_READER_MAX = 16
 WAIT_SECONDS = 1.0
 """How long each call to the runtime waits for an image that this node is about to get."""
@@ -49,9 +49,9 @@ class LayersServicer(layers_pb2_grpc.LayersServicer):
         self._readers = Counter[str]()
 
     async def GetDocuments(self, request: pb.ImageRequest, context: Any) -> pb.ImageDocuments:
-        self._check(request)
+        self._check_ticket(request)
         while True:
-            runtime_request = self._for_runtime(request)
+            runtime_request = self._runtime_request(request)
             try:
                 return await self._runtime.GetDocuments(runtime_request)
             except NotFound:
@@ -59,15 +59,15 @@ class LayersServicer(layers_pb2_grpc.LayersServicer):
                     raise
 
     async def ReadLayer(self, request: pb.ImageRequest, context: Any) -> AsyncIterator[pb.LayerChunk]:
-        self._check(request)
+        self._check_ticket(request)
         with self._reading(current_caller().node_id):
             now = asyncio.get_running_loop().time
-            sent, begun = 0, now()
+            sent, started = 0, now()
             while True:
-                runtime_request = self._for_runtime(request)
+                runtime_request = self._runtime_request(request)
                 try:
                     async for chunk in self._runtime.ReadLayer(runtime_request):
-                        for part in self._parts(chunk, chunk_bytes(sent, now() - begun)):
+                        for part in self._split_chunk(chunk, chunk_bytes(sent, now() - started)):
                             await self._pace(len(part.data))
                             sent += len(part.data)
                             self._sent_to_all += len(part.data)
@@ -78,18 +78,18 @@ class LayersServicer(layers_pb2_grpc.LayersServicer):
                     if sent or not runtime_request.wait_seconds:
                         raise
                 # The runtime rejects a layer that is not in the image at once, so sleep to avoid a busy loop.
-                await asyncio.sleep(begun + WAIT_SECONDS - now())
-                begun = now()
+                await asyncio.sleep(started + WAIT_SECONDS - now())
+                started = now()
                 yield pb.LayerChunk(is_waiting=True, sent_to_all=self._sent_to_all)
         log.info("layer sent to a peer", layer=request.diff_id, to=current_caller().node_id, bytes=sent)
 
-    def _check(self, request: pb.ImageRequest) -> None:
+    def _check_ticket(self, request: pb.ImageRequest) -> None:
         root = read_certificates(self._certificates).root
         caller = current_caller().node_id
         now, ticket_key = SYSTEM_CLOCK.now(), self._ticket_key()
         check_ticket(request.ticket, root, digest=request.digest, node_id=caller, now=now, ticket_key=ticket_key)
 
-    def _for_runtime(self, request: pb.ImageRequest) -> pb.ImageRequest:
+    def _runtime_request(self, request: pb.ImageRequest) -> pb.ImageRequest:
         wait = WAIT_SECONDS if self._is_awaited(request.digest) else 0.0
         return pb.ImageRequest(digest=request.digest, diff_id=request.diff_id, wait_seconds=wait)
 
@@ -104,7 +104,7 @@ class LayersServicer(layers_pb2_grpc.LayersServicer):
         finally:
             self._readers -= Counter([node_id])
 
-    def _parts(self, chunk: pb.LayerChunk, max_bytes: int) -> list[pb.LayerChunk]:
+    def _split_chunk(self, chunk: pb.LayerChunk, max_bytes: int) -> list[pb.LayerChunk]:
         max_bytes, data = min(max_bytes, int(self._bytes_per_second * PACED_SECONDS) or max_bytes), chunk.data
         if len(data) <= max_bytes:
             return [chunk]

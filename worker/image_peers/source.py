@@ -100,7 +100,7 @@ class Source:
         A busy node's kernel responds at once, long before its TLS does.
         """
         now = asyncio.get_running_loop().time
-        until = now() + (OPENING_SECONDS if self._peer.is_new else 0.0)
+        deadline = now() + (OPENING_SECONDS if self._peer.is_new else 0.0)
         while True:
             try:
                 async with asyncio.timeout(CONNECT_TIMEOUT_SECONDS):
@@ -108,6 +108,6 @@ class Source:
                 writer.close()
                 return
             except OSError as error:
-                if not isinstance(error, ConnectionRefusedError) or now() >= until:
+                if not isinstance(error, ConnectionRefusedError) or now() >= deadline:
                     raise PeerPortClosed(f"{self.name} cannot be reached on port {self._peer.port}") from error
             await asyncio.sleep(CONNECT_RETRY_SECONDS)

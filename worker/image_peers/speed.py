@@ -1,7 +1,7 @@
 """Decide whether a source sends a layer fast enough (pure). Only the time that the reader spends waiting counts.
 
-What the source sends to its other readers meanwhile counts too: where all links are slow, each reader gets a share of
-one link, and would get a smaller share of the registry's.
+Data that the source sends to its other readers also counts: if all links are slow, each reader gets a share of one
+link, and would get an even smaller share of the registry's.
 """
 
 from enum import Enum
@@ -9,7 +9,7 @@ from typing import Final
 
 WINDOW_SECONDS: Final = 5.0
 MIN_BYTES_PER_SECOND: Final = 500_000
-"""Summed over all its readers: half the capacity of a 10 Mbit/s link."""
+"""Summed over all of the source's readers: half the capacity of a 10 Mbit/s link."""
 SHARED_BY_MAX: Final = 4
 STALLED_SECONDS: Final = 30.0
 CHUNK_SECONDS: Final = 0.25
@@ -25,7 +25,7 @@ class Speed(Enum):
 
 
 def chunk_bytes(sent: int, seconds: float) -> int:
-    """Return the chunk size for a reader that has taken `sent` bytes in `seconds`. It sees only whole chunks."""
+    """Return the chunk size for a reader that has read `sent` bytes in `seconds`. Readers see only whole chunks."""
     return max(CHUNK_BYTES_MIN, int(sent * CHUNK_SECONDS / max(seconds, CHUNK_SECONDS)))
 
 

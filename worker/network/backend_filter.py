@@ -36,7 +36,7 @@ class BackendFilter:
     def apply(self, views: Views, changes: Changes, unreachable: frozenset[PeerPath]) -> tuple[Views, Changes]:
         """Return the filtered views, and how they differ from those that the previous call returned.
 
-        `changes` led from the previous call's `views` to these.
+        `changes` is the difference between the previous call's `views` and the current ones.
         """
         if not unreachable and not self._unreachable:
             self._filtered = views
@@ -53,7 +53,7 @@ class BackendFilter:
                 assert before is not None, "a removed network must have had a view"
                 self._backends.pop(id, None)
                 networks = networks.delete(id)
-                change = replace(change, endpoints=tuple(Delta(each, None) for each in before.endpoints.values()))
+                change = replace(change, endpoints=tuple(Delta(entry, None) for entry in before.endpoints.values()))
             else:
                 view, change = self._filter_network(before, view, change, is_recounted=is_recounted)
                 networks = networks.set(id, view)
@@ -70,11 +70,11 @@ class BackendFilter:
         self, before: View | None, view: View, change: ViewChange, *, is_recounted: bool
     ) -> tuple[View, ViewChange]:
         services = self._backends.setdefault(change.id, {})
-        addresses = {each.address for delta in change.endpoints for each in delta if each is not None}
+        addresses = {entry.address for delta in change.endpoints for entry in delta if entry is not None}
         if is_recounted or change.settings.old != change.settings.new:
             addresses.update(*(backends.unreachable for backends in services.values()))
             services.clear()
-            deltas: Iterable[Delta[Endpoint]] = [Delta(None, each) for each in view.endpoints.values()]
+            deltas: Iterable[Delta[Endpoint]] = [Delta(None, entry) for entry in view.endpoints.values()]
         else:
             deltas = change.endpoints
         addresses |= self._count(services, view, deltas)

@@ -1,6 +1,6 @@
 """Decide which links a container gets (pure).
 
-It gets one link per network, from eth0 on, and then one to the node's gateway, so that publishing a port never
+It gets one link per network, starting at eth0, then one to the node's gateway, so that publishing a port never
 renumbers them. If all its networks are internal, the gateway link is only for answering on published ports. The link to
 the proxy's network has a separate name and affects none of this.
 """
@@ -61,11 +61,8 @@ def link_name(number: int) -> str:
 def dns_route_metric(link: str) -> int:
     """Return a metric that differs for each link. DNS queries leave by the link with the lowest."""
     number = link.removeprefix("eth")
-    return (
-        int(number)
-        if link != number and number.isdecimal() and len(number) < 4
-        else 1000 + zlib.crc32(link.encode()) // 2
-    )
+    is_numbered = link != number and number.isdecimal() and len(number) < 4
+    return int(number) if is_numbered else 1000 + zlib.crc32(link.encode()) // 2
 
 
 def gateway_link(request: NetworkRequest, networks: Sequence[NetworkSettings]) -> str:
@@ -80,6 +77,6 @@ def is_internal_only(networks: Sequence[NetworkSettings]) -> bool:
     return bool(networks) and all(network.is_internal for network in networks)
 
 
-def free_link(taken: Collection[str]) -> str:
+def free_link(used_names: Collection[str]) -> str:
     """Return the name for an additional link of a container."""
-    return next(name for name in map(link_name, count()) if name not in taken)
+    return next(name for name in map(link_name, count()) if name not in used_names)

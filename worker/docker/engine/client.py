@@ -141,7 +141,7 @@ class EngineClient:
         try:
             yield
         except aiohttp.ClientConnectorError as error:
-            self._version = None  # it may come back upgraded
+            self._version = None  # the Engine may be upgraded before it is reachable again
             cause = error.os_error
             remedy = (
                 "Run this command as root, or as an administrator on Windows."

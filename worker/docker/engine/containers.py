@@ -1,4 +1,4 @@
-"""Look up and watch this node's containers on the Engine. Other containers do not exist for its callers."""
+"""Look up and watch this node's containers on the Engine. All other containers are hidden from callers."""
 
 import asyncio
 import json
@@ -29,9 +29,9 @@ log = get_logger(__name__)
 
 RECONNECT_SECONDS = 0.5
 RESYNC_SECONDS = 15.0
-"""A watch lists the containers this often: the Engine drops events for a slow reader, and one that hangs sends none."""
+"""How often a watch lists the containers: the Engine drops events for a slow reader, and sends none if it hangs."""
 INSPECT_SECONDS = 5.0
-"""A watch postpones a container after this long. Inspection waits for a start in progress, which a volume can block."""
+"""A watch retries later if an inspection takes longer. Inspection waits for a start, which a volume can block."""
 REPLAY_SECONDS: Final = 2
 """The Engine responds to a request for events before it subscribes, so the latest past events are requested too."""
 SIGNAL_SECONDS: Final = 5.0
@@ -46,7 +46,7 @@ class Inspected(NamedTuple):
 
     @property
     def path(self) -> str:
-        """Its URL, with the Engine's id: a name could pass to a foreign container between two requests."""
+        """The container's URL. It uses the Engine's id, because a foreign container could take over the name."""
         return f"/containers/{self.json.text('Id')}"
 
 
@@ -60,12 +60,12 @@ class OwnContainers:
         self._client = client
         self._node_id = node_id
         self.health: dict[str, pb.ContainerHealth] = {}
-        """What the agent has reported, by container id. The Engine has no way to store it."""
+        """The health that the agent has reported, by container id. The Engine has no way to store it."""
         self.signalled_at: dict[str, float] = {}
         """When the agent last stopped a container or sent it a signal, by container id."""
         self._foreign_signals = foreign_signals
         self._watches: dict[int, dict[str, pb.Container]] = {}
-        """What each open watch has reported, by container id."""
+        """The last state that each open watch has reported, by container id."""
 
     def forget(self, container_id: str) -> None:
         self.health.pop(container_id, None)
@@ -89,9 +89,9 @@ class OwnContainers:
         container = parse_container(inspection, self._foreign_signals.get(container_id))
         if container_id in self.health:
             container.health.CopyFrom(self.health[container_id])
-        for known in self._watches.values():
-            # The caller now knows of it, so a watch must report its removal even if it never sees the container.
-            known.setdefault(container_id, pb.Container(id=container_id))
+        for reported in self._watches.values():
+            # The caller has now seen the container, so a watch must report its removal even if it never saw it.
+            reported.setdefault(container_id, pb.Container(id=container_id))
         return Inspected(container, inspection)
 
     async def _inspect(self, container_id: str) -> JsonObject:
@@ -104,17 +104,17 @@ class OwnContainers:
         except EngineFailure as error:
             failure = error
         try:
-            listed = (await self._list()).get(container_id)
+            entry = (await self._list()).get(container_id)
         except EngineFailure as error:
             raise Unavailable(error.message, remedy=error.remedy) from error
-        if listed is None:
+        if entry is None:
             raise NotFound(f"no such container: {container_id}") from failure
-        if listed.text("State") not in ("created", "exited", "dead"):
+        if entry.text("State") not in ("created", "exited", "dead"):
             raise Unavailable(failure.message, remedy=failure.remedy) from failure
         try:
             return await inspect_by_name(self._client, container_id)  # a brief failure must not lose the exit code
         except EngineFailure as error:
-            return inspection_of_damaged(listed, container_id, error.message)
+            return inspection_of_damaged(entry, container_id, error.message)
 
     async def all(self) -> list[pb.Container]:
         """Raises only Unavailable: whatever makes the listing fail, the agent can only wait for Docker Engine."""
@@ -122,63 +122,65 @@ class OwnContainers:
             inspected = [await self.find(container_id) for container_id in await self._statuses()]
         except SwarmError as error:
             raise Unavailable(error.message, remedy=error.remedy) from error
-        return [each.container for each in inspected if each is not None]
+        return [result.container for result in inspected if result is not None]
 
     async def watch(self) -> AsyncIterator[pb.Container]:
         """Yield every container, then each change, across the Engine's outages.
 
         Raises Unavailable only if the Engine fails before the first container is known.
         """
-        known: dict[str, pb.Container] = {}
-        self._watches[id(known)] = known
+        reported: dict[str, pb.Container] = {}
+        self._watches[id(reported)] = reported
         try:
-            async with aclosing(self._changes(known)) as changes:
+            async with aclosing(self._changes(reported)) as changes:
                 async for change in changes:
                     yield change
         finally:
-            del self._watches[id(known)]
+            del self._watches[id(reported)]
 
-    async def _changes(self, known: dict[str, pb.Container]) -> AsyncGenerator[pb.Container, None]:
+    async def _changes(self, reported: dict[str, pb.Container]) -> AsyncGenerator[pb.Container, None]:
         postponed: set[str] = set()
         has_connected, last_error = False, ""
         while True:
             try:
-                async with aclosing(self._suspects(known, postponed)) as batches:
+                async with aclosing(self._changed_ids(reported, postponed)) as batches:
                     async for container_ids in batches:
                         for container_id in container_ids:
-                            if (change := await self._refresh(container_id, known, postponed)) is not None:
+                            if (change := await self._refresh(container_id, reported, postponed)) is not None:
                                 yield change
                         if last_error:
                             log.info("reconnected to Docker Engine")
                         has_connected, last_error = True, ""
             except SwarmError as error:
-                if not has_connected and not known:
+                if not has_connected and not reported:
                     raise Unavailable(error.message, remedy=error.remedy) from error
-                self._assume_shutdown(known)
+                self._assume_shutdown(reported)
                 if error.message != last_error:
                     log.warning("failed to watch Docker Engine; reconnecting", reason=error.message)
                 last_error = error.message
             await asyncio.sleep(RECONNECT_SECONDS)
 
-    async def _suspects(self, known: dict[str, pb.Container], postponed: set[str]) -> AsyncGenerator[list[str], None]:
+    async def _changed_ids(
+        self, reported: dict[str, pb.Container], postponed: set[str]
+    ) -> AsyncGenerator[list[str], None]:
         """Subscribe, then yield the ids of containers that may have changed: at first, all of them.
 
         An event only prompts an inspection, so repeated and reordered ones do no harm.
         """
-        clock, lines = asyncio.get_running_loop(), JsonLines()
+        loop, lines = asyncio.get_running_loop(), JsonLines()
         filters = self._filters(type=["container"], event=list(_STATE_EVENTS))
         query = {"filters": filters, "since": str(int(time.time()) - REPLAY_SECONDS)}
         async with self._client.stream("GET", "/events", action="send its events", query=query) as content:
             statuses = await self._statuses()
-            yield sorted({*statuses, *known})
-            listed_at = clock.time()
+            yield sorted({*statuses, *reported})
+            listed_at = loop.time()
             while True:
                 resync_at = listed_at + (RECONNECT_SECONDS if postponed else RESYNC_SECONDS)
-                if clock.time() >= resync_at:
+                if loop.time() >= resync_at:
                     previous, statuses = statuses, await self._statuses()
                     changed = {id for id, _ in previous.items() ^ statuses.items()}
-                    yield sorted(changed | postponed | (known.keys() ^ statuses.keys()))
-                    listed_at = clock.time()
+                    yield sorted(changed | postponed | (reported.keys() ^ statuses.keys()))
+                    listed_at = loop.time()
                     continue
                 try:
                     async with asyncio.timeout_at(resync_at):
@@ -187,22 +189,22 @@ class OwnContainers:
                     continue
                 if not chunk:
                     raise Unavailable("Docker Engine ended its stream of events", remedy=ENGINE_LOG_REMEDY)
-                container_ids = sorted({self._note_event(event) for event in lines.feed(chunk)} - {""})
+                container_ids = sorted({self._record_event(event) for event in lines.feed(chunk)} - {""})
                 # The next listing cannot tell whether these changed again after their inspection.
                 statuses |= dict.fromkeys(container_ids, "")
                 yield container_ids
 
-    def _assume_shutdown(self, known: dict[str, pb.Container]) -> None:
+    def _assume_shutdown(self, reported: dict[str, pb.Container]) -> None:
         """An Engine that fails just after a foreign signal is stopping all containers, whose events will be lost."""
         latest = max(self._foreign_signals.values(), key=lambda signal: signal.sent_at, default=None)
         if latest is not None and time.time() - latest.sent_at <= SIGNAL_SECONDS:
-            for container in known.values():
+            for container in reported.values():
                 earlier = self._foreign_signals.get(container.id)
                 is_covered = earlier is not None and latest.sent_at - earlier.sent_at <= SIGNAL_SECONDS
                 if container.state != pb.STOPPED and not is_covered:
                     self._foreign_signals[container.id] = Signal(SIGTERM, latest.sent_at)
 
-    def _note_event(self, event: JsonObject) -> str:
+    def _record_event(self, event: JsonObject) -> str:
         """Return the id of the event's container, if it may be this node's."""
         attributes = event.inner("Actor").text_map("Attributes")
         container_id = own_id(attributes, (f"/{attributes.get('name')}",), self._node_id)
@@ -213,9 +215,9 @@ class OwnContainers:
         return attributes.get(ID_LABEL, "")  # also after a rename
 
     async def _refresh(
-        self, container_id: str, known: dict[str, pb.Container], postponed: set[str]
+        self, container_id: str, reported: dict[str, pb.Container], postponed: set[str]
     ) -> pb.Container | None:
-        """Update `known` or `postponed`, and return the change to report, if there is one."""
+        """Update `reported` or `postponed`, and return the change to report, if there is one."""
         try:
             async with asyncio.timeout(INSPECT_SECONDS):
                 inspected = await self.find(container_id)
@@ -224,21 +226,21 @@ class OwnContainers:
             return None
         postponed.discard(container_id)
         if inspected is None:
-            return None if known.pop(container_id, None) is None else pb.Container(id=container_id, removed=True)
-        if known.get(container_id) == inspected.container:
+            return None if reported.pop(container_id, None) is None else pb.Container(id=container_id, removed=True)
+        if reported.get(container_id) == inspected.container:
             return None
-        known[container_id] = inspected.container
+        reported[container_id] = inspected.container
         return inspected.container
 
     async def _statuses(self) -> dict[str, str]:
         """Return Docker Engine's status string for each container, keyed by pyswarm's id."""
-        return {id: listed.text("State") for id, listed in (await self._list()).items()}
+        return {id: entry.text("State") for id, entry in (await self._list()).items()}
 
     async def _list(self) -> dict[str, JsonObject]:
         query = {"all": "1", "filters": self._filters()}
-        listed = await self._client.get_list("/containers/json", action="list its containers", query=query)
-        ids = (own_id(each.text_map("Labels"), each.texts("Names"), self._node_id) for each in listed)
-        return {id: each for id, each in zip(ids, listed, strict=True) if id}
+        entries = await self._client.get_list("/containers/json", action="list its containers", query=query)
+        ids = (own_id(entry.text_map("Labels"), entry.texts("Names"), self._node_id) for entry in entries)
+        return {id: entry for id, entry in zip(ids, entries, strict=True) if id}
 
     def _filters(self, **others: list[str]) -> str:
         return json.dumps({"label": [f"{NODE_LABEL}={self._node_id}"], **others})

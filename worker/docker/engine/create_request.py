@@ -34,7 +34,7 @@ _DISCARDABLE: Final = (
     *RATES,
     *"Memory CpusetCpus CpusetMems MemorySwappiness OomKillDisable BlkioWeightDevice".split(),  # noqa: SIM905
 )
-"""What an Engine drops, with only a warning, if its kernel lacks the cgroup controller."""
+"""Settings that an Engine drops, with only a warning, if its kernel lacks the cgroup controller."""
 
 
 def create_request(
@@ -89,16 +89,18 @@ def config_digest(config: pb.ContainerConfig) -> str:
 
 def discarded_settings(config: pb.ContainerConfig, request: Json, inspection: JsonObject) -> list[str]:
     """Return the limits that the service asked for and the created container lacks. Our defaults do not count."""
-    sent, kept = request["HostConfig"], inspection.inner("HostConfig")
+    sent, applied = request["HostConfig"], inspection.inner("HostConfig")
     names = [*_DISCARDABLE, *(["PidsLimit"] if 0 < config.limits.pids < PIDS_MAX else [])]
-    discarded = [name for name in names if name in sent and kept.value(name) != sent[name] and not kept.value(name)]
-    if config.limits.swap_bytes > 0 and kept.integer("MemorySwap") != sent.get("MemorySwap", 0):
+    discarded = [
+        name for name in names if name in sent and applied.value(name) != sent[name] and not applied.value(name)
+    ]
+    if config.limits.swap_bytes > 0 and applied.integer("MemorySwap") != sent.get("MemorySwap", 0):
         discarded.append("MemorySwap")
     return discarded
 
 
 def _log_config(driver: types_pb2.LogDriver, engine: EngineInfo) -> Json:
-    """Without a driver, the Engine's default applies. json-file is bounded, which in Docker it is not by default."""
+    """Without a driver, the Engine's default applies. Unlike in Docker, json-file has a size limit by default."""
     name, options = driver.name or engine.log_driver or JSON_FILE, dict(driver.options)
     if name == JSON_FILE and options.get("max-size") == "-1":
         # The Engine has no value for "unlimited", and refuses the options of rotation without a size.
@@ -128,7 +130,7 @@ def _linux_host_config(config: pb.ContainerConfig) -> Json:
         "ExtraHosts": list(config.extra_hosts),
         "DnsOptions": list(config.dns_options),
         "Sysctls": dict(config.sysctls),
-        "Ulimits": [{"Name": each.name, "Soft": each.soft, "Hard": each.hard} for each in config.ulimits],
+        "Ulimits": [{"Name": ulimit.name, "Soft": ulimit.soft, "Hard": ulimit.hard} for ulimit in config.ulimits],
         "GroupAdd": list(config.groups),
         "OomScoreAdj": config.oom_score_adj,
         "PidsLimit": -1 if limits.pids >= PIDS_MAX else limits.pids or DEFAULT_PIDS,
@@ -153,11 +155,11 @@ def _confinement(confinement: types_pb2.Confinement, *, new_privileges: bool) ->
         ],
         "Devices": [
             {
-                "PathOnHost": each.source,
-                "PathInContainer": each.target or each.source,
-                "CgroupPermissions": each.permissions or "rwm",
+                "PathOnHost": device.source,
+                "PathInContainer": device.target or device.source,
+                "CgroupPermissions": device.permissions or "rwm",
             }
-            for each in confinement.devices
+            for device in confinement.devices
         ],
         "DeviceCgroupRules": list(confinement.device_rules),
         "ShmSize": confinement.shm_size_bytes,
@@ -166,7 +168,7 @@ def _confinement(confinement: types_pb2.Confinement, *, new_privileges: bool) ->
         "UTSMode": confinement.uts_namespace,
         "CgroupnsMode": confinement.cgroup_namespace or "private",
         # Tuples, so that empty ones are sent: they mean "none", whereas absent ones mean the default paths.
-        **({name: tuple(each) for name, each in paths.items()} if confinement.own_paths else {}),
+        **({name: tuple(values) for name, values in paths.items()} if confinement.own_paths else {}),
     }
 
 
@@ -178,16 +180,16 @@ def _tuning(tuning: types_pb2.Tuning) -> Json:
         "CpusetMems": tuning.cpuset_mems,
         "CgroupParent": tuning.cgroup_parent,
         "OomKillDisable": tuning.oom_kill_disable,
-        "BlkioWeightDevice": [{"Path": each.path, "Weight": each.weight} for each in devices if each.weight],
+        "BlkioWeightDevice": [{"Path": dev.path, "Weight": dev.weight} for dev in devices if dev.weight],
         **{
-            name: [{"Path": each.path, "Rate": getattr(each, field)} for each in devices if getattr(each, field)]
+            name: [{"Path": dev.path, "Rate": getattr(dev, field)} for dev in devices if getattr(dev, field)]
             for name, field in RATES.items()
         },
     }
 
 
 def _swappiness(tuning: types_pb2.Tuning) -> Json:
-    """The only numeric setting for which 0 does not mean unset."""
+    """Swappiness is the only numeric setting for which 0 does not mean unset."""
     return {"MemorySwappiness": int(tuning.swappiness)} if tuning.swappiness else {}
 
 

@@ -34,7 +34,7 @@ class EngineExecs:
         self._hanging.pop(container_id, None)
 
     async def execute(self, target: Inspected, args: Sequence[str], *, timeout_seconds: float) -> ExecResult:
-        """Raises Unavailable, rather than report a timeout, if the Engine kept the program from ending in time."""
+        """Raises Unavailable, rather than reporting a timeout, if the Engine itself caused the delay."""
         container_id, command = target.container.id, tuple(args)
         if target.container.state != pb.CONTAINER_RUNNING:
             raise FailedPrecondition(f"container {container_id} is not running", remedy="Start or unpause it first.")
@@ -42,9 +42,8 @@ class EngineExecs:
             return ExecResult(TIMED_OUT_EXIT_CODE, b"its previous run has not ended", timed_out=True)
         action = f"run a program in container {container_id}"
         request = {"Cmd": command, "AttachStdout": True, "AttachStderr": True}
-        exec_id = JsonObject(await self._client.call("POST", f"{target.path}/exec", action=action, body=request)).text(
-            "Id"
-        )
+        response = await self._client.call("POST", f"{target.path}/exec", action=action, body=request)
+        exec_id = JsonObject(response).text("Id")
         output = bytearray()
         try:
             async with asyncio.timeout(timeout_seconds):

@@ -1,4 +1,4 @@
-"""Pull and list the Engine's images. None is ever removed: the machine's other users may need it."""
+"""Pull and list the Engine's images. Images are never removed, because the machine's other users may need them."""
 
 import asyncio
 import os
@@ -23,7 +23,7 @@ NodeLogin = Callable[[str], Awaitable[Login]]
 """Returns the node's own login for a registry."""
 
 PULL_IDLE_SECONDS: Final = 600.0
-"""A pull is given up after this long without a message. Windows registers a large layer silently, for minutes."""
+"""A pull fails after this long without a message. Windows can take minutes to register a layer, silently."""
 
 
 async def docker_client_login(registry: str) -> Login:
@@ -54,13 +54,13 @@ class EngineImages:
 
     async def images(self) -> list[pb.Image]:
         images = {}
-        for listed in await self._client.get_list("/images/json", action="list its images"):
-            image_id, image = listed.text("Id"), pb.Image()
+        for entry in await self._client.get_list("/images/json", action="list its images"):
+            image_id, image = entry.text("Id"), pb.Image()
             try:
                 image.CopyFrom(self._inspected.get(image_id) or await self._inspect(image_id))
             except NotFound:
                 continue  # it was removed after the listing
-            image.references[:] = image_references(listed)
+            image.references[:] = image_references(entry)
             images[image_id] = image
         self._inspected = images
         return list(images.values())

@@ -13,7 +13,7 @@ ApiVersion = tuple[int, int]
 API_VERSION_MIN: Final = (1, 41)
 """Docker Engine 20.10."""
 API_VERSION_PREFERRED: Final = (1, 44)
-"""The oldest that Docker Engine 29.0 accepts."""
+"""The oldest version that Docker Engine 29.0 accepts."""
 
 _VERSION_DIGITS_MAX: Final = 4
 
@@ -33,7 +33,7 @@ class EngineInfo(Struct, frozen=True, kw_only=True):
     labels: dict[str, str] = {}
     cgroup_version: str = ""
     log_driver: str = ""
-    """The default one."""
+    """The default log driver."""
     swarm_state: str = ""
     has_live_restore: bool = False
     is_rootless: bool = False

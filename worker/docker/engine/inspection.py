@@ -31,7 +31,7 @@ _STATES: Final = {
 
 
 class Signal(NamedTuple):
-    """A signal that the Engine sent to a container, by number, and when."""
+    """The number and time of a signal that the Engine sent to a container."""
 
     number: str
     sent_at: float
@@ -47,10 +47,10 @@ def own_id(labels: dict[str, str], names: tuple[str, ...], node_id: str) -> str:
 
 
 def parse_container(inspection: JsonObject, foreign_signal: Signal | None = None) -> pb.Container:
-    """Of the config, only the image, labels, mounts and host network are restored: the agent reads nothing else.
+    """Only the config's image, labels, mounts and host network are restored: the agent reads nothing else.
 
     `pid` stays 0, because the Engine's processes may be in another PID namespace or in a virtual machine.
-    `foreign_signal` is the latest one that the agent did not ask for.
+    `foreign_signal` is the latest signal that the agent did not ask for.
     """
     config, state = inspection.inner("Config"), inspection.inner("State")
     labels = config.text_map("Labels")
@@ -80,13 +80,13 @@ def parse_container(inspection: JsonObject, foreign_signal: Signal | None = None
     )
 
 
-def inspection_of_damaged(listed: JsonObject, name: str, reason: str) -> JsonObject:
+def inspection_of_damaged(entry: JsonObject, name: str, reason: str) -> JsonObject:
     """Return a substitute for the inspection of a container that does not run, from its entry in a listing."""
     return JsonObject(
         {
-            "Id": listed.text("Id"),
+            "Id": entry.text("Id"),
             "Name": f"/{name}",
-            "Config": {"Image": listed.text("Image"), "Labels": listed.text_map("Labels")},
+            "Config": {"Image": entry.text("Image"), "Labels": entry.text_map("Labels")},
             "State": {"Status": "dead", "Error": reason},
         }
     )

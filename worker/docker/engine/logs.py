@@ -20,7 +20,7 @@ START_POLL_SECONDS: Final = 0.25
 UNTIL_MARGIN_SECONDS: Final = 0.5
 """A followed log ends when it has been idle for this long after `until`. The Engine waits for a later line."""
 _ROUNDING_SECONDS: Final = 1e-5
-"""The Engine's times have more digits than a float. Its bounds are widened by this, and the decoder applies ours."""
+"""The Engine's times are more precise than a float. Requests widen the range by this; the decoder then trims it."""
 
 
 async def read_logs(
@@ -28,7 +28,7 @@ async def read_logs(
 ) -> AsyncIterator[pb.LogRecord]:
     """A negative `tail` means all lines. When following, raises Unavailable if the log ends before the container."""
     target = await own.get(container_id)
-    # The Engine follows only a container that runs.
+    # The Engine can only follow the log of a running container.
     while follow and target.container.state == pb.CREATED and not _has_passed(until):
         await asyncio.sleep(START_POLL_SECONDS)
         target, tail = await own.get(container_id), -1

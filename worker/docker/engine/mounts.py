@@ -13,36 +13,36 @@ from pyswarm.proto.v1 import types_pb2
 
 def mounts_json(mounts: Iterable[types_pb2.Mount], *, is_windows: bool) -> dict[str, Any]:
     """Return `Mounts`, `Binds` and `Tmpfs`. In API 1.41 only the last two create a source and take tmpfs options."""
-    described, binds, tmpfs = [], [], {}
+    specs, binds, tmpfs = [], [], {}
     for mount in mounts:
         if mount.type == types_pb2.TMPFS:
             size = [f"size={mount.tmpfs_size_bytes}"] if mount.tmpfs_size_bytes else []
             tmpfs[mount.target] = ",".join([*(["ro"] if mount.read_only else []), *size, *mount.tmpfs_options])
         elif mount.type == types_pb2.VOLUME:
-            described.append(_mount("volume", mount, VolumeOptions=_volume_options(mount)))
+            specs.append(_mount("volume", mount, VolumeOptions=_volume_options(mount)))
         elif is_windows and is_named_pipe(mount.source):
-            described.append(_mount("npipe", mount))
+            specs.append(_mount("npipe", mount))
         elif mount.create_source:
             binds.append(_bind_text(mount, is_windows=is_windows))
         else:
             options = _without_empty(Propagation=_propagation(mount), NonRecursive=mount.non_recursive)
-            described.append(_mount("bind", mount, BindOptions=options))
-    return {"Mounts": described, "Binds": binds, "Tmpfs": tmpfs}
+            specs.append(_mount("bind", mount, BindOptions=options))
+    return {"Mounts": specs, "Binds": binds, "Tmpfs": tmpfs}
 
 
 def inspected_mounts(inspection: JsonObject) -> list[types_pb2.Mount]:
     """Return the bind mounts and volumes that a container was created with."""
     mounts = {
-        each.text("Target"): to_message(read_mount(TYPES[each.text("Type")], each), types_pb2.Mount)
-        for each in inspection.inner("HostConfig").each("Mounts")
-        if each.text("Type") in TYPES
+        spec.text("Target"): to_message(read_mount(TYPES[spec.text("Type")], spec), types_pb2.Mount)
+        for spec in inspection.inner("HostConfig").each("Mounts")
+        if spec.text("Type") in TYPES
     }
-    # `Mounts` of the inspection has those of `Binds` in parsed form.
+    # The inspection's top-level `Mounts` includes the entries of `Binds` in parsed form.
     if inspection.inner("HostConfig").texts("Binds"):
-        for each in inspection.each("Mounts"):
-            if each.text("Type") == "bind" and (target := each.text("Destination")) not in mounts:
+        for spec in inspection.each("Mounts"):
+            if spec.text("Type") == "bind" and (target := spec.text("Destination")) not in mounts:
                 mounts[target] = types_pb2.Mount(
-                    type=types_pb2.BIND, source=each.text("Source"), target=target, read_only=not each.flag("RW")
+                    type=types_pb2.BIND, source=spec.text("Source"), target=target, read_only=not spec.flag("RW")
                 )
     return list(mounts.values())
 

@@ -19,8 +19,14 @@ from pyswarm.proto.model.logins import Login
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _WRONG_PLATFORM: Final = ("no matching manifest", "no match for platform", "cannot be used on this platform")
-_REFUSED: Final = ("unauthorized", "no basic auth credentials", "denied:", "403 forbidden", "authorization failed")
-_MISSING: Final = ("manifest unknown", ": not found")
+_ACCESS_DENIED: Final = (
+    "unauthorized",
+    "no basic auth credentials",
+    "denied:",
+    "403 forbidden",
+    "authorization failed",
+)
+_NOT_FOUND: Final = ("manifest unknown", ": not found")
 _DISK_FULL: Final = ("no space left on device", "not enough space on the disk")
 
 
@@ -47,15 +53,15 @@ def pull_error(message: str, registry: str) -> SwarmError:
     A cause that is not recognized is Unavailable, so that the task retries and shows the message.
     """
     text = message.lower()
-    if any(words in text for words in _WRONG_PLATFORM):
+    if any(phrase in text for phrase in _WRONG_PLATFORM):
         remedy = "Use an image for this node's platform, or constrain the service to other nodes."
         return NotFound(message, remedy=remedy, reason=Reason.NO_MATCHING_PLATFORM)
-    if any(words in text for words in _REFUSED):
+    if any(phrase in text for phrase in _ACCESS_DENIED):
         remedy = f"Deploy with `--with-registry-auth`, or run `docker login {registry}` on the node."
         return PermissionDenied(message, remedy=remedy, reason=Reason.LOGIN_REQUIRED)
-    if any(words in text for words in _DISK_FULL):
+    if any(phrase in text for phrase in _DISK_FULL):
         return ResourceExhausted(message, remedy="Free disk space on the node; `docker system df` shows what uses it.")
-    if any(words in text for words in _MISSING):
+    if any(phrase in text for phrase in _NOT_FOUND):
         return image_not_found(message)
     return Unavailable(message, remedy=f"Check that the node's Docker Engine can reach and trusts {registry}.")
 
@@ -75,20 +81,20 @@ class PullTranslator:
 
     def progress(self, message: JsonObject) -> pb.PullProgress:
         status, layer = message.text("status"), message.text("id")
-        if not layer or status.startswith("Pulling from"):  # whose id is the tag
+        if not layer or status.startswith("Pulling from"):  # this message's id is the tag
             return pb.PullProgress(status=status)
         detail = message.inner("progressDetail")
         current, total = (min(max(0, detail.integer(name)), 2**48) for name in ("current", "total"))
-        was_received, was_size = self._layers.get(layer, (0, 0))
+        old_received, old_size = self._layers.get(layer, (0, 0))
         if status == "Downloading":
             received, size = current, max(current, total)
         elif status in ("Download complete", "Extracting", "Pull complete"):
-            received, size = was_size, was_size
+            received, size = old_size, old_size
         else:
-            received, size = was_received, was_size
+            received, size = old_received, old_size
         self._layers[layer] = received, size
-        self._received += received - was_received
-        self._size += size - was_size
+        self._received += received - old_received
+        self._size += size - old_size
         return pb.PullProgress(
             status=status,
             layer=layer,

@@ -100,7 +100,7 @@ class EngineRuntime:
         return await self._images.images()
 
     async def create(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
-        """Repeating it, also after a crash at any point, completes and returns the same container."""
+        """Idempotent: a repeated call, even after a crash, finishes creating the same container and returns it."""
         ports = self._port_bindings(container_id)
         request = create_request(container_id, config, engine=self._info, node_id=self._node_id, ports=ports)
         target = await self._own.find(container_id) or await self._create(container_id, request)
@@ -199,7 +199,7 @@ class EngineRuntime:
         await self._client.call("POST", f"{target.path}/kill", action=action, query={"signal": signal})
 
     async def remove(self, container_id: str, *, force: bool = False) -> None:
-        """Its anonymous volumes are removed with it."""
+        """Remove a container and its anonymous volumes."""
         self._execs.forget(container_id)
         target = await self._own.get(container_id)
         if target.container.state in _ALIVE and not force:

@@ -23,7 +23,7 @@ _TIMESTAMP: Final = re.compile(rb"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}(?:Z|[+-]
 
 
 class JsonLines:
-    """The format of events and of pull progress."""
+    """Decodes JSON lines, the format of events and of pull progress."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -42,7 +42,7 @@ class JsonLines:
 
 
 class Demultiplexer:
-    """The format of a container's output without a terminal (common/docker_api/frames.py)."""
+    """Decodes the output of a container without a terminal (common/docker_api/frames.py)."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -111,8 +111,8 @@ class LogDecoder:
             if newline < start:
                 newline = buffer.find(b"\n", start)
                 newline = len(buffer) if newline < 0 else newline
-            if (following := _TIMESTAMP.search(buffer, start + SPLIT_BYTES, newline)) is not None:
-                end = following.start()
+            if (next_time := _TIMESTAMP.search(buffer, start + SPLIT_BYTES, newline)) is not None:
+                end = next_time.start()
             elif newline < len(buffer) or not chunk:
                 end = newline + 1
             else:

@@ -1,7 +1,7 @@
 """Secrets and configs of Windows containers. Windows has no tmpfs and mounts only directories.
 
     <directory>/                 private: SYSTEM and Administrators
-        <task id>/secrets/       the secrets, in clear, mounted at C:\\ProgramData\\Docker\\secrets
+        <task id>/secrets/       the secrets, in plain text, mounted at C:\\ProgramData\\Docker\\secrets
         <task id>/configs.tar    the configs, which `EngineRuntime` copies into the created container
 
 A task's directory is removed when the task ends.
@@ -39,7 +39,7 @@ class WindowsFiles(PayloadStore):
     async def write(
         self, task_id: str, spec: ContainerSpec, values: Mapping[str, str], *, container: str = ""
     ) -> tuple[Mount, ...]:
-        """Raises FailedPrecondition for what Windows cannot do, and otherwise as `SecretFiles.write`."""
+        """Like `SecretFiles.write`, but also raises FailedPrecondition for features that Windows lacks."""
         if container:
             raise unsupported_on_windows("init containers and sidecars")
         if not spec.secrets and not spec.configs:
@@ -58,7 +58,7 @@ class WindowsFiles(PayloadStore):
             return ()
         (task_path / "secrets").mkdir(exist_ok=True)
         for name, secret in secrets.items():
-            # An existing file is whole, also after a power failure: it was synced and then renamed into its place.
+            # An existing file is complete, even after a power failure: it was synced and then renamed into place.
             if not (path := task_path / "secrets" / name).exists():
                 atomic_write(task_path / "secret.new", self.render(spec, values, secret), sync=Sync.CONTENT)
                 (task_path / "secret.new").replace(path)
@@ -71,7 +71,7 @@ class WindowsFiles(PayloadStore):
             return b""
 
     def variables(self, *_task: object, **_container: str) -> list[pb.SecretVariable]:
-        """There are none: `write` refuses them."""
+        """Always empty: `write` refuses secrets in variables."""
         return []
 
     def replace(self, *_task: object, **_container: str) -> tuple[str, ...]:
@@ -90,7 +90,7 @@ class WindowsFiles(PayloadStore):
 
 
 def plan_files(spec: ContainerSpec) -> tuple[dict[str, SecretReference], dict[str, ConfigReference]]:
-    """Like `windows_targets`, but also refuses the options of files that Windows lacks (pure)."""
+    """Like `windows_targets`, but also refuses the file options that Windows does not support (pure)."""
     if any(secret.variable for secret in spec.secrets):
         raise unsupported_on_windows("secrets in variables")
     default = FileTarget()

@@ -21,7 +21,7 @@ AddressLookup = Callable[[str], Awaitable[str]]
 MAX_AGE_SECONDS = 2.0
 FIRST_LOOKUP_SECONDS = 5.0
 REFRESH_SECONDS = 0.25
-"""After this, the last known address is used: with `live-restore`, containers keep serving while dockerd is away."""
+"""After this long, the last known address is used: with `live-restore`, containers serve while dockerd is down."""
 
 
 @dataclass
@@ -59,7 +59,7 @@ class TaskAddresses:
         return entry.address
 
     async def _refresh(self, task_id: str, entry: _Entry) -> None:
-        # Set first, so that an Engine that hangs delays one connection in each period and not all.
+        # Set this first, so that a hanging Engine delays only one connection per period.
         entry.expires_at = self._clock.monotonic() + MAX_AGE_SECONDS
         try:
             entry.address = await self._lookup(task_id)

@@ -18,9 +18,9 @@ _NO_LINGER = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 
 async def copy_both_ways(client: socket.socket, task: socket.socket) -> None:
     """Return once both ends have finished sending. Raises an ExceptionGroup of OSErrors if either end fails."""
-    for end in (client, task):
-        end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        end.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for sock in (client, task):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     async with asyncio.TaskGroup() as group:
         response = group.create_task(_copy(task, client), name="relay-response")
         try:
@@ -30,10 +30,10 @@ async def copy_both_ways(client: socket.socket, task: socket.socket) -> None:
             raise
 
 
-def reset_on_close(end: socket.socket) -> None:
+def reset_on_close(sock: socket.socket) -> None:
     """Make `close` send a reset, so that the peer does not mistake a broken stream for a complete one."""
     with suppress(OSError):  # Windows refuses options on a connection that is already reset
-        end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
 
 
 async def _copy(source: socket.socket, sink: socket.socket) -> None:

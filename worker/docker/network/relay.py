@@ -34,9 +34,7 @@ _ACCEPT_RETRY_SECONDS = 0.1
 
 @dataclass(eq=False)
 class _Port:
-    """`targets` are the ports that the ready tasks listen on, by task id. `listener` is None while there is a
-    `problem`.
-    """
+    """`targets` maps each ready task's id to its port. `listener` is None while there is a `problem`."""
 
     number: int
     targets: dict[str, int] = field(default_factory=dict)
@@ -47,14 +45,14 @@ class _Port:
 
 
 class IngressRelay:
-    """Ports listen from `add` on, and are served while `run` runs. `host` is the address to listen on."""
+    """A port listens once it is added, and is served while `run` is running. `host` is the address to listen on."""
 
     def __init__(self, addresses: TaskAddresses, *, host: str = "") -> None:
         self._addresses = addresses
         self._host = host
         self._limit = _connection_limit()
         self._ports: dict[int, _Port] = {}
-        self._changing = asyncio.Lock()
+        self._ports_lock = asyncio.Lock()
         """Held while a port opens or closes: its number is free only once its server has ended."""
         self._group: asyncio.TaskGroup | None = None
         self._connections: Counter[int] = Counter()
@@ -75,8 +73,8 @@ class IngressRelay:
                 self._group = None
 
     async def check(self, number: int) -> None:
-        """Raise what `add` would for this port."""
-        async with self._changing:
+        """Raise AlreadyExists if `add` would fail to open this port."""
+        async with self._ports_lock:
             if (port := self._ports.get(number)) is None or port.listener is None:
                 bind_port("tcp", number, self._host).close()
 
@@ -86,7 +84,7 @@ class IngressRelay:
         A port that is taken raises AlreadyExists, and nothing is changed. With `waits_for_ports` it is listed in
         `problems` instead, and retried.
         """
-        async with self._changing:
+        async with self._ports_lock:
             try:
                 for number, target in targets.items():
                     port = self._ports.setdefault(number, _Port(number))
@@ -103,7 +101,7 @@ class IngressRelay:
 
     async def remove(self, task_id: str) -> None:
         """Stop sending new connections to a task. Open ones continue."""
-        async with self._changing:
+        async with self._ports_lock:
             await self._remove(task_id)
 
     def expire_connections(self, task_id: str) -> None:
@@ -181,7 +179,7 @@ class IngressRelay:
             client.close()
             return
 
-        def end(_: object) -> None:
+        def on_done(_: object) -> None:
             """A callback, so that it also runs for a task that is cancelled before it has begun."""
             client.close()
             self._connection_count -= 1
@@ -192,7 +190,7 @@ class IngressRelay:
 
         self._connection_count += 1
         self._connections[port.number] += 1
-        group.create_task(self._relay(port, client), name="relay-connection").add_done_callback(end)
+        group.create_task(self._relay(port, client), name="relay-connection").add_done_callback(on_done)
 
     async def _relay(self, port: _Port, client: socket.socket) -> None:
         is_complete = False
@@ -249,36 +247,36 @@ class IngressRelay:
 def bind_port(protocol: str, number: int, host: str = "") -> socket.socket:
     """Return a socket that holds an IPv4 port, and listens if it is TCP. Raises AlreadyExists.
 
-    `create_server` sets SO_REUSEADDR except on Windows, where it would let two programs share the port. Nor is
-    SO_EXCLUSIVEADDRUSE set there: the port could not be opened again while an earlier connection drains.
+    `create_server` sets SO_REUSEADDR except on Windows, where it would let two programs share the port. SO_EXCLUSIVEADDRUSE
+    is not set there either: the port could not be opened again while an earlier connection drains.
     """
     try:
         if protocol == "tcp":
-            bound = socket.create_server((host, number), backlog=socket.SOMAXCONN)
+            sock = socket.create_server((host, number), backlog=socket.SOMAXCONN)
         else:
-            bound = _bind_udp(host, number)
+            sock = _bind_udp(host, number)
     except OSError as error:
         raise _port_in_use(protocol, number, error) from error
-    bound.setblocking(False)
-    return bound
+    sock.setblocking(False)
+    return sock
 
 
 def _bind_udp(host: str, number: int) -> socket.socket:
-    bound = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     try:
-        bound.bind((host, number))
+        sock.bind((host, number))
     except OSError:
-        bound.close()
+        sock.close()
         raise
-    return bound
+    return sock
 
 
 def _port_in_use(protocol: str, number: int, error: OSError) -> AlreadyExists:
     cause = (error.strerror or str(error)).partition(" (while attempting")[0]
-    lister = f"netstat -abno -p {protocol}" if sys.platform == "win32" else f"ss -tulpn sport = {number}"
+    command = f"netstat -abno -p {protocol}" if sys.platform == "win32" else f"ss -tulpn sport = {number}"
     return AlreadyExists(
         f"port {number}/{protocol} is in use on this node: {cause}",
-        remedy=f"Stop the process or container that has it (`{lister}` or `docker ps` names it), "
+        remedy=f"Stop the process or container that has it (`{command}` or `docker ps` names it), "
         "or publish another port.",
     )
 

@@ -1,4 +1,4 @@
-"""`python -m pyswarm.worker.docker.windows`: what pyswarm-agent.cmd and the installed service both start."""
+"""`python -m pyswarm.worker.docker.windows`: the entry point of pyswarm-agent.cmd and of the installed service."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""A log file of bounded size, as the service's standard error."""
+"""A size-limited log file that serves as the service's standard error."""
 
 import io
 import shutil
@@ -11,8 +11,7 @@ LOG_BYTES_MAX: Final = 10 * 1024 * 1024
 class BoundedLog(io.FileIO):
     """When the file is full, its content replaces that of `NAME.1`.
 
-    It is copied and truncated, because Windows cannot rename a file that is open, for example in an administrator's
-    viewer.
+    It is copied and truncated, because Windows cannot rename a file that is open, for example in a log viewer.
     """
 
     def __init__(self, path: Path, *, bytes_max: int = LOG_BYTES_MAX) -> None:

@@ -104,7 +104,7 @@ async def _leave_cluster(paths: NodePaths) -> None:
 
 
 def _print_log(paths: NodePaths) -> None:
-    """A failed `join` deletes the log."""
+    """Print the end of the service's log, which a failed `join` is about to delete."""
     if log_file(paths).exists():
         lines = log_file(paths).read_text(encoding="utf-8", errors="replace").splitlines()
         print("The end of the service's log:", *lines[-20:], sep="\n  ", file=sys.stderr)

@@ -26,7 +26,7 @@ from pyswarm.worker.docker.windows.access_rules import (
 )
 
 _PRIVATE_SDDL: Final = "D:P(A;OICI;FA;;;BA)(A;OICI;FA;;;SY)"
-"""Full access for Administrators and SYSTEM, also to everything below, and nothing inherited from above."""
+"""Full access for Administrators and SYSTEM, inherited by the contents. Nothing is inherited from the parent."""
 
 
 def require_administrator() -> None:

@@ -58,7 +58,7 @@ class AgentService:
         except BaseException as error:  # noqa: BLE001
             try:
                 details = str(error) if isinstance(error, SwarmError) else traceback.format_exc()
-                # Also in the event log, because the failure may be that of the log file.
+                # Write to the event log too, because the log file itself may be what failed.
                 servicemanager.LogErrorMsg(f"{SERVICE_NAME} has failed: {details}")
                 print(f"the agent has failed: {details}", file=sys.stderr)
             finally:

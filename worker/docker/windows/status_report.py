@@ -15,7 +15,7 @@ class StatusReport:
 def report_status(status: EngineNodeStatus | None, service_state: str | None, log_file: PurePath) -> StatusReport:
     if status is None:
         return StatusReport(("This node is not part of a cluster.",), is_healthy=False)
-    # What a stopped agent last reported is out of date.
+    # A stopped agent's last report is out of date.
     is_connected = service_state == "running" and status.has_session
     fields = {
         "Node ID": status.node.node_id,

@@ -1,7 +1,7 @@
 """Detect the node's data path for the managers: address, MTU, routes, and what its kernel supports.
 
-Kernel support is tested once per process, in a temporary network namespace: a missing module, or a rule that is too
-new, shows there and not when the first task starts.
+Kernel support is tested once per process, in a temporary network namespace: a missing module or an unsupported
+rule is then detected before the first task starts.
 """
 
 import socket
@@ -45,7 +45,7 @@ create table netdev pyswarm_trial
 """The last line always fails, so nothing is committed. nft reports an error for each rejected line."""
 
 
-class _Kernel(NamedTuple):
+class _MissingSupport(NamedTuple):
     """Each field is the reason why the kernel does not support that feature, or empty."""
 
     overlay: str
@@ -56,10 +56,10 @@ class _Kernel(NamedTuple):
 def data_path_of(paths: NodePaths, *, address: str, towards: str) -> DataPath:
     """Describe the calling thread's machine. A missing feature is not an error.
 
-    Without an `address`, it is the one that packets for `towards` would come from, and empty while there is no route.
-    Both may be names, and have a port.
+    `address` defaults to the source address of packets sent to `towards`, and is empty while there is no route.
+    Both may be host names, and may include a port.
     """
-    data_address = _resolved(address) if address else _source_towards(_resolved(towards))
+    data_address = _resolve(address) if address else _source_address(_resolve(towards))
     kernel = _test_kernel(paths.run / "trial")
     return DataPath(
         address=data_address,
@@ -72,7 +72,7 @@ def data_path_of(paths: NodePaths, *, address: str, towards: str) -> DataPath:
     )
 
 
-def _resolved(text: str) -> str:
+def _resolve(text: str) -> str:
     """Return the address of `host`, `host:port` or `[host]:port`; "" if it has none."""
     host = text.rpartition(":")[0] if text.count(":") == 1 or "]:" in text else text
     if not host:
@@ -85,7 +85,7 @@ def _resolved(text: str) -> str:
     return str(ip_address(results[0][4][0]))
 
 
-def _source_towards(address: str) -> str:
+def _source_address(address: str) -> str:
     if not address:
         return ""
     try:
@@ -98,9 +98,9 @@ def _source_towards(address: str) -> str:
 
 
 def _mtu_at(address: str) -> int:
-    """An address on the loopback, as routed networks have them, does not reveal the MTU of the outgoing links."""
+    """Routed networks put the address on the loopback interface, which does not reveal the outgoing links' MTU."""
     with RtnetlinkSocket() as rtnl:
-        indexes = {each.link for each in rtnl.addresses() if each.address == address} - {LOOPBACK_INDEX}
+        indexes = {entry.link for entry in rtnl.addresses() if entry.address == address} - {LOOPBACK_INDEX}
         return min((link.mtu for link in rtnl.links() if link.ifindex in indexes), default=_DEFAULT_MTU)
 
 
@@ -113,26 +113,26 @@ def _public_key(paths: NodePaths) -> str:
 
 
 @cache
-def _test_kernel(scratch: Path) -> _Kernel:
-    def inside() -> tuple[str, str]:
+def _test_kernel(scratch: Path) -> _MissingSupport:
+    def test_in_namespace() -> tuple[str, str]:
         namespaces.remove(scratch)  # from here on, only this thread keeps the namespace alive
-        return _overlay_lacks(), _reason_if_fails("the kernel has no WireGuard", lambda: _create("wireguard"))
+        return _test_overlay(), _reason_if_fails("the kernel has no WireGuard", lambda: _create_link("wireguard"))
 
     try:
         namespaces.remove(scratch)
-        overlay, wireguard = namespaces.create_and_run(scratch, inside)
+        overlay, wireguard = namespaces.create_and_run(scratch, test_in_namespace)
     except OSError as error:
         overlay = wireguard = f"failed to create a network namespace ({error.strerror})"
-    kernel = _Kernel(overlay, overlay or _mesh_lacks(), wireguard)
-    for what, why in zip(("overlay networks", "routing mesh", "encrypted networks"), kernel, strict=True):
-        if why:
-            log.info(f"this node does not support {what}", reason=why)
+    kernel = _MissingSupport(overlay, overlay or _mesh_lacks(), wireguard)
+    for feature, reason in zip(("overlay networks", "routing mesh", "encrypted networks"), kernel, strict=True):
+        if reason:
+            log.info(f"this node does not support {feature}", reason=reason)
     return kernel
 
 
-def _overlay_lacks() -> str:
+def _test_overlay() -> str:
     return _reason_if_fails("the kernel has no VXLAN", _make_tunnel) or _reason_if_fails(
-        "the kernel's nftables lack NAT, numgen, fib or reject", _load_rules
+        "the kernel's nftables lack NAT, numgen, fib or reject", lambda: run_once(_RULES)
     )
 
 
@@ -167,10 +167,6 @@ def _make_tunnel() -> None:
         rtnl.execute([rtnetlink.new_vxlan("tunnel", tunnel_hardware_address(1), vxlan)])
 
 
-def _create(kind: str) -> None:
+def _create_link(kind: str) -> None:
     with RtnetlinkSocket() as rtnl:
         rtnl.execute([rtnetlink.new_link(kind, kind)])
-
-
-def _load_rules() -> None:
-    run_once(_RULES)

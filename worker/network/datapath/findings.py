@@ -7,7 +7,7 @@ from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import MTU_OPTION, NetworkTrouble
 from pyswarm.worker.network.datapath.rounds import PeerPath, Target, Tunnel, Verdict
 
-_NAMED_MAX = 3
+_NAMES_MAX = 3
 
 _PEERS_FOR_ISOLATION = 2
 """With a single peer, probes cannot tell which of the two nodes is at fault."""
@@ -21,14 +21,14 @@ class Fault(NamedTuple):
 
 def problems_of(faults: Iterable[Fault], *, own: Peer, port: int) -> list[NetworkTrouble]:
     """Return the problems between the node `own` and its peers; `port` is the data path port."""
-    alike: dict[tuple[int, str], list[Fault]] = {}
+    groups: dict[tuple[int, str], list[Fault]] = {}
     for fault in faults:
         udp_port = port + (fault.tunnel is Tunnel.ENCRYPTED)
-        is_of_other_family = (":" in fault.target.peer.address) != (":" in own.address)
-        alike.setdefault((udp_port, "" if is_of_other_family else fault.verdict.name), []).append(fault)
+        is_other_family = (":" in fault.target.peer.address) != (":" in own.address)
+        groups.setdefault((udp_port, "" if is_other_family else fault.verdict.name), []).append(fault)
     return [
         _problem(group, own, udp_port) if verdict else _other_family(group, own)
-        for (udp_port, verdict), group in sorted(alike.items())
+        for (udp_port, verdict), group in sorted(groups.items())
     ]
 
 
@@ -40,7 +40,9 @@ def isolation_of(probed: Collection[PeerPath], silent: Collection[PeerPath], *, 
         peer_count, udp_port = len({path.number for path in paths}), port + is_encrypted
         if peer_count >= _PEERS_FOR_ISOLATION and all(path in silent for path in paths):
             # No count: the message is stored in Raft, and should not change whenever a peer comes or goes.
-            problems.append(NetworkTrouble(f"this node reaches none of its peers on udp {udp_port}", _open(udp_port)))
+            problems.append(
+                NetworkTrouble(f"this node reaches none of its peers on udp {udp_port}", _open_port_remedy(udp_port))
+            )
     return problems
 
 
@@ -57,28 +59,32 @@ def _problem(faults: Sequence[Fault], own: Peer, port: int) -> NetworkTrouble:
     names, is_one = _names(faults)
     match faults[0].verdict:
         case Verdict.PEER_SILENT:
-            return NetworkTrouble(f"{own.hostname} receives no packets from {names} on udp {port}", _open(port))
+            return NetworkTrouble(
+                f"{own.hostname} receives no packets from {names} on udp {port}", _open_port_remedy(port)
+            )
         case Verdict.NO_ANSWERS:
             receives = "receives" if is_one else "receive"
-            return NetworkTrouble(f"{names} {receives} no packets from {own.hostname} on udp {port}", _open(port))
+            return NetworkTrouble(
+                f"{names} {receives} no packets from {own.hostname} on udp {port}", _open_port_remedy(port)
+            )
         case Verdict.CHECKSUMS:
             return NetworkTrouble(
                 f"packets from {own.hostname} to {names} on udp {port} arrive with wrong checksums, or not at all",
                 f"Disable checksum offload on the interface that has {own.address}: `ethtool -K CARD tx off`.",
             )
         case _:
-            longest = min(fault.target.full_bytes for fault in faults)
-            lower = f"Set the MTU of the interface that has {own.address} to the path MTU between the nodes"
-            is_of_mesh = any(fault.tunnel is Tunnel.MESH for fault in faults)
+            packet_bytes = min(fault.target.full_bytes for fault in faults)
+            lower_mtu = f"Set the MTU of the interface that has {own.address} to the path MTU between the nodes"
+            is_mesh = any(fault.tunnel is Tunnel.MESH for fault in faults)
             return NetworkTrouble(
-                f"only small packets pass from {own.hostname} to {names} on udp {port}: packets of {longest} bytes "
+                f"only small packets pass from {own.hostname} to {names} on udp {port}: packets of {packet_bytes} bytes "
                 "are lost",
-                f"{lower}, and restart pyswarmd"
-                + ("." if is_of_mesh else f"; or create the networks with a lower `--opt {MTU_OPTION}=BYTES`."),
+                f"{lower_mtu}, and restart pyswarmd"
+                + ("." if is_mesh else f"; or create the networks with a lower `--opt {MTU_OPTION}=BYTES`."),
             )
 
 
-def _open(port: int) -> str:
+def _open_port_remedy(port: int) -> str:
     return (
         f"Open udp {port} between the nodes, in their firewalls and in the cloud's. If the network reserves that port "
         "for itself, as VMware NSX does, create the cluster with another `--data-path-port`. If nodes reach each "
@@ -98,7 +104,7 @@ def _names(faults: Iterable[Fault]) -> tuple[str, bool]:
     """Return the peers' names as a phrase for a message, and whether there is only one."""
     peers = {fault.target.peer for fault in faults}
     names = sorted(peer.hostname or peer.address for peer in peers)
-    if len(names) > _NAMED_MAX + 1:
-        names[_NAMED_MAX:] = [f"{len(names) - _NAMED_MAX} more nodes"]
+    if len(names) > _NAMES_MAX + 1:
+        names[_NAMES_MAX:] = [f"{len(names) - _NAMES_MAX} more nodes"]
     *first, last = names
     return f"{', '.join(first)} and {last}" if first else last, not first
