@@ -10,11 +10,11 @@ import msgspec
 from pyswarm.proto.errors import InvalidArgument
 
 PROBLEMS_MAX: Final = 30
-"""The most problems reported at once. Validation stops after that many."""
+"""The maximum number of problems reported at once. Validation stops there."""
 
 
 class Problem(NamedTuple):
-    """What is wrong, what to do, and the error class to raise when it is the only problem."""
+    """A validation problem, its remedy, and the error class to raise if it is the only problem."""
 
     message: str
     remedy: str
@@ -55,11 +55,11 @@ def label_problems(labels: Mapping[str, str]) -> Iterator[Problem]:
             yield Problem(f"invalid label name {key!r}", "A label name must not be empty or contain spaces or =.")
 
 
-def size_problems(spec: msgspec.Struct, most: int) -> Iterator[Problem]:
-    """Yield a problem when `spec` takes more than `most` bytes as it is stored."""
+def size_problems(spec: msgspec.Struct, max_bytes: int) -> Iterator[Problem]:
+    """Yield a problem when `spec` takes more than `max_bytes` bytes as it is stored."""
     size = len(msgspec.msgpack.encode(spec))
-    if size > most:
+    if size > max_bytes:
         yield Problem(
-            f"the spec is too large: {size:,} bytes, the maximum is {most:,}",
+            f"the spec is too large: {size:,} bytes, the maximum is {max_bytes:,}",
             "Move long values into configs or the image, and keep labels short.",
         )

@@ -105,8 +105,9 @@ def _unescape(path: bytes) -> str:
 
 
 def machine_identity() -> str:
-    """Return what changes when this machine reboots: the kernel's boot id, and our pid namespace, which is the only
-    thing that changes when a lab host made of namespaces reboots.
+    """Return a value that changes when this machine reboots: the kernel's boot id and our pid namespace.
+
+    Only the namespace changes when a lab host, which is made of namespaces, reboots.
     """
     with open("/proc/sys/kernel/random/boot_id", "rb") as file:
         boot = file.read().decode().strip()

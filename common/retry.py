@@ -45,7 +45,7 @@ async def poll(check: Callable[[], Awaitable[T | None]], *, interval_seconds: fl
 @overload
 async def poll(check: Callable[[], T | None], *, interval_seconds: float) -> T: ...
 async def poll(check: Callable[[], object], *, interval_seconds: float) -> object:
-    """Return the first true result of `check`, which is called at once and then at the interval."""
+    """Return the first truthy result of `check`, which is called immediately and then at each interval."""
     while True:
         result = check()
         value = await result if inspect.isawaitable(result) else result

@@ -35,7 +35,7 @@ class Bootstrap:
 class NodeRecord:
     """The content of `node.json`.
 
-    `raft_id` is new each time the node becomes a manager: an id that was used before must never vote again. `promotions`
+    `raft_id` is new each time the node becomes a manager: a previously used id must never vote again. `promotions`
     counts the promotions that the node knows of. `bootstrap` is set until the manager is a Raft member. Without a
     `data_path_addr`, container traffic uses the address that routes to the managers. `port` is the manager's API port;
     joining machines connect to the next one. `labels` are the labels that the node reports for itself.

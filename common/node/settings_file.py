@@ -1,7 +1,7 @@
 """Load a node's `config.toml`, and fall back to the last valid settings if it has errors.
 
 A machine whose file has an error cannot become a node. An existing node logs the errors and continues with its last
-effective settings, or with the file's valid keys if it has none yet. A typo, or a key that release 7de8cba ignored, must
+settings, or with the file's valid keys if it has none yet. A typo, or a key that release 7de8cba ignored, must
 not take its containers down (docs/decisions/072-mistakes-in-settings.md).
 """
 

@@ -20,7 +20,7 @@ from pyswarm.proto.model.objects import ExternalCA
 PROTOCOL: Final = "cfssl"
 SIGN_PATH: Final = "/api/v1/cfssl/sign"
 EXTERNAL_CAS_MAX: Final = 5
-"""The most external CAs. Each may take 5 s to fail, and a joining node waits little more than their total."""
+"""The maximum number of external CAs. Each may take 5 s to fail, and a joining node waits little longer in total."""
 
 _HOST_CHARACTERS_MAX: Final = 253
 _FIELDS: Final = ("protocol", "url", "cacert", "cert", "key")
@@ -55,15 +55,15 @@ def validate_external_cas(
 
     The API never returns keys, so a `stored` server that is sent back with its client certificate keeps its key.
     """
-    keys = {(each.url, each.certificate_pem): each.key_pem for each in stored}
+    keys = {(ca.url, ca.certificate_pem): ca.key_pem for ca in stored}
     check_count(external_cas)
     validated = []
-    for each in external_cas:
-        _check_endpoint(each)
-        key_pem = each.key_pem or keys.get((each.url, each.certificate_pem), "")
-        pems = {"cacert": each.ca_certificate_pem, "cert": each.certificate_pem, "key": key_pem}
-        files = {name: (pem.encode(errors="replace"), f"{name}= of {each.url}") for name, pem in pems.items() if pem}
-        validated.append(_with_tls_files(each, files))
+    for ca in external_cas:
+        _check_endpoint(ca)
+        key_pem = ca.key_pem or keys.get((ca.url, ca.certificate_pem), "")
+        pems = {"cacert": ca.ca_certificate_pem, "cert": ca.certificate_pem, "key": key_pem}
+        files = {name: (pem.encode(errors="replace"), f"{name}= of {ca.url}") for name, pem in pems.items() if pem}
+        validated.append(_with_tls_files(ca, files))
     return tuple(validated)
 
 

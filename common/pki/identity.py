@@ -55,7 +55,7 @@ def key_id_of(public_key: CertificatePublicKeyTypes) -> str:
 
 @lru_cache(maxsize=8192)
 def user_identity_of(certificate_pem: bytes) -> UserIdentity | None:
-    """Return the user in a certificate whose chain was verified already; None if it is not a user's."""
+    """Return the user in an already verified certificate, or None if it is not a user certificate."""
     certificate = x509.load_pem_x509_certificate(certificate_pem)
     values = {attribute.oid: str(attribute.value) for attribute in certificate.subject}
     user_id, cluster_id = values.get(NameOID.COMMON_NAME), values.get(NameOID.ORGANIZATION_NAME)
@@ -66,7 +66,7 @@ def user_identity_of(certificate_pem: bytes) -> UserIdentity | None:
 
 @lru_cache(maxsize=8192)
 def identity_of(certificate_pem: bytes) -> NodeIdentity:
-    """Return the identity in a certificate whose chain was verified already. Raises PermissionDenied for others."""
+    """Return the identity in an already verified certificate. Raises PermissionDenied if it is not a node's."""
     return identity_of_subject(x509.load_pem_x509_certificate(certificate_pem).subject)
 
 

@@ -1,7 +1,7 @@
 """Image tickets: signed, expiring permissions for one node to download one image from its peers.
 
 They are signed with the cluster's ticket key, which every manager has and which a root rotation does not change. A node
-that serves images gets its public half with its image assignments.
+that serves images gets the public key with its image assignments.
 
 Release 7e450e6c signs and verifies with the root's key instead, and its clusters have no ticket key until their CA is
 first changed. So a ticket also carries that signature if the managers have the key, and either one makes it valid.
@@ -36,9 +36,9 @@ def make_ticket(
 ) -> pb.Ticket:
     ticket = pb.Ticket(digest=digest, node_id=node_id, until=int(now) + VALIDITY_SECONDS)
     if ticket_key is not None:
-        ticket.ticket_key_signature = ticket_key.sign(_signed(ticket), ec.ECDSA(hashes.SHA256()))
+        ticket.ticket_key_signature = ticket_key.sign(_signed_payload(ticket), ec.ECDSA(hashes.SHA256()))
     if root_key is not None:
-        ticket.signature = root_key.sign(_signed(ticket), ec.ECDSA(hashes.SHA256()))
+        ticket.signature = root_key.sign(_signed_payload(ticket), ec.ECDSA(hashes.SHA256()))
     return ticket
 
 
@@ -66,13 +66,13 @@ def check_ticket(
         )
 
 
-def _signed(ticket: pb.Ticket) -> bytes:
+def _signed_payload(ticket: pb.Ticket) -> bytes:
     return "\0".join((_PURPOSE, ticket.digest, ticket.node_id, str(ticket.until))).encode()
 
 
 def _is_signed(ticket: pb.Ticket, key: ec.EllipticCurvePublicKey, signature: bytes) -> bool:
     try:
-        key.verify(signature, _signed(ticket), ec.ECDSA(hashes.SHA256()))
+        key.verify(signature, _signed_payload(ticket), ec.ECDSA(hashes.SHA256()))
     except InvalidSignature:
         return False
     return True

@@ -55,28 +55,28 @@ def import_ca(
             f"the CA certificate was given with {problem}",
             remedy="Give either --ca-key, for the managers to sign certificates, or --external-ca.",
         )
-    chosen, key_pem = _end_of_chain(parse_certificates(certificate, source=certificate_source), certificate_source), ""
+    ca, key_pem = _end_of_chain(parse_certificates(certificate, source=certificate_source), certificate_source), ""
     if key is not None:
         private_key = parse_private_key(key, source=key_source)
         # A parent's key is refused too, although it is in the chain: it must not reach the managers by mistake.
-        if chosen.public_key() != private_key.public_key():
+        if ca.public_key() != private_key.public_key():
             raise InvalidArgument(
                 f"the private key in {key_source} does not match the certificate in {certificate_source}",
-                remedy=f"Give the key of {_name(chosen)}.",
+                remedy=f"Give the key of {_name(ca)}.",
             )
         key_pem = key_to_pem(private_key)
-    if problem_and_remedy := _key_problem(chosen) or _usage_problem(chosen) or _time_problem(chosen, now):
+    if problem_and_remedy := _key_problem(ca) or _usage_problem(ca) or _time_problem(ca, now):
         problem, remedy = problem_and_remedy
-        raise InvalidArgument(f"the certificate {_name(chosen)} in {certificate_source} {problem}", remedy=remedy)
-    return RootCA(certificate_pem=certificate_to_pem(chosen), key_pem=key_pem, external_cas=tuple(external_cas))
+        raise InvalidArgument(f"the certificate {_name(ca)} in {certificate_source} {problem}", remedy=remedy)
+    return RootCA(certificate_pem=certificate_to_pem(ca), key_pem=key_pem, external_cas=tuple(external_cas))
 
 
 def _end_of_chain(certificates: Sequence[x509.Certificate], source: str) -> x509.Certificate:
     """Return the certificate that issued none of the others."""
     ends = [
-        each
-        for each in certificates
-        if not any(other is not each and other.issuer == each.subject for other in certificates)
+        cert
+        for cert in certificates
+        if not any(other is not cert and other.issuer == cert.subject for other in certificates)
     ]
     if len(ends) != 1:
         raise InvalidArgument(

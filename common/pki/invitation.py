@@ -15,7 +15,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 SECRET_BYTES = 16
 _PREFIX = "SWMINV-"
-_FORM = re.compile(r"SWMINV-1-([0-9a-z]{50})-([0-9a-z]{25})")
+_PATTERN = re.compile(r"SWMINV-1-([0-9a-z]{50})-([0-9a-z]{25})")
 _REMEDY = "Copy the whole invitation that `pyswarm user create` or `pyswarm user invite` printed."
 
 
@@ -25,7 +25,7 @@ class InvitationToken(Struct, frozen=True):
 
     @property
     def secret_digest(self) -> str:
-        """What the managers store. The secret has 128 random bits, so it needs no salt and no slow hash."""
+        """The digest that the managers store. The secret has 128 random bits, so it needs no salt or slow hash."""
         return hashlib.sha256(self.secret.encode()).hexdigest()
 
     def __str__(self) -> str:
@@ -44,7 +44,7 @@ def make_invitation(bundle_pem: str, secret: bytes) -> InvitationToken:
 def parse_invitation(text: str) -> InvitationToken:
     """Return the parts of an invitation. Raises InvalidArgument with the reason, without quoting the text."""
     text = text.strip()
-    if match := _FORM.fullmatch(text):
+    if match := _PATTERN.fullmatch(text):
         return InvitationToken(match[1], match[2])
     if text.startswith("SWMTKN-"):
         raise InvalidArgument("invalid invitation: this is a join token, which is for nodes", remedy=_REMEDY)

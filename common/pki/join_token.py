@@ -17,7 +17,7 @@ from pyswarm.proto.errors import JoinTokenInvalid
 
 DIGEST_LENGTH = 50
 SECRET_LENGTH = 25
-_FORM = re.compile(r"SWMTKN-1-([0-9a-z]{50})-([0-9a-z]{25})")
+_PATTERN = re.compile(r"SWMTKN-1-([0-9a-z]{50})-([0-9a-z]{25})")
 
 
 class JoinToken(Struct, frozen=True):
@@ -48,7 +48,7 @@ def make_join_token(root_pem: str, secret: bytes) -> str:
 
 def parse_join_token(text: str) -> JoinToken:
     """Return the parts of a token. Raises JoinTokenInvalid with the reason, without quoting the token."""
-    match = _FORM.fullmatch(text.strip())
+    match = _PATTERN.fullmatch(text.strip())
     if match is not None:
         return JoinToken(match[1], match[2])
     if not text.startswith("SWMTKN-"):
@@ -58,6 +58,6 @@ def parse_join_token(text: str) -> JoinToken:
     raise JoinTokenInvalid("the join token is damaged: it was probably not copied completely")
 
 
-def same_token(one: str, other: str) -> bool:
+def same_token(first: str, second: str) -> bool:
     """Compare two tokens in constant time."""
-    return hmac.compare_digest(one.encode(), other.encode())
+    return hmac.compare_digest(first.encode(), second.encode())

@@ -32,7 +32,7 @@ X509_ERRORS: Final = (
     x509.DuplicateExtension,
     x509.UnsupportedGeneralNameType,
 )
-"""What `cryptography` raises for a malformed certificate or request, some of it only when a field is read."""
+"""The errors that `cryptography` raises for a malformed certificate or request, some only when a field is read."""
 
 
 def read_file(path: str) -> bytes:

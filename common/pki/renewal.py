@@ -28,19 +28,19 @@ LATE_BACKOFF = Backoff(first_seconds=0.5, cap_seconds=10.0)
 """Used once the certificate has expired: nothing works until it is renewed, and the managers may return at any time."""
 
 CHECK_SECONDS = 5.0
-"""Longest sleep: timers notice neither a clock that is set nor a machine that is suspended."""
+"""The longest sleep. Timers do not notice when the clock is changed or the machine is suspended."""
 
 PREMATURE_SECONDS = 30.0
-"""Renew a certificate that stays not yet valid for this long: the issuer's clock has since been set back.
+"""Renew a certificate whose start date is still in the future after this long: the issuer's clock was set back.
 
 The delay is needed because a machine that has just booted may not know the time yet.
 """
 
 
-def renewal_time(certificate: x509.Certificate, part: float) -> float:
-    """Return the time (seconds since the epoch) at which the fraction `part` of a certificate's validity is over."""
+def renewal_time(certificate: x509.Certificate, fraction: float) -> float:
+    """Return the time (seconds since the epoch) at which the fraction `fraction` of a certificate's validity is over."""
     begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
-    return begin + (end - begin) * part
+    return begin + (end - begin) * fraction
 
 
 async def run_renewal(
@@ -74,9 +74,9 @@ async def run_renewal(
 class _Schedule:
     """Decides by the current clock whether the certificate is due for renewal."""
 
-    def __init__(self, certificate: Callable[[], bytes], part: float, clock: Clock) -> None:
+    def __init__(self, certificate: Callable[[], bytes], fraction: float, clock: Clock) -> None:
         self._source = certificate
-        self._part = part
+        self._fraction = fraction
         self._clock = clock
         self._premature_since: float | None = None
         self.reload()
@@ -88,7 +88,7 @@ class _Schedule:
         now, monotonic = self._clock.now(), self._clock.monotonic()
         if now >= renewal_time(self._certificate, 0.0):
             self._premature_since = None
-            return now >= renewal_time(self._certificate, self._part)
+            return now >= renewal_time(self._certificate, self._fraction)
         if self._premature_since is None:
             self._premature_since = monotonic
         return monotonic - self._premature_since >= PREMATURE_SECONDS
@@ -113,11 +113,8 @@ async def _renew_with_retries(
             if not schedule.is_due():
                 return
             is_forced, backoff = False, BACKOFF
-            failure, remedy, reason = (
-                "the new certificate is already due for renewal",
-                CLOCK_REMEDY,
-                "the clock may be wrong",
-            )
+            failure = "the new certificate is already due for renewal"
+            remedy, reason = CLOCK_REMEDY, "the clock may be wrong"
         pause = backoff.delay_seconds(attempt, entropy.uniform(0, 1))
         log.warning(failure, reason=reason, remedy=remedy, again_in_seconds=round(pause))
         await _pause(schedule, pause)

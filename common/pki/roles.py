@@ -9,4 +9,4 @@ USER_OU = "swarm-user"
 """The organizational unit of a user, whose role is stored in the cluster and not in the certificate."""
 
 MANAGER_NAME = OU_OF_ROLE[Role.MANAGER]
-"""The server name clients ask for. It is the role, not a host name, so a worker's certificate cannot serve."""
+"""The server name that clients verify. It is the role, not a host name, so a worker cannot pose as a manager."""

@@ -34,9 +34,9 @@ class TrustStep(Enum):
 
 
 def next_step(*, certificate: bytes, bundle: bytes, wanted_bundle: bytes, signing_root: bytes) -> TrustStep:
-    """Return what a process that holds `certificate` and `bundle` does next.
+    """Return the next step for a process that holds `certificate` and `bundle`.
 
-    Raises RootRetired if the wanted bundle lacks the certificate's root: no manager would accept it for a renewal.
+    Raises RootRetired if `wanted_bundle` lacks the certificate's root: no manager would accept it for a renewal.
     """
     if not is_trusted(certificate, wanted_bundle):
         raise left_behind_error()
@@ -91,7 +91,7 @@ def is_trusted(certificate: bytes, bundle: bytes) -> bool:
 
 
 def roots_of(bundle: bytes) -> list[bytes]:
-    """Return the text of each root, unchanged apart from surrounding white space, so that its digest is too."""
+    """Return the text of each root. Only surrounding white space is removed, so its digest does not change."""
     return [part.lstrip() + _END for part in bundle.split(_END)[:-1]]
 
 

@@ -43,7 +43,7 @@ class TrustFollower:
     def __init__(
         self, holder: CertificateHolder, *, sync: SyncTrust, reconnect: Callable[[], Awaitable[None]], entropy: Entropy
     ) -> None:
-        """`reconnect` replaces the process's lasting connections by ones with the holder's current certificates."""
+        """`reconnect` reopens the process's long-lived connections with the holder's current certificates."""
         self._holder = holder
         self._sync = sync
         self._reconnect = reconnect
@@ -53,13 +53,13 @@ class TrustFollower:
         """The oldest certificates that an open connection may have been made with."""
 
     def notice(self, bundle_pem: str, *, is_report_due: bool) -> None:
-        """Take a possibly stale hint of the cluster's bundle, and of whether a rotation waits for this process."""
-        held = self._connected_with or self._holder.certificates()
-        if is_report_due or (bundle_pem and bundle_pem.encode().strip() != held.root.strip()):
+        """Schedule a sync if the (possibly stale) bundle differs from ours, or a rotation waits for this process."""
+        current = self._connected_with or self._holder.certificates()
+        if is_report_due or (bundle_pem and bundle_pem.encode().strip() != current.root.strip()):
             self._is_due.set()
 
     async def run(self) -> NoReturn:
-        """Follow until cancelled. Start it before the first connection is made."""
+        """Follow the root CA until cancelled. Start this before the first connection is made."""
         self._connected_with = self._holder.certificates()
         while True:
             await self._is_due.wait()
@@ -69,38 +69,39 @@ class TrustFollower:
         """Take steps until the leader has stored a report that needs no further step."""
         while True:
             self._is_due.clear()
-            held = self._holder.certificates()
-            await self._replace_outdated_connections(held)
-            wanted = await self._sync(
+            current = self._holder.certificates()
+            await self._replace_outdated_connections(current)
+            response = await self._sync(
                 pb.SyncTrustRequest(
-                    bundle_digest=bundle_digest(held.root), issuer_digest=issuer_digest(held.certificate, held.root)
+                    bundle_digest=bundle_digest(current.root),
+                    issuer_digest=issuer_digest(current.certificate, current.root),
                 )
             )
-            wanted_bundle = wanted.bundle_pem.encode()
+            wanted_bundle = response.bundle_pem.encode()
             step = next_step(
-                certificate=held.certificate,
-                bundle=held.root,
+                certificate=current.certificate,
+                bundle=current.root,
                 wanted_bundle=wanted_bundle,
-                signing_root=wanted.signing_root_pem.encode(),
+                signing_root=response.signing_root_pem.encode(),
             )
             if step is TrustStep.NONE:
                 return
             if step is not TrustStep.ADD_ROOT:
-                await asyncio.sleep(wanted.wait_seconds)
+                await asyncio.sleep(response.wait_seconds)
             if step is TrustStep.REISSUE:
                 await self._holder.renew()
             else:
                 await self._holder.install_bundle(wanted_bundle)
                 log.info("trust bundle installed", digest=bundle_digest(wanted_bundle))
 
-    async def _replace_outdated_connections(self, held: Certificates) -> None:
+    async def _replace_outdated_connections(self, current: Certificates) -> None:
         """Reconnect if a connection may present a certificate of another root, or may have trusted a dropped root."""
         before = self._connected_with
         assert before is not None, "`run` sets it"
         issuer_before = issuer_digest(before.certificate, before.root)
-        if drops_root(before.root, held.root) or issuer_before != issuer_digest(held.certificate, held.root):
+        if drops_root(before.root, current.root) or issuer_before != issuer_digest(current.certificate, current.root):
             await self._reconnect()
-        self._connected_with = held
+        self._connected_with = current
 
 
 def _log_failure(error: SwarmError) -> None:

@@ -56,7 +56,7 @@ _MARKER_FILE: Final = "protected-backup"
 class Restic:
     """Every method raises a SwarmError with a remedy (failures.py), and stops restic when it is cancelled.
 
-    `cache_directory` is created if necessary, and also takes restic's temporary files. Without one, nothing is cached.
+    `cache_directory` is created if necessary, and also holds restic's temporary files. Without one, nothing is cached.
     """
 
     def __init__(self, repository: Repository, cache_directory: Path | None = None) -> None:
@@ -76,9 +76,9 @@ class Restic:
         await self._run(commands.INIT)
 
     async def ensure_exists(self) -> list[ResticSnapshot]:
-        """Return the backups, after creating the repository if the store says that there is none.
+        """Return the backups, after creating the repository if the store reports it missing.
 
-        A volume's repository is created only beside `cluster`. Otherwise a node that lacks the target's mount would
+        A volume's repository is created only if `cluster` exists. Otherwise a node that lacks the target's mount would
         back up to its own disk.
         """
         try:
@@ -121,7 +121,7 @@ class Restic:
     async def create_and_save_draft(
         self, directory: Path, names: Sequence[str], backup_pass: BackupPass = BackupPass.SINGLE
     ) -> BackupMessage:
-        """Do what `ensure_exists` and `save_draft` do, but usually with one restic process."""
+        """Combine `ensure_exists` and `save_draft`, usually in a single restic process."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 probe = tasks.create_task(self._probe_later())

@@ -53,12 +53,12 @@ class ResticCommand(Struct, frozen=True):
 
 class BackupPass(Enum):
     WARM_UP = auto()
-    """Uploads what seems changed, so that the frozen pass is short. Files may vanish meanwhile."""
+    """Uploads files that appear changed, so that the frozen pass is short. Files may vanish meanwhile."""
     FROZEN = auto()
     """Containers are waiting, so it has normal priority and gives up early on a failing store."""
     SINGLE = auto()
     INCREMENTAL = auto()
-    """Skips the files whose times, size and inode are those in the latest snapshot."""
+    """Skips files whose times, size and inode match the latest snapshot."""
 
 
 VERSION: Final = ResticCommand(("version",))

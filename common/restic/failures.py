@@ -35,7 +35,7 @@ class RepositoryDamaged(FailedPrecondition):
 
 
 class StoreUnreachable(FailedPrecondition):
-    """Not `Unavailable`, which callers treat as a restarting daemon and retry forever."""
+    """The store does not respond. Not an `Unavailable`, which callers treat as a daemon restart and retry forever."""
 
 
 OFFICIAL_RESTIC_REMEDY: Final = (

@@ -63,7 +63,7 @@ class ResticSnapshot(Struct, frozen=True):
 
     @property
     def operation_id(self) -> str:
-        """The same in the backups that were made together."""
+        """An id shared by the backups that were made together."""
         return next(self._values(OPERATION_TAG), "")
 
     @property
@@ -135,7 +135,7 @@ class _ErrorCause(Struct, frozen=True):
 
 
 class _ErrorMessage(Struct, frozen=True):
-    """With `--json`: a file's `error`, which has a message from 0.17.1 on, or from 0.18 on the final `exit_error`."""
+    """A JSON error: a file's `error` (with a message since 0.17.1), or the final `exit_error` (since 0.18)."""
 
     message: str = ""
     item: str = ""

@@ -25,7 +25,7 @@ CREDENTIAL_VARIABLES: Final = (
     "AZURE_ACCOUNT_SAS",
     "AZURE_ENDPOINT_SUFFIX",
 )
-"""restic runs as root, and other variables, such as RESTIC_PASSWORD_COMMAND, would make it run any program."""
+"""The allowed variables. restic runs as root, and others, such as RESTIC_PASSWORD_COMMAND, could run any program."""
 
 _URL_CHARACTERS_MAX: Final = 1024
 _URL_REMEDY: Final = (
@@ -56,7 +56,9 @@ class Repository:
 
 
 def repository_password(key: str, path: str) -> str:
-    """Return what `printf %s PATH | openssl dgst -sha256 -hmac KEY` prints, so that a node can open only its own."""
+    """Return `printf %s PATH | openssl dgst -sha256 -hmac KEY`. Each repository has its own password, so a node can
+    open only those of its own volumes.
+    """
     return hmac.new(key.encode(), path.encode(), hashlib.sha256).hexdigest()
 
 
@@ -112,7 +114,7 @@ def _azure_problem(location: str) -> str:
 
 
 def parse_credentials(content: bytes | str) -> dict[str, str]:
-    """Parse KEY=VALUE lines, as a shell would take them. Raises InvalidArgument, which never quotes the content."""
+    """Parse KEY=VALUE lines in shell syntax. Raises InvalidArgument, which never quotes the content."""
     try:
         text = content if isinstance(content, str) else content.decode(encoding_of(content))
     except UnicodeDecodeError:

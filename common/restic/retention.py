@@ -10,8 +10,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 DEFAULT_KEEP: Final = "daily=7,weekly=4,monthly=6"
 MINIMUM_AGE_SECONDS: Final = 48 * 3600
-"""Younger backups never expire. Otherwise the first backup after a mistake would replace the last good one.
-"""
+"""Younger backups never expire. Otherwise the first backup after a mistake would replace the last good one."""
 
 _PERIOD_FORMATS: Final = {"hourly": "%F %H", "daily": "%F", "weekly": "%G %V", "monthly": "%Y %m", "yearly": "%Y"}
 _RULE: Final = re.compile(r"(last|hourly|daily|weekly|monthly|yearly)=([0-9]{1,6})")
@@ -44,18 +43,21 @@ def expired_snapshots(
     if not keep:
         return []
     backups = [backup for backup in backups if backup.id not in protected_ids]
-    kept = ids_kept_by_rules({backup.id: backup.created_at for backup in backups}, keep)
-    kept.update(backup.id for backup in backups if backup.created_at >= now - MINIMUM_AGE_SECONDS)
-    return [backup for backup in backups if backup.id not in kept]
+    kept_ids = ids_kept_by_rules({backup.id: backup.created_at for backup in backups}, keep)
+    kept_ids.update(backup.id for backup in backups if backup.created_at >= now - MINIMUM_AGE_SECONDS)
+    return [backup for backup in backups if backup.id not in kept_ids]
 
 
 def ids_kept_by_rules(created_at: Mapping[str, float], keep: Mapping[str, int]) -> set[str]:
-    """`created_at` is by id, oldest first. The newest is always kept. Scheduled snapshots of volumes use this too."""
-    kept = set(list(created_at)[-1:])
+    """Return the ids to keep, always including the newest. Also used for scheduled volume snapshots.
+
+    `created_at` maps ids to timestamps, oldest first.
+    """
+    kept_ids = set(list(created_at)[-1:])
     for rule, count in keep.items():
         newest_by_period = {id if rule == "last" else _period_of(at, rule): id for id, at in created_at.items()}
-        kept.update(list(reversed(newest_by_period.values()))[:count])
-    return kept
+        kept_ids.update(list(reversed(newest_by_period.values()))[:count])
+    return kept_ids
 
 
 def _period_of(created_at: float, rule: str) -> str:

@@ -52,7 +52,7 @@ _known_rules: dict[str, Rule] = {}
 
 
 def rule_of(method: str) -> Rule:
-    """Return the rule of a method by its full path; unknown methods are closed."""
+    """Return the rule of a method by its full path. Unknown methods allow no access."""
     if method not in _known_rules:
         with suppress(KeyError):
             _add_rules(options_pb2.DESCRIPTOR.pool.FindServiceByName(method.rpartition("/")[0].removeprefix("/")))

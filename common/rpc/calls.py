@@ -22,7 +22,7 @@ from pyswarm.proto.errors import SwarmError, Unreachable
 from pyswarm.proto.legacy_imports import serve_old_names
 
 _NEVER_CONNECTED = "failed to connect to all addresses"
-"""How gRPC core's error begins for a call that never had a connection (`pick_first.cc`)."""
+"""The start of gRPC core's error for a call that never had a connection (`pick_first.cc`)."""
 
 _NO_SETTINGS = "timed out before receiving SETTINGS"
 
@@ -46,15 +46,15 @@ def translate(error: grpc.aio.AioRpcError, address: str) -> SwarmError:
 
 
 def _translated(error: grpc.aio.AioRpcError, address: str) -> SwarmError:
-    # A metadatum is a tuple of gRPC's own kind, which the stubs do not know to be one.
+    # The type stubs do not know that gRPC's metadata entries are tuples.
     trailing: Any = error.trailing_metadata() or ()
     metadata: dict[str, str | bytes] = dict(trailing)
     code, details = error.code(), error.details() or ""
     if "pyswarm-code" not in metadata:
         if code is grpc.StatusCode.UNAVAILABLE:
-            waited = _waited_for(details)
-            reason = None if waited is ConnectPhase.TCP_CONNECT else tls_reason(details)
-            if waited is ConnectPhase.TCP_CONNECT:
+            phase = _timed_out_phase(details)
+            reason = None if phase is ConnectPhase.TCP_CONNECT else tls_reason(details)
+            if phase is ConnectPhase.TCP_CONNECT:
                 details = "it does not answer"
             elif reason is HUNG_UP:
                 details = "the TLS handshake was not finished"
@@ -73,7 +73,7 @@ def _translated(error: grpc.aio.AioRpcError, address: str) -> SwarmError:
     return from_status(code.value[0], details, metadata)
 
 
-def _waited_for(details: str) -> ConnectPhase | None:
+def _timed_out_phase(details: str) -> ConnectPhase | None:
     """Return the phase in which a call's connection timed out; None if the call failed for another reason."""
     if _NEVER_CONNECTED not in details:
         return None
@@ -83,10 +83,10 @@ def _waited_for(details: str) -> ConnectPhase | None:
 
 
 def _cause(details: str) -> str:
-    """The useful end of gRPC's nested messages."""
-    for known in ("Connection refused", "No route to host", "Network is unreachable", "Connection timed out"):
-        if known.lower() in details.lower():
-            return known.lower()
+    """Extract the root cause from gRPC's nested messages."""
+    for cause in ("Connection refused", "No route to host", "Network is unreachable", "Connection timed out"):
+        if cause.lower() in details.lower():
+            return cause.lower()
     if "No such file or directory" in details:
         return "the socket does not exist"
     return details or "no answer"
@@ -128,20 +128,20 @@ class InFlightCalls:
             await self._idle.wait()
 
 
-class _Translating:
+class _ErrorTranslator:
     """State shared by all kinds of calls: the address for error messages, and the in-flight calls."""
 
-    def __init__(self, address: str, under_way: InFlightCalls) -> None:
+    def __init__(self, address: str, in_flight: InFlightCalls) -> None:
         self.address = address
-        self.under_way = under_way
+        self.in_flight = in_flight
 
     @contextmanager
     def translated_errors(self, cancelled: int = 0) -> Iterator[None]:
-        """`cancelled`: how often the caller's task had been cancelled before, if it waits itself."""
+        """`cancelled` is the `cancelling()` count of the caller's task before it began to wait."""
         try:
             yield
         except grpc.aio.AioRpcError as error:
-            self.under_way.waited_for = _waited_for(error.details() or "") or self.under_way.waited_for
+            self.in_flight.waited_for = _timed_out_phase(error.details() or "") or self.in_flight.waited_for
             raise translate(error, self.address) from error
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
@@ -154,24 +154,23 @@ class _Translating:
 class _UnaryCall:
     """A call in progress, which can be awaited for its response."""
 
-    def __init__(self, call: Any, translating: _Translating) -> None:
+    def __init__(self, call: Any, translator: _ErrorTranslator) -> None:
         self._call = call
-        self._translating = translating
+        self._translator = translator
 
     def __await__(self) -> Generator[Any, None, Any]:
         caller = asyncio.current_task()
         cancelled = caller.cancelling() if caller is not None else 0
-        translating = self._translating
-        with translating.under_way.entered(self._call), translating.translated_errors(cancelled):
+        with self._translator.in_flight.entered(self._call), self._translator.translated_errors(cancelled):
             return (yield from self._call.__await__())
 
     def cancel(self) -> bool:
         return bool(self._call.cancel())
 
 
-class _StreamedResponse(_Translating):
+class _StreamedResponse(_ErrorTranslator):
     def _responses(self, call: Any) -> AsyncIterator[Any]:
-        self.under_way.lasting.add(call)
+        self.in_flight.lasting.add(call)
         return self._translated(call)
 
     async def _translated(self, call: Any) -> AsyncIterator[Any]:
@@ -196,7 +195,7 @@ class _StreamStream(_StreamedResponse, grpc.aio.StreamStreamClientInterceptor): 
 
 
 class _CompletedCall:
-    """A call that has its response: gRPC wraps a bare one for unary requests, but not for streamed ones."""
+    """A finished call. gRPC wraps a bare response like this for unary requests, but not for streamed ones."""
 
     def __init__(self, response: Any) -> None:
         self._response = response
@@ -215,11 +214,11 @@ class _CompletedCall:
         return True
 
 
-class _StreamUnary(_Translating, grpc.aio.StreamUnaryClientInterceptor):  # type: ignore[type-arg]
+class _StreamUnary(_ErrorTranslator, grpc.aio.StreamUnaryClientInterceptor):  # type: ignore[type-arg]
     async def intercept_stream_unary(self, continuation: Any, details: Any, requests: Any) -> Any:
         call = await continuation(details, requests)
         preserve_status(call)
-        with self.under_way.entered(call), self.translated_errors():
+        with self.in_flight.entered(call), self.translated_errors():
             return _CompletedCall(await call)
 
 
@@ -231,25 +230,25 @@ class SwarmChannel(grpc.aio.Channel):
     ) -> None:
         """`open_channel` is given the interceptors; `address` is for messages."""
         self._channel = open_channel([kind(address, calls) for kind in (_UnaryStream, _StreamUnary, _StreamStream)])
-        self._translating = _Translating(address, calls)
+        self._translator = _ErrorTranslator(address, calls)
 
-    def unary_unary(self, *method: Any, **how: Any) -> Any:
-        begin = self._channel.unary_unary(*method, **how)
+    def unary_unary(self, *method: Any, **kwargs: Any) -> Any:
+        start_call = self._channel.unary_unary(*method, **kwargs)
 
-        def call(request: Any, *, timeout: float | None = None, **how: Any) -> _UnaryCall:
+        def call(request: Any, *, timeout: float | None = None, **kwargs: Any) -> _UnaryCall:
             seconds = CALL_SECONDS if timeout is None else timeout
-            return _UnaryCall(begin(request, timeout=seconds, **how), self._translating)
+            return _UnaryCall(start_call(request, timeout=seconds, **kwargs), self._translator)
 
         return call
 
-    def unary_stream(self, *method: Any, **how: Any) -> Any:
-        return self._channel.unary_stream(*method, **how)
+    def unary_stream(self, *method: Any, **kwargs: Any) -> Any:
+        return self._channel.unary_stream(*method, **kwargs)
 
-    def stream_unary(self, *method: Any, **how: Any) -> Any:
-        return self._channel.stream_unary(*method, **how)
+    def stream_unary(self, *method: Any, **kwargs: Any) -> Any:
+        return self._channel.stream_unary(*method, **kwargs)
 
-    def stream_stream(self, *method: Any, **how: Any) -> Any:
-        return self._channel.stream_stream(*method, **how)
+    def stream_stream(self, *method: Any, **kwargs: Any) -> Any:
+        return self._channel.stream_stream(*method, **kwargs)
 
     async def __aenter__(self) -> "SwarmChannel":
         return self
@@ -259,7 +258,7 @@ class SwarmChannel(grpc.aio.Channel):
 
     async def close(self, grace: float | None = None) -> None:
         await self._channel.close(grace)
-        lasting = self._translating.under_way.lasting
+        lasting = self._translator.in_flight.lasting
         while lasting:
             release_call(lasting.pop())
 

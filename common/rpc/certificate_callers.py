@@ -1,4 +1,4 @@
-"""Turn a verified certificate into a `Caller`. A separate module, so that the gate imports `cryptography` lazily."""
+"""Turn a verified certificate into a `Caller`. A separate module, so that the server imports `cryptography` lazily."""
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -26,7 +26,7 @@ def caller_of(certificate_pem: bytes, peer: str) -> Caller:
 
 
 def user_caller_of(certificate_der: bytes, peer: str) -> tuple[Caller, bytes]:
-    """Return the user that a certificate names, and its PEM. Raises PermissionDenied for others, a node's included."""
+    """Return the user that a certificate names, and its PEM. Raises PermissionDenied if it is not a user's."""
     try:
         certificate_pem = x509.load_der_x509_certificate(certificate_der).public_bytes(Encoding.PEM)
         caller = caller_of(certificate_pem, peer)

@@ -42,23 +42,23 @@ thousands of nodes would cost a manager more than those. Not for a unix socket, 
 """
 
 
-def _options(connect_seconds: float, *more: tuple[str, Any]) -> tuple[tuple[str, Any], ...]:
+def _options(connect_seconds: float, *extra: tuple[str, Any]) -> tuple[tuple[str, Any], ...]:
     # gRPC core uses the minimum reconnect backoff as the timeout of a connection attempt.
-    return (*_OPTIONS, ("grpc.min_reconnect_backoff_ms", round(connect_seconds * 1000)), *more)
+    return (*_OPTIONS, ("grpc.min_reconnect_backoff_ms", round(connect_seconds * 1000)), *extra)
 
 
 def _open(
     address: str,
     credentials: grpc.ChannelCredentials,
-    under_way: InFlightCalls,
+    in_flight: InFlightCalls,
     connect_seconds: float,
-    *more: tuple[str, Any],
+    *extra: tuple[str, Any],
     name: str = MANAGER_NAME,
     label: str = "",
 ) -> grpc.aio.Channel:
-    options = _options(connect_seconds, ("grpc.ssl_target_name_override", name), *more)
+    options = _options(connect_seconds, ("grpc.ssl_target_name_override", name), *extra)
     open_secure = partial(grpc.aio.secure_channel, address, credentials, options, None)
-    return SwarmChannel(open_secure, label or address, under_way)
+    return SwarmChannel(open_secure, label or address, in_flight)
 
 
 def open_channel(
@@ -76,10 +76,10 @@ def open_node_channel(address: str, credentials: grpc.ChannelCredentials, node_i
     return _open(address, credentials, InFlightCalls(), CONNECT_SECONDS, *_KEEPALIVE, name=node_id)
 
 
-def open_unix_channel(path: str | Path, *more: tuple[str, Any]) -> grpc.aio.Channel:
+def open_unix_channel(path: str | Path, *extra: tuple[str, Any]) -> grpc.aio.Channel:
     """Open a channel to a daemon's unix socket. Calls raise SwarmErrors; close it when done."""
     # gRPC would send the socket's path as the authority, which its own parser refuses for some paths.
-    options = _options(CONNECT_SECONDS, ("grpc.default_authority", "localhost"), *more)
+    options = _options(CONNECT_SECONDS, ("grpc.default_authority", "localhost"), *extra)
     return SwarmChannel(partial(grpc.aio.insecure_channel, f"unix:{path}", options, None), str(path), InFlightCalls())
 
 
@@ -101,7 +101,7 @@ class ManagerPool:
         self._in_flight = InFlightCalls()
         self._connect_seconds = FIRST_SECONDS
         self._unanswered_since: float | None = None
-        """When an attempt was first left without any answer, on the loop's clock."""
+        """When connection attempts first went unanswered, on the loop's clock."""
         self._channel_address = ""
 
     @property
@@ -142,7 +142,7 @@ class ManagerPool:
             await self.reconnect()
 
     async def reconnect(self) -> None:
-        """Drop the channel; the next use opens one with fresh credentials. Calls under way end as Unreachable."""
+        """Drop the channel; the next use opens one with fresh credentials. In-flight calls raise Unreachable."""
         channel, self._channel = self._channel, None
         if channel is not None:
             await self._in_flight.end()
@@ -150,17 +150,17 @@ class ManagerPool:
 
     def update(self, addresses: Iterable[str]) -> None:
         """Update the list of managers. The one in use stays first if it is still listed."""
-        fresh = list(dict.fromkeys(addresses))
-        if fresh:
-            self._addresses = sorted(fresh, key=lambda a: a != self.address)
+        unique = list(dict.fromkeys(addresses))
+        if unique:
+            self._addresses = sorted(unique, key=lambda a: a != self.address)
 
-    async def call(self, ask: Callable[[grpc.aio.Channel], Awaitable[T]]) -> T:
-        """Return `await ask(channel)`, trying each manager once when one is Unavailable."""
+    async def call(self, invoke: Callable[[grpc.aio.Channel], Awaitable[T]]) -> T:
+        """Return `await invoke(channel)`, trying each manager once when one is Unavailable."""
         failure: Unavailable | None = None
         for _ in range(len(self._addresses)):
             address_tried = self.address
             try:
-                return await ask(self.channel())
+                return await invoke(self.channel())
             except Unavailable as error:
                 failure = error
                 await self.fail_over(address_tried)

@@ -33,7 +33,7 @@ PENDING_REASONS_MAX: Final = 8
 
 
 class HandshakeFailure(Struct, frozen=True):
-    """`is_server`: the other side connected to us. `detail` is the core's own wording, cut to what matters."""
+    """`is_server` is true if the peer connected to us. `detail` is the relevant part of the core's own message."""
 
     peer: str
     is_server: bool
@@ -48,17 +48,17 @@ class CoreLogParser:
         self._unfinished = ""
         self._pending: list[tuple[str, str]] = []
 
-    def feed(self, piece: str) -> list[HandshakeFailure | str]:
+    def feed(self, chunk: str) -> list[HandshakeFailure | str]:
         """Return the failures and the unknown records of a chunk, in order."""
-        text = self._unfinished + piece
-        whole, newline, self._unfinished = text.rpartition("\n")
-        return [item for record in _records(whole + newline) for item in self._classify(record)]
+        text = self._unfinished + chunk
+        complete, newline, self._unfinished = text.rpartition("\n")
+        return [item for record in _records(complete + newline) for item in self._classify(record)]
 
     def finish(self) -> list[HandshakeFailure | str]:
         """Return what was still held back at the end of the stream."""
-        held, self._pending = [record for _, record in self._pending], []
+        records, self._pending = [record for _, record in self._pending], []
         rest, self._unfinished = self._unfinished, ""
-        return [*held, *([rest] if rest else [])]
+        return [*records, *([rest] if rest else [])]
 
     def _classify(self, record: str) -> list[HandshakeFailure | str]:
         head = _HEAD.match(record)
@@ -67,7 +67,7 @@ class CoreLogParser:
         body = record[head.end() :]
         failure = _failure_in(body)
         if failure is not None:
-            matching = next((held for held in self._pending if held[0] in body), None)
+            matching = next((entry for entry in self._pending if entry[0] in body), None)
             if matching is not None:
                 self._pending.remove(matching)
             return [failure]
@@ -82,10 +82,10 @@ class CoreLogParser:
 
 
 def _records(text: str) -> list[str]:
-    """Cut at the beginning of each record; one may span lines."""
-    cuts = [match.start() for match in _HEAD.finditer(text)]
-    edges = [0, *[cut for cut in cuts if cut], len(text)]
-    return [text[begin:end] for begin, end in pairwise(edges) if text[begin:end]]
+    """Split text into records, which may span several lines."""
+    starts = [match.start() for match in _HEAD.finditer(text)]
+    bounds = [0, *[start for start in starts if start], len(text)]
+    return [text[begin:end] for begin, end in pairwise(bounds) if text[begin:end]]
 
 
 def _failure_in(body: str) -> HandshakeFailure | None:

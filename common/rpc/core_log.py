@@ -63,7 +63,7 @@ def install() -> None:
     os.environ["GRPC_TRACE"] = ",".join(filter(None, (os.environ.get("GRPC_TRACE"), TRACER)))
     # A lower verbosity would hide the failed handshakes.
     os.environ.pop("GRPC_VERBOSITY", None)
-    real = os.fdopen(os.dup(2), "w", buffering=1, errors="backslashreplace")
+    stderr = os.fdopen(os.dup(2), "w", buffering=1, errors="backslashreplace")
     source, sink = os.pipe()
     with contextlib.suppress(PermissionError):
         fcntl.fcntl(sink, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
@@ -72,29 +72,29 @@ def install() -> None:
     sys.stderr.flush()
     os.dup2(sink, 2)
     os.close(sink)
-    sys.stderr = real
-    faulthandler.enable(real)
-    reader = threading.Thread(target=_read, args=(source, real), name="core-log", daemon=True)
+    sys.stderr = stderr
+    faulthandler.enable(stderr)
+    reader = threading.Thread(target=_read, args=(source, stderr), name="core-log", daemon=True)
     reader.start()
-    atexit.register(_restore, real, reader)
+    atexit.register(_restore, stderr, reader)
 
 
-def _restore(real: TextIO, reader: threading.Thread) -> None:
+def _restore(stderr: TextIO, reader: threading.Thread) -> None:
     """Restore standard error. That closes the pipe's last writer, which ends the reader."""
-    os.dup2(real.fileno(), 2)
+    os.dup2(stderr.fileno(), 2)
     reader.join(timeout=1.0)
 
 
-def _read(source: int, real: TextIO) -> None:
-    lines, refusals = CoreLogParser(), HandshakeFailureLog()
+def _read(source: int, stderr: TextIO) -> None:
+    parser, failures = CoreLogParser(), HandshakeFailureLog()
     while chunk := os.read(source, 65536):
-        for item in lines.feed(chunk.decode(errors="replace")):
+        for item in parser.feed(chunk.decode(errors="replace")):
             if isinstance(item, HandshakeFailure):
-                refusals.add(item, now=time.monotonic())
+                failures.add(item, now=time.monotonic())
             else:
-                real.write(item)
-    for rest in lines.finish():
-        real.write(str(rest))
+                stderr.write(item)
+    for rest in parser.finish():
+        stderr.write(str(rest))
     os.close(source)
 
 

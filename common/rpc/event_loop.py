@@ -23,11 +23,11 @@ from pyswarm.proto.legacy_imports import serve_old_names
 Ts = TypeVarTuple("Ts")
 
 WAKE_UPS_MAX = 4096
-"""The most bytes read in one iteration: more than the pair holds."""
+"""The maximum bytes read in one iteration, which is more than the socket pair holds."""
 
 
 class GrpcSelectorLoop(asyncio.SelectorEventLoop):
-    """asyncio's own loop."""
+    """asyncio's selector loop, with gRPC's reader wrapped by `draining_reader`."""
 
     def add_reader(self, fd: Any, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
         super().add_reader(fd, draining_reader(fd, callback), *args)
@@ -40,13 +40,13 @@ def draining_reader(fd: Any, callback: Callable[[*Ts], Any]) -> Callable[[*Ts], 
     if not (isinstance(fd, socket.socket) and type(owner).__name__ == "PollerCompletionQueue"):
         return callback
 
-    def take_wake_ups(*args: *Ts) -> None:
-        waiting = len(fd.recv(WAKE_UPS_MAX, socket.MSG_PEEK))
-        if waiting > 1:
-            fd.recv(waiting - 1)
+    def drain_and_read(*args: *Ts) -> None:
+        pending = len(fd.recv(WAKE_UPS_MAX, socket.MSG_PEEK))
+        if pending > 1:
+            fd.recv(pending - 1)
         callback(*args)
 
-    return take_wake_ups
+    return drain_and_read
 
 
 serve_old_names(__name__)

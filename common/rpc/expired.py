@@ -16,7 +16,7 @@ def bootstrap_address(api_address: str) -> str:
 
 
 async def renew_expired(api_address: str, expired: Certificates, csr_pem: str) -> ca_pb2.RenewNodeCertificateResponse:
-    """Have the key in `csr_pem` certified, proving possession of the key of `expired`. Raises SwarmError."""
+    """Request a certificate for `csr_pem`, proving possession of the expired certificate's key. Raises SwarmError."""
     request = ca_pb2.RenewExpiredCertificateRequest(
         certificate_pem=expired.certificate.decode(), csr_pem=csr_pem, signature=sign_renewal(csr_pem, expired.key)
     )

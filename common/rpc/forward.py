@@ -39,10 +39,10 @@ ELECTION_SECONDS = 3.0
 RETRY_SECONDS = 0.1
 
 Leadership = Callable[[], tuple[bool, str | None]]
-"""(whether this manager leads and is ready, the leader's API address if it is known)."""
+"""Returns whether this manager is the leader and ready, and the leader's API address if it is known."""
 
 Refusal = Callable[[], SwarmError | None]
-"""Why this manager will never know a leader again, if that is so."""
+"""Returns an error if this manager will never know a leader again, and None otherwise."""
 
 
 class _Route:
@@ -111,8 +111,8 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             return handler
         if not (handler.request_streaming or handler.response_streaming):
             return self._unary_handler(details.method, handler)
-        leads, _ = self._leadership()
-        return handler if leads else self._forwarding_handler(details.method, handler)
+        is_leader, _ = self._leadership()
+        return handler if is_leader else self._forwarding_handler(details.method, handler)
 
     async def call_leader(self, method: str, handler: Any, request: bytes, context: Any) -> bytes:
         """Make a unary leader-only call on behalf of the current caller. On the leader, `handler` serves it."""
@@ -133,13 +133,13 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
                     self._schedule_give_up(route)
 
     async def reconnect(self) -> None:
-        """Use a new connection, with the current certificates, for further calls. Calls under way continue."""
+        """Use a new connection, with the current certificates, for further calls. In-flight calls continue."""
         if (route := self._route) is not None:
             self._superseded.append(route)
             await self._drop(route)
 
     def end_superseded_calls(self) -> None:
-        """End the calls that are still under way on connections from before a `reconnect`."""
+        """End the calls that are still in flight on connections from before a `reconnect`."""
         while self._superseded:
             self._superseded.pop().give_up()
 
@@ -151,7 +151,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             route.give_up()
 
     async def close(self) -> None:
-        """End the calls under way and close the channel."""
+        """End in-flight calls and close the channel."""
         route, self._route = self._route, None
         if route is not None:
             await route.channel.close(None)
@@ -165,8 +165,8 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
     def _unary_handler(self, method: str, handler: Any) -> Any:
         """Return a handler that decides at each attempt whether to serve the call locally or forward it."""
-        known, retrying = self._retrying.get(method, (None, None))
-        if known is not handler:
+        cached, retrying = self._retrying.get(method, (None, None))
+        if cached is not handler:
             retrying = grpc.unary_unary_rpc_method_handler(self._with_retries(self._serve_or_forward(method, handler)))
             self._retrying[method] = (handler, retrying)
         return retrying
@@ -177,8 +177,8 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         is_user_write = rule.local and not rule.only_looks
 
         async def behaviour(request: bytes, context: Any) -> bytes:
-            leads, _ = self._leadership()
-            if not leads:
+            is_leader, _ = self._leadership()
+            if not is_leader:
                 return await forward(request, context)
             decoded = handler.request_deserializer(request)
             if is_user_write:
@@ -240,14 +240,16 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         if address is None:
             raise NoLeader("the cluster has no leader")
         caller = current_caller()
-        sent = ((FORWARDED_KEY, "1"), (CALLER_KEY, msgspec.msgpack.encode(caller)))
+        forwarded_metadata = ((FORWARDED_KEY, "1"), (CALLER_KEY, msgspec.msgpack.encode(caller)))
         former, route = self._route, self._enter_route(address)
         call = None
         try:
             if former is not None and former is not route:
                 self._schedule_give_up(former)
                 await former.retire()
-            call = getattr(route.channel, kind)(method)(request, metadata=sent, timeout=context.time_remaining())
+            call = getattr(route.channel, kind)(method)(
+                request, metadata=forwarded_metadata, timeout=context.time_remaining()
+            )
             route.begin(call)
             yield call
         except Unreachable as error:
@@ -294,6 +296,6 @@ def _leader_unreachable(method: str, error: Unreachable) -> Unavailable:
         return OutcomeUnknown(
             f"the leader did not answer: {error.message}", remedy=f"{NoLeader.remedy}\n{MAY_BE_APPLIED}"
         )
-    # A leader that was not even sent the call may be dead, and its successor about to be elected.
+    # If the call was never sent, the leader may be dead and an election imminent.
     cls = Unavailable if error.was_sent else NoLeader
     return cls(f"this manager cannot reach the leader: {error.message}", remedy=NoLeader.remedy)
