@@ -105,9 +105,9 @@ class _Stages:
     def __init__(
         self, new_environment: Callable[[Callable[[Origin], Awaitable[Tree]]], BuildEnvironment], bases: BaseImages
     ) -> None:
-        self._environment = new_environment(self._tree)
+        self._build = new_environment(self._tree)
         self._bases = bases
-        self._stages = self._environment.plan.stages
+        self._stages = self._build.plan.stages
         self._results: dict[int, ImageState] = {}
         self._finished = {number: asyncio.Event() for number in self._stages}
         self._positions = count(1)
@@ -115,12 +115,12 @@ class _Stages:
 
     async def run(self, hold: Hold, step_locks: KeyedLocks) -> ImageState:
         """Return the result of the target stage. The first step that fails cancels all others."""
-        executor = StepExecutor(self._environment, hold, step_locks)
+        executor = StepExecutor(self._build, hold, step_locks)
         try:
             async with asyncio.TaskGroup() as tasks:
                 for number, stage in self._stages.items():
-                    task = tasks.create_task(self._run_stage(number, stage, executor))
-                    if self._environment.request.one_at_a_time:
+                    task = tasks.create_task(self._stage(number, stage, executor))
+                    if self._build.request.one_at_a_time:
                         await task
         except BaseExceptionGroup as failures:
             raise first_error(failures) from None
@@ -132,15 +132,15 @@ class _Stages:
 
     async def _tree(self, origin: Origin) -> Tree:
         if isinstance(origin, str):
-            return await self._environment.sources.context(origin)
+            return await self._build.sources.context(origin)
         stack = (await self._result(origin)).stack
         return Tree(
-            self._environment.image_writer.directories(stack),
+            self._build.image_writer.directories(stack),
             "".join(chain_ids(stack)[-1:]) or "scratch",
             is_overlay=True,
         )
 
-    async def _run_stage(self, number: int, stage: Stage, executor: StepExecutor) -> None:
+    async def _stage(self, number: int, stage: Stage, executor: StepExecutor) -> None:
         result = ImageState()
         if isinstance(stage.base, BaseImageRef):
             result = state_from_config(self._bases.images[stage.base].config)
@@ -153,7 +153,7 @@ class _Stages:
                     await self._tree(origin)
             position = next(self._positions) if step.written else 0
             details = {"instruction": step.written, "position": position, "instructions": self._total}
-            async with self._environment.session.step(step.name, **details) as progress:
+            async with self._build.session.step(step.name, **details) as progress:
                 with _with_step_location(step, progress):
                     result = await self._step(step, stage, result, executor, progress)
                 progress.chain_id = "".join(chain_ids(result.stack)[-1:])
@@ -163,7 +163,7 @@ class _Stages:
     async def _step(
         self, step: Step, stage: Stage, result: ImageState, executor: StepExecutor, progress: StepProgress
     ) -> ImageState:
-        epoch = self._environment.plan.epoch
+        epoch = self._build.plan.epoch
         if step.action is None:
             return after_step(result, step, result.stack, epoch)
         cached = await executor.execute(

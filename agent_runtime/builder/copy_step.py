@@ -28,21 +28,21 @@ class ResolvedSource(NamedTuple):
     unpacks: bool = False
 
 
-async def resolve_sources(step: Copy, environment: BuildEnvironment) -> list[ResolvedSource]:
-    return [await _resolve_source(source, step, environment) for source in step.sources]
+async def resolve_sources(step: Copy, build: BuildEnvironment) -> list[ResolvedSource]:
+    return [await _resolve_source(source, step, build) for source in step.sources]
 
 
-async def _resolve_source(source: Source, step: Copy, environment: BuildEnvironment) -> ResolvedSource:
+async def _resolve_source(source: Source, step: Copy, build: BuildEnvironment) -> ResolvedSource:
     if source.kind == "files":
-        return ResolvedSource(await environment.tree(step.origin), source.value, step.unpacks is not False)
+        return ResolvedSource(await build.tree(step.origin), source.value, step.unpacks is not False)
     if source.kind == "git":
-        directory = await environment.sources.git(source.value, step.checksum, keeps_git=step.keeps_git)
+        directory = await build.sources.git(source.value, step.checksum, keeps_git=step.keeps_git)
         return ResolvedSource(Tree([str(directory)]), "/")
     if source.kind == "web":
         return ResolvedSource(
-            Tree([str(await environment.sources.web(source.value, step.checksum))]), "*", step.unpacks is True
+            Tree([str(await build.sources.web(source.value, step.checksum))]), "*", step.unpacks is True
         )
-    file = environment.sources.new_path() / source.name
+    file = build.sources.new_path() / source.name
     file.parent.mkdir()
     file.write_bytes(source.value.encode("utf-8", "surrogateescape"))
     file.chmod(0o644)

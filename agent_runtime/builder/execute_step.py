@@ -24,13 +24,13 @@ _MAX_DESCRIPTION_LENGTH = 500
 class StepExecutor:
     """Belongs to one build; `step_locks` are shared by the whole daemon."""
 
-    def __init__(self, environment: BuildEnvironment, hold: Hold, step_locks: KeyedLocks) -> None:
-        self._environment = environment
+    def __init__(self, build: BuildEnvironment, hold: Hold, step_locks: KeyedLocks) -> None:
+        self._build = build
         self._hold = hold
         self._step_locks = step_locks
-        self._holds = environment.image_writer.holds
-        self._layer_writer = LayerWriter(environment.image_writer, hold, environment.plan.epoch)
-        self._runner = Runner(environment)
+        self._holds = build.image_writer.holds
+        self._layer_writer = LayerWriter(build.image_writer, hold, build.plan.epoch)
+        self._runner = Runner(build)
         self._built_keys: set[str] = set()
         """Keys of the steps that this build has executed itself. They are reused even when the cache is disabled."""
 
@@ -40,7 +40,7 @@ class StepExecutor:
         """Return the layers after a step, and when the step was executed."""
         is_linked = isinstance(action, Copy) and action.is_linked
         trees, digest_inputs, write = await self._prepare(action, () if is_linked else parent, progress)
-        make_key = partial(key_of, action, "".join(chain_ids(parent)[-1:]), epoch=self._environment.plan.epoch)
+        make_key = partial(key_of, action, "".join(chain_ids(parent)[-1:]), epoch=self._build.plan.epoch)
         # If the source stages are unchanged, so are the files copied from them, and those need not be read.
         identities = [tree.identity for tree in trees]
         quick_keys = [make_key(identities)] if trees and all(identities) else []
@@ -53,9 +53,7 @@ class StepExecutor:
                 if cached is None:
                     progress.is_cached = False
                     stack = await self._layer_writer.write(() if is_linked else parent, write)
-                    cached = CachedStep(
-                        stack, description[:_MAX_DESCRIPTION_LENGTH], self._environment.session.clock.now()
-                    )
+                    cached = CachedStep(stack, description[:_MAX_DESCRIPTION_LENGTH], self._build.session.clock.now())
                     self._store(key, cached)
             for quick_key in quick_keys:
                 self._store(quick_key, cached)
@@ -71,14 +69,14 @@ class StepExecutor:
         self, action: Action, parent: Stack, progress: StepProgress
     ) -> tuple[Sequence[Tree], Callable[[], list[str]], Write]:
         """Return the trees that a step reads, a function that digests its inputs, and one that writes its files."""
-        scratch = self._environment.scratch
-        layers = self._environment.image_writer.directories(parent) if parent else []
+        scratch = self._build.scratch
+        layers = self._build.image_writer.directories(parent) if parent else []
         if isinstance(action, Run):
-            binds = await binds_of(action, self._environment)
+            binds = await binds_of(action, self._build)
             run = partial(self._runner.run, action, parent, progress)
             return [tree for tree, _ in binds], partial(bind_digests, binds, scratch), run
         if isinstance(action, Copy):
-            sources = await resolve_sources(action, self._environment)
+            sources = await resolve_sources(action, self._build)
             write = partial(_in_thread, partial(write_copy, action, sources, layers, scratch))
             return [source.tree for source in sources], partial(source_digests, sources, action, scratch), write
         return [], list, partial(_in_thread, partial(write_directory, action, layers, scratch))
@@ -86,9 +84,7 @@ class StepExecutor:
     async def _lookup(self, key: str, is_cached: bool) -> CachedStep | None:
         cached = self._holds.use(key) if is_cached or key in self._built_keys else None
         is_complete = (
-            cached
-            and await self._hold(cached.stack)
-            and self._environment.image_writer.layers.recipes.has(cached.stack[-1])
+            cached and await self._hold(cached.stack) and self._build.image_writer.layers.recipes.has(cached.stack[-1])
         )
         return cached if is_complete else None
 

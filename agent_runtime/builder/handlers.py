@@ -29,16 +29,16 @@ _SHUTDOWN_SECONDS = 10.0
 
 class BuildHandlers:
     def __init__(
-        self, directory: Path, parts: RuntimeComponents, adjustments: ContainerUpdater, tasks: asyncio.TaskGroup
+        self, directory: Path, parts: RuntimeComponents, updater: ContainerUpdater, tasks: asyncio.TaskGroup
     ) -> None:
         store = parts.images
-        assert isinstance(store, ImageStore), "images are made in the real store alone"
+        assert isinstance(store, ImageStore), "building images requires the real image store"
         self._directory = directory
         with _disk_errors("the builder's directory", self._directory):
             directories = BuildDirectories(directory, SYSTEM_CLOCK)
         self.cache = BuildCache(store.writer, directories, SYSTEM_CLOCK)
         self._builder = Builder(store, parts, directories)
-        self._committer = Committer(store, parts, adjustments, directories, SYSTEM_CLOCK)
+        self._committer = Committer(store, parts, updater, directories, SYSTEM_CLOCK)
         self._tasks = tasks
         self._running: set[asyncio.Task[None]] = set()
 
@@ -60,7 +60,7 @@ class BuildHandlers:
         if not first.HasField("request"):
             raise InvalidArgument("the first message must be the build request", remedy="This is a bug in the client.")
         session = BuildSession(SYSTEM_CLOCK)
-        working = self._spawn(self._work(first.request, session)), self._spawn(_listen(inputs, session))
+        tasks = self._spawn(self._run_build(first.request, session)), self._spawn(_receive_answers(inputs, session))
         try:
             while True:
                 output = await session.outputs.get()
@@ -71,10 +71,10 @@ class BuildHandlers:
                     return
         finally:
             session.is_closed = True
-            for task in working:
+            for task in tasks:
                 task.cancel()
 
-    async def _work(self, request: pb.BuildRequest, session: BuildSession) -> None:
+    async def _run_build(self, request: pb.BuildRequest, session: BuildSession) -> None:
         outcome: pb.BuildOutput | Exception
         # A successful build is reported before its scratch directory is removed, which may wait for the disk.
         async with AsyncExitStack() as cleanup:
@@ -112,10 +112,10 @@ class BuildHandlers:
     async def import_(self, inputs: AsyncIterator[pb.ImportImageInput]) -> pb.BuildResult:
         first = await anext(inputs, pb.ImportImageInput())
         with _disk_errors("the image", self._directory):
-            return await self._committer.import_(first, (each.data async for each in inputs))
+            return await self._committer.import_(first, (message.data async for message in inputs))
 
 
-async def _listen(inputs: AsyncIterator[pb.BuildInput], session: BuildSession) -> None:
+async def _receive_answers(inputs: AsyncIterator[pb.BuildInput], session: BuildSession) -> None:
     try:
         async for message in inputs:
             await session.deliver(message.answer)

@@ -23,61 +23,59 @@ from pyswarm.common.exception_groups import first_error
 _EARLY_SYNC_BYTES = 2 << 20
 
 Write = Callable[[Path], Awaitable[Collection[str] | None]]
-"""Creates an upper directory at a path. If a container wrote it, returns that container's mount points."""
+"""A function that creates an upper directory at a path, and returns the mount points if a container wrote it."""
 
 
 class LayerWriter:
     """Modification times in new layers are clamped to `latest`."""
 
-    def __init__(self, making: ImageWriter, hold: Hold, latest: int | None = None) -> None:
-        self._making = making
+    def __init__(self, writer: ImageWriter, hold: Hold, latest: int | None = None) -> None:
+        self._writer = writer
         self._hold = hold
-        self._latest = latest
+        self._max_mtime = latest
 
-    async def write(self, below: Stack, write: Write) -> Stack:
-        """Return the stack plus one layer: the directory that `write` created, without copying. Raises OSError,
-        SwarmError.
-        """
-        staged = self._making.layers.begin()
+    async def write(self, parent: Stack, write: Write) -> Stack:
+        """Add the directory that `write` creates to the stack as a layer, in place. Raises OSError, SwarmError."""
+        staged = self._writer.layers.begin()
         try:
-            points = await write(staged.directory)
+            mount_points = await write(staged.directory)
 
             def chunks(upper: int) -> Iterator[TarChunk]:
-                changed = changes(upper, self._making.directories(below), points)
-                return packed(upper, changed, latest=self._latest, tidies=True)
+                changed = changes(upper, self._writer.directories(parent), mount_points)
+                return packed(upper, changed, latest=self._max_mtime, tidies=True)
 
-            stack = (*below, await _pack(staged, chunks))
+            stack = (*parent, await _pack(staged, chunks))
             # A step that runs again often produces the same layer as before, in which case nothing needs to be synced.
-            if not (await self._hold(stack) and self._making.layers.recipes.has(stack[-1])):
+            if not (await self._hold(stack) and self._writer.layers.recipes.has(stack[-1])):
                 await run_to_completion(staged.sync, takes_long=True)
                 await run_to_completion(partial(staged.commit, stack[-1], chain_ids(stack)[-1], ()))
             return stack
         finally:
             await run_to_completion(staged.erase, takes_long=True)
 
-    async def rebase(self, layer: Stack, below: Stack) -> Stack:
-        """Return `below` plus `layer`, which has no parent so far and no whiteouts. Its files are hard-linked, not
+    async def rebase(self, layer: Stack, parent: Stack) -> Stack:
+        """Return `parent` plus `layer`, which has no parent so far and no whiteouts. Its files are hard-linked, not
         copied.
         """
-        stack = (*below, *layer)
+        stack = (*parent, *layer)
         if await self._hold(stack):
             return stack
-        staged = self._making.layers.begin()
+        staged = self._writer.layers.begin()
         try:
-            source = self._making.directories(layer)[0]
+            source = self._writer.directories(layer)[0]
             await run_to_completion(partial(link_tree, source, staged.directory), takes_long=True)
             await run_to_completion(partial(staged.commit_linked_copy, chain_ids(stack)), takes_long=True)
             return stack
         finally:
             await run_to_completion(staged.erase, takes_long=True)
 
-    async def unpack(self, below: Stack, archive: Path) -> Stack:
+    async def unpack(self, parent: Stack, archive: Path) -> Stack:
         """Return the stack plus one layer from a possibly compressed tar. Raises BadLayer, ResourceExhausted."""
         with archive.open("rb") as file:
-            stack = (*below, await run_to_completion(partial(diff_id_of, file), takes_long=True))
+            stack = (*parent, await run_to_completion(partial(diff_id_of, file), takes_long=True))
         await self._hold(stack)
         *lower, chain = chain_ids(stack)
-        await run_to_completion(partial(self._making.layers.unpack, archive, stack[-1], chain, lower), takes_long=True)
+        await run_to_completion(partial(self._writer.layers.unpack, archive, stack[-1], chain, lower), takes_long=True)
         return stack
 
 

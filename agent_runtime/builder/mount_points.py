@@ -16,7 +16,7 @@ class _Spec(msgspec.Struct):
 
 
 def mount_points(container: Path) -> list[str]:
-    """Return the mount points, with the image's symlinks resolved; none if the container never got that far."""
+    """Return the mount points, with the image's symlinks resolved. Empty if the container has no OCI spec yet."""
     try:
         spec = msgspec.json.decode((container / SPEC_FILE).read_bytes(), type=_Spec)
     except (FileNotFoundError, msgspec.DecodeError):

@@ -35,8 +35,8 @@ class RunMounts:
     a function that creates it. `hidden_env` is never written to disk.
     """
 
-    def __init__(self, tools: BuildEnvironment, cleanup: AsyncExitStack) -> None:
-        self._tools = tools
+    def __init__(self, build: BuildEnvironment, cleanup: AsyncExitStack) -> None:
+        self._build = build
         self._cleanup = cleanup
         self._caches: dict[str, Path] = {}
         self.mounts: list[types.Mount] = []
@@ -46,17 +46,21 @@ class RunMounts:
         self.has_secrets = False
 
     async def prepare(self, step: Run) -> None:
-        origins = {each.origin: await self._tools.tree(each.origin) for each in step.mounts if each.origin is not None}
+        origins = {
+            entry.origin: await self._build.tree(entry.origin) for entry in step.mounts if entry.origin is not None
+        }
         # Lock caches in a fixed order, or two steps could deadlock.
-        for each in sorted(step.mounts, key=lambda each: _cache_name(each.mount) if each.mount.kind == "cache" else ""):
-            await self._add(each, None if each.origin is None else origins[each.origin])
+        for entry in sorted(
+            step.mounts, key=lambda entry: _cache_name(entry.mount) if entry.mount.kind == "cache" else ""
+        ):
+            await self._add(entry, None if entry.origin is None else origins[entry.origin])
         if step.script:
             path, text = step.script
             self._add_detached(
-                path, partial(self._file, text.encode("utf-8", "surrogateescape"), RunMount("", "", mode=0o755))
+                path, partial(self._memory_file, text.encode("utf-8", "surrogateescape"), RunMount("", "", mode=0o755))
             )
-        if self._tools.request.shm_bytes and all(each.target != "/dev/shm" for each in self.mounts):
-            self._add_detached("/dev/shm", partial(_tmpfs, self._tools.request.shm_bytes), is_writable=True)
+        if self._build.request.shm_bytes and all(entry.target != "/dev/shm" for entry in self.mounts):
+            self._add_detached("/dev/shm", partial(_tmpfs, self._build.request.shm_bytes), is_writable=True)
 
     async def _add(self, mounted: Mounted, tree: Tree | None) -> None:
         mount = mounted.mount
@@ -70,9 +74,9 @@ class RunMounts:
             await self._agent(mount)
         else:
             assert tree is not None, "a bind mount has an origin"
-            scratch = self._tools.scratch
-            part = lambda: submount(overlay(tree.layers, scratch), mount.source, scratch)  # noqa: E731
-            self._add_detached(mount.target, part, is_writable=mount.is_writable)
+            scratch = self._build.scratch
+            create = lambda: submount(overlay(tree.layers, scratch), mount.source, scratch)  # noqa: E731
+            self._add_detached(mount.target, create, is_writable=mount.is_writable)
 
     def _bind(self, source: Path | str, target: str, *, is_writable: bool) -> None:
         self.mounts.append(types.Mount(type=types.BIND, source=str(source), target=target, read_only=not is_writable))
@@ -83,7 +87,7 @@ class RunMounts:
                 mounts.set_attributes(tree, n.MOUNT_ATTR_NODEV | (0 if is_writable else n.MOUNT_ATTR_RDONLY))
                 return os.dup(tree)
 
-        source = str(self._tools.sources.new_path())
+        source = str(self._build.sources.new_path())
         self.trees[source] = create_mount
         self._bind(source, target, is_writable=is_writable)
 
@@ -92,31 +96,31 @@ class RunMounts:
         key = f"{_cache_name(mount)} {seed}"
         if key not in self._caches:
             description = f"cached mount {mount.target} with id {mount.id}"
-            taken = self._tools.directories.acquire("exec.cachemount", key, description, sharing=mount.sharing)
-            directory = await self._cleanup.enter_async_context(taken)
+            lease = self._build.directories.acquire("exec.cachemount", key, description, sharing=mount.sharing)
+            directory = await self._cleanup.enter_async_context(lease)
             if not (directory / "files").exists():
                 await run_to_completion(
-                    partial(self._fill, directory, self._tools.sources.new_path(), mount, tree), takes_long=True
+                    partial(self._seed_cache, directory, self._build.sources.new_path(), mount, tree), takes_long=True
                 )
             self._caches[key] = directory / "files"
         return self._caches[key]
 
     def _digest(self, tree: Tree, path: str) -> str:
-        with opened(tree, self._tools.scratch) as root:
+        with opened(tree, self._build.scratch) as root:
             return digest_of([select_mounted(root, path)], remembers=tree.remembers)
 
-    def _fill(self, directory: Path, files: Path, mount: RunMount, tree: Tree | None) -> None:
+    def _seed_cache(self, directory: Path, files: Path, mount: RunMount, tree: Tree | None) -> None:
         files.mkdir()
         os.chown(files, mount.uid, mount.gid)
         files.chmod(mount.mode)
         if tree is not None:
-            with opened(tree, self._tools.scratch) as root, closing_descriptor(os.open(files, DIRECTORY)) as new:
+            with opened(tree, self._build.scratch) as root, closing_descriptor(os.open(files, DIRECTORY)) as new:
                 if not copy_directory(root, mount.source, new):
                     raise NotFound(f'"{mount.source}": not found', remedy=f"Is it in {mount.origin}?")
         fill(directory, files)
 
     async def _secret(self, mount: RunMount) -> None:
-        value = await self._tools.sources.secret(mount.id)
+        value = await self._build.sources.secret(mount.id)
         if value is None:
             if mount.is_required:
                 raise NotFound(f"secret {mount.id}: not found", remedy=f"Build with --secret id={mount.id},src=FILE.")
@@ -127,27 +131,27 @@ class RunMounts:
                 raise InvalidArgument(f"secret {mount.id} has a NUL byte", remedy="Mount it as a file, without env=.")
             self.hidden_env.append(f"{mount.env}={os.fsdecode(value)}")
         if mount.target:
-            self._add_detached(mount.target, partial(self._file, value, mount))
+            self._add_detached(mount.target, partial(self._memory_file, value, mount))
 
-    def _file(self, data: bytes, mount: RunMount) -> int:
+    def _memory_file(self, data: bytes, mount: RunMount) -> int:
         """Return a mount of a single in-memory file."""
         with closing_descriptor(_tmpfs(0)) as memory:
             with open(os.open("file", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, dir_fd=memory), "wb") as file:
                 file.write(data)
                 os.fchown(file.fileno(), mount.uid, mount.gid)
                 os.fchmod(file.fileno(), mount.mode)
-            return submount(os.dup(memory), "file", self._tools.scratch)
+            return submount(os.dup(memory), "file", self._build.scratch)
 
     async def _agent(self, mount: RunMount) -> None:
-        is_offered = mount.id in self._tools.request.ssh
-        if self._tools.request.may_have_any:
-            is_offered = not (await self._tools.session.request(has_ssh=mount.id)).missing
+        is_offered = mount.id in self._build.request.ssh
+        if self._build.request.may_have_any:
+            is_offered = not (await self._build.session.request(has_ssh=mount.id)).missing
         if mount.is_required and not is_offered:
             raise NotFound(f"ssh {mount.id}: not found", remedy=f"Build with --ssh {mount.id}.")
         if is_offered:
-            path, owner = self._tools.sources.new_path(), (mount.uid, mount.gid)
+            path, owner = self._build.sources.new_path(), (mount.uid, mount.gid)
             await self._cleanup.enter_async_context(
-                forwarded_agent(self._tools.session, mount.id, path, owner, mount.mode)
+                forwarded_agent(self._build.session, mount.id, path, owner, mount.mode)
             )
             self._bind(path, mount.target, is_writable=False)
             self.env = self.env or [f"SSH_AUTH_SOCK={mount.target}"]

@@ -1,4 +1,4 @@
-"""RUN: an ordinary container on the layers so far. Its upper directory is taken once all its processes have exited."""
+"""Run a RUN step as an ordinary container. Once all its processes exit, its upper directory becomes the layer."""
 
 import asyncio
 import os
@@ -25,16 +25,16 @@ from pyswarm.proto.v1 import runtime_pb2, types_pb2
 _STEP_LOG = types_pb2.LogDriver(name="json-file", options={"max-size": "50m", "max-file": "2"})
 """Explicit limits, so that the node's `log-opts` cannot rotate output away before the client has read it."""
 
-_COMMAND_CHARACTERS = 300
-_NOT_STARTED = (
+_MAX_COMMAND_LENGTH = 300
+_START_REMEDY = (
     "Check that its program and its USER exist in the stage. A mount inside a read-only mount needs an existing "
     "mount point."
 )
 
 
-async def binds_of(step: Run, tools: BuildEnvironment) -> list[tuple[Tree, str]]:
+async def binds_of(step: Run, build: BuildEnvironment) -> list[tuple[Tree, str]]:
     """Return the tree and path behind each bind mount, and behind each cache mount's initial contents."""
-    return [(await tools.tree(each.origin), each.mount.source) for each in step.mounts if each.origin is not None]
+    return [(await build.tree(entry.origin), entry.mount.source) for entry in step.mounts if entry.origin is not None]
 
 
 def bind_digests(binds: Sequence[tuple[Tree, str]], scratch: Path) -> list[str]:
@@ -49,23 +49,21 @@ def bind_digests(binds: Sequence[tuple[Tree, str]], scratch: Path) -> list[str]:
 class Runner:
     """Runs the RUN steps of one build: as many at once as there are CPUs, all on one network."""
 
-    def __init__(self, tools: BuildEnvironment) -> None:
-        self._tools = tools
+    def __init__(self, build: BuildEnvironment) -> None:
+        self._build = build
         self._slots = asyncio.Semaphore(max(2, len(os.sched_getaffinity(0))))
         self._network_lock = asyncio.Lock()
         self._build_network: pb.BuildNetwork | None = None
 
-    async def run(self, step: Run, below: Stack, progress: StepProgress, upper: Path) -> list[str]:
-        """Run the step, move what it wrote to `upper`, and return its mount points. Raises StepFailed, SwarmError,
-        OSError.
-        """
-        name, parts = f"build-{os.urandom(12).hex()}", self._tools.parts
+    async def run(self, step: Run, parent: Stack, progress: StepProgress, upper: Path) -> list[str]:
+        """Run the step, move its output to `upper`, and return its mount points. Raises SwarmError, OSError."""
+        name, parts = f"build-{os.urandom(12).hex()}", self._build.parts
         async with AsyncExitStack() as cleanup:
-            run_mounts = RunMounts(self._tools, cleanup)
+            run_mounts = RunMounts(self._build, cleanup)
             await run_mounts.prepare(step)
             config = self._config(name, step, run_mounts, await self._network(step))
             await cleanup.enter_async_context(self._slots)
-            cleanup.enter_context(self._tools.image_writer.temporary_image(name, below))
+            cleanup.enter_context(self._build.image_writer.temporary_image(name, parent))
             parts.preparer.build_step_extras[name] = BuildStepExtras(tuple(run_mounts.hidden_env), run_mounts.trees)
             cleanup.callback(parts.preparer.build_step_extras.pop, name)
             cleanup.push_async_callback(self._remove, name)
@@ -78,12 +76,12 @@ class Runner:
             return mount_points(parts.state.path(name))
 
     async def _run_container(self, name: str, progress: StepProgress) -> int:
-        parts = self._tools.parts
+        parts = self._build.parts
         with closing(parts.inventory.entry(name).listen()) as listener:
             try:
                 await parts.containers.start(name)
             except FailedPrecondition as error:
-                raise FailedPrecondition(error.message, remedy=_NOT_STARTED) from error
+                raise FailedPrecondition(error.message, remedy=_START_REMEDY) from error
             await progress.report(kind=pb.BuildProgress.OUTPUT, container=name)
             while output := await listener.next():
                 await progress.report(kind=pb.BuildProgress.OUTPUT, data=output[1], is_stderr=output[0] == "stderr")
@@ -91,25 +89,25 @@ class Runner:
 
     async def _remove(self, name: str) -> None:
         with suppress(NotFound):  # it could not be created
-            await self._tools.parts.containers.remove(name, force=True, erase_later=True)
+            await self._build.parts.containers.remove(name, force=True, erase_later=True)
 
     async def _network(self, step: Run) -> pb.BuildNetwork:
         if step.network:
             return pb.BuildNetwork(network_namespace=HOST if step.network == "host" else "")
         async with self._network_lock:
             if self._build_network is None:
-                self._build_network = (await self._tools.session.request(network=True)).network
+                self._build_network = (await self._build.session.request(network=True)).network
             return self._build_network
 
     def _config(
         self, name: str, step: Run, run_mounts: RunMounts, network: pb.BuildNetwork
     ) -> runtime_pb2.ContainerConfig:
-        request = self._tools.request
+        request = self._build.request
         return runtime_pb2.ContainerConfig(
             image=name,
             entrypoint=step.words,
-            # A name without a value unsets the variable, which BuildKit does not set either.
-            env=("HOSTNAME", *self._tools.plan.proxies, *run_mounts.env, *step.env),
+            # A name without a value unsets the variable: BuildKit does not set HOSTNAME.
+            env=("HOSTNAME", *self._build.plan.proxies, *run_mounts.env, *step.env),
             dir=step.directory,
             user=step.user,
             hostname=step.hostname,
@@ -128,17 +126,17 @@ class Runner:
         )
 
 
-def _hosts(wanted: Sequence[str], network: pb.BuildNetwork) -> list[str]:
+def _hosts(extra_hosts: Sequence[str], network: pb.BuildNetwork) -> list[str]:
     """Resolve extra hosts. `host-gateway` entries are dropped if the step cannot reach its node."""
     node = "127.0.0.1" if network.network_namespace == HOST else network.machines_resolver
-    named = (host.partition(":") for host in wanted)
-    hosts = [(name, node if address == HOST_GATEWAY else address) for name, _, address in named]
+    entries = (host.partition(":") for host in extra_hosts)
+    hosts = [(name, node if address == HOST_GATEWAY else address) for name, _, address in entries]
     return [f"{name}:{address}" for name, address in hosts if address]
 
 
 def _failed(step: Run, exit_code: int, *, oom_killed: bool) -> StepFailed:
     command = " ".join(step.words).replace("\n", "\\n")
-    command = command if len(command) <= _COMMAND_CHARACTERS else f"{command[:_COMMAND_CHARACTERS]}…"
+    command = command if len(command) <= _MAX_COMMAND_LENGTH else f"{command[:_MAX_COMMAND_LENGTH]}…"
     error = StepFailed(
         f'process "{command}" did not complete successfully: exit code: {exit_code}',
         remedy="It was killed by the OOM killer." if oom_killed else "See its output above.",

@@ -30,21 +30,21 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
     """`tasks` is the parent of running builds."""
 
     def __init__(
-        self, directory: Path, parts: RuntimeComponents, adjustments: ContainerUpdater, tasks: asyncio.TaskGroup
+        self, directory: Path, parts: RuntimeComponents, updater: ContainerUpdater, tasks: asyncio.TaskGroup
     ) -> None:
         self._directory = directory
         self._parts = parts
-        self._adjustments = adjustments
+        self._updater = updater
         self._tasks = tasks
         containers = [entry.record.id for entry in parts.inventory if BUILD_LABEL in entry.record.config.labels]
         self._cleanup_task = tasks.create_task(self._clean_up(containers, list(directory.glob("scratch/*"))))
 
     async def _clean_up(self, containers: list[str], scratches: list[Path]) -> None:
         try:
-            for mark in (path for path in scratches if path.name.startswith(PAUSED)):
+            for marker in (path for path in scratches if path.name.startswith(PAUSED)):
                 with suppress(FailedPrecondition, NotFound):
-                    await self._adjustments.unpause(mark.name.removeprefix(PAUSED))
-                mark.unlink()
+                    await self._updater.unpause(marker.name.removeprefix(PAUSED))
+                marker.unlink()
             for container_id in containers:
                 with suppress(NotFound):
                     await self._parts.containers.remove(container_id, force=True)
@@ -54,42 +54,42 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
             log.error("failed to clean up after interrupted builds", error=error)
 
     @cached_property
-    def _serving(self) -> "BuildHandlers":
+    def _handlers(self) -> "BuildHandlers":
         from pyswarm.agent_runtime.builder.handlers import BuildHandlers
 
-        return BuildHandlers(self._directory, self._parts, self._adjustments, self._tasks)
+        return BuildHandlers(self._directory, self._parts, self._updater, self._tasks)
 
     async def close(self) -> None:
         """Stop running builds while their containers can still be removed."""
         self._cleanup_task.cancel()
-        if "_serving" in vars(self):
-            await self._serving.close()
+        if "_handlers" in vars(self):
+            await self._handlers.close()
 
     async def BuildImage(
         self, request_iterator: AsyncIterator[pb.BuildInput], context: Any
     ) -> AsyncIterator[pb.BuildOutput]:
-        async with aclosing(self._serving.build(aiter(request_iterator))) as outputs:
+        async with aclosing(self._handlers.build(aiter(request_iterator))) as outputs:
             async for output in outputs:
                 yield output
 
     async def ListBuildCache(self, request: pb.ListBuildCacheRequest, context: Any) -> pb.BuildCache:
-        return await self._serving.cache.list_records() if self._directory.exists() else pb.BuildCache()
+        return await self._handlers.cache.list_records() if self._directory.exists() else pb.BuildCache()
 
     async def PruneBuildCache(self, request: pb.PruneBuildCacheRequest, context: Any) -> pb.BuildCache:
-        return await self._serving.cache.prune(request) if self._directory.exists() else pb.BuildCache()
+        return await self._handlers.cache.prune(request) if self._directory.exists() else pb.BuildCache()
 
     async def ListChanges(self, request: runtime_pb2.ContainerId, context: Any) -> pb.FileChanges:
-        return await self._serving.changes(request.id)
+        return await self._handlers.changes(request.id)
 
     async def CommitContainer(self, request: pb.CommitContainerRequest, context: Any) -> pb.BuildResult:
-        return await self._serving.commit(request)
+        return await self._handlers.commit(request)
 
     async def ExportContainer(
         self, request: runtime_pb2.ContainerId, context: Any
     ) -> AsyncIterator[runtime_pb2.ArchiveChunk]:
-        async with aclosing(self._serving.export(request.id)) as chunks:
+        async with aclosing(self._handlers.export(request.id)) as chunks:
             async for chunk in chunks:
                 yield runtime_pb2.ArchiveChunk(data=chunk)
 
     async def ImportImage(self, request_iterator: AsyncIterator[pb.ImportImageInput], context: Any) -> pb.BuildResult:
-        return await self._serving.import_(aiter(request_iterator))
+        return await self._handlers.import_(aiter(request_iterator))

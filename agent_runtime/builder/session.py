@@ -12,7 +12,7 @@ from pyswarm.proto.v1 import build_pb2 as pb
 
 ANSWER_SECONDS = 600.0
 """The client may first have to scan many files, or wait for a passphrase."""
-_WAITING_OUTPUTS, _WAITING_ANSWERS = 64, 4
+_MAX_QUEUED_OUTPUTS, _MAX_QUEUED_ANSWERS = 64, 4
 
 
 class StepFailed(FailedPrecondition):
@@ -24,12 +24,12 @@ class StepFailed(FailedPrecondition):
 
 class BuildSession:
     def __init__(self, clock: Clock) -> None:
-        self.outputs: asyncio.Queue[pb.BuildOutput | Exception] = asyncio.Queue(_WAITING_OUTPUTS)
+        self.outputs: asyncio.Queue[pb.BuildOutput | Exception] = asyncio.Queue(_MAX_QUEUED_OUTPUTS)
         self.clock = clock
         self.is_closed = False
         """The client has disconnected."""
         self._open: dict[int, asyncio.Queue[pb.SessionReply]] = {}
-        self._questions = count(1)
+        self._request_ids = count(1)
         self._steps = count(1)
 
     async def send(self, **output: Any) -> None:
@@ -43,8 +43,8 @@ class BuildSession:
 
     @asynccontextmanager
     async def open_request(self, **question: Any) -> AsyncIterator["ClientRequest"]:
-        number = next(self._questions)
-        answers = self._open[number] = asyncio.Queue(_WAITING_ANSWERS)
+        number = next(self._request_ids)
+        answers = self._open[number] = asyncio.Queue(_MAX_QUEUED_ANSWERS)
         try:
             request = ClientRequest(self, number, answers)
             await request.send(**question)
@@ -106,9 +106,7 @@ class ClientRequest:
 
 
 class StepProgress:
-    """Progress reporter of a running step. `chain_id` identifies its result; `failure` is the error without its
-    location.
-    """
+    """Reports a step's progress. `chain_id` identifies its result; `failure` is its error, without the location."""
 
     def __init__(self, session: BuildSession, number: int) -> None:
         self._session = session

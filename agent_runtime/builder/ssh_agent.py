@@ -35,12 +35,12 @@ async def forwarded_agent(
         try:
             async with asyncio.TaskGroup() as tasks:
                 # When all workers are busy, new connections wait in the listen backlog.
-                serving = [
+                workers = [
                     tasks.create_task(_serve(listener, session, agent, accept_lock))
                     for accept_lock in [asyncio.Lock()] * _MAX_CONNECTIONS
                 ]
                 yield
-                for task in serving:
+                for task in workers:
                     task.cancel()
         except BaseExceptionGroup as failures:
             raise first_error(failures) from None
@@ -58,24 +58,24 @@ async def _serve(listener: socket.socket, session: BuildSession, agent: str, acc
 
 
 async def _forward(connection: socket.socket, session: BuildSession, agent: str) -> None:
-    async with session.open_request(ssh=agent) as question, asyncio.TaskGroup() as both:
-        sending = both.create_task(_send(connection, question))
-        await _receive(connection, question)
+    async with session.open_request(ssh=agent) as request, asyncio.TaskGroup() as tasks:
+        sending = tasks.create_task(_send(connection, request))
+        await _receive(connection, request)
         sending.cancel()
 
 
-async def _send(connection: socket.socket, question: ClientRequest) -> None:
+async def _send(connection: socket.socket, request: ClientRequest) -> None:
     try:
         while data := await asyncio.get_running_loop().sock_recv(connection, _CHUNK_BYTES):
-            await question.send(ssh_data=data)
+            await request.send(ssh_data=data)
     except ConnectionResetError:
         log.info("build step closed its ssh agent connection")
-    await question.send(ssh_data=b"")
+    await request.send(ssh_data=b"")
 
 
-async def _receive(connection: socket.socket, question: ClientRequest) -> None:
+async def _receive(connection: socket.socket, request: ClientRequest) -> None:
     while True:
-        answer = await question.answer(None)  # the agent may be idle for as long as the step runs
+        answer = await request.answer(None)  # the agent may be idle for as long as the step runs
         await asyncio.get_running_loop().sock_sendall(connection, answer.data)
         if answer.is_last or answer.missing:
             return

@@ -72,7 +72,7 @@ class HostInfo(msgspec.Struct, frozen=True):
     all_cgroups: tuple[str, ...] = ()
     """Names of the v1 cgroups that privileged containers see."""
     root: str = "/"
-    """The node's root directory, below which devices are described."""
+    """The node's root directory, under which device paths are looked up."""
     hostname: Callable[[], str] = str
     dns: DnsDefaults = NO_DNS_DEFAULTS
     ulimits: tuple[Ulimit, ...] = ()
@@ -92,8 +92,8 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
         raise InvalidArgument(f"invalid fs_group {config.fs_group!r}", remedy=f"Use a number up to {LARGEST_ID}.")
     granted = capabilities.effective(config.capability_add, config.capability_drop) & host.capabilities
     names = tuple(sorted(granted))
-    has_own_name = config.confinement.uts_namespace != OF_THE_NODE
-    hostname = hostname_of(container_id, config) if has_own_name else host.hostname()
+    has_own_uts = config.confinement.uts_namespace != OF_THE_NODE
+    hostname = hostname_of(container_id, config) if has_own_uts else host.hostname()
     spec = Spec(
         process=Process(
             args=(*((defaults.INIT_POINT, "--") if config.init else ()), *command_line(config, image)),
@@ -128,13 +128,15 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
         spec = apply_confinement(spec, config.confinement, host.capabilities, host.all_cgroups)
     # The init is mounted in /dev, so mounting the host's /dev would hide it.
     may_have_dev = config.confinement.privileged and not config.init
-    own = _mounts(container_id, mounts_of(config, image), host, config.task_directory, may_have_dev=may_have_dev)
-    spec = msgspec.structs.replace(spec, mounts=(*spec.mounts, *_init_mount(config, host), *own))
+    user_mounts = _mounts(
+        container_id, mounts_of(config, image), host, config.task_directory, may_have_dev=may_have_dev
+    )
+    spec = msgspec.structs.replace(spec, mounts=(*spec.mounts, *_init_mount(config, host), *user_mounts))
     return _with_ulimits(spec, (*host.ulimits, *config.ulimits))
 
 
 def _domainname(name: str) -> str:
-    """Return the kernel's domain name. One that is too long for setdomainname(2) is only in /etc/hosts."""
+    """Return the domain name to set in the kernel. A name too long for setdomainname(2) only goes into /etc/hosts."""
     size = len(name.encode())
     if size > 253 or not name.isprintable() or " " in name:
         raise InvalidArgument(f"invalid domain name {name!r}", remedy="Use at most 253 letters, digits, `-` and `.`.")
@@ -164,18 +166,18 @@ def command_line(config: pb.ContainerConfig, image: Mapping[str, Any]) -> tuple[
             remedy="Specify one: `pyswarm service create ... IMAGE COMMAND`, or `command:` in the stack file.",
         )
     for word in argv:
-        _no_nul(word, "an argument")
+        _reject_nul(word, "an argument")
     return tuple(argv)
 
 
 def environment(config: pb.ContainerConfig, image: Mapping[str, Any], *, hostname: str) -> tuple[str, ...]:
-    """Return NAME=value, the container's own over the image's; PATH and HOSTNAME as Docker sets them."""
+    """Return the environment: Docker's PATH and HOSTNAME, overridden by the image's, then the container's variables."""
     merged = {"PATH": defaults.PATH, "HOSTNAME": hostname} | ({"TERM": "xterm"} if config.tty else {})
     for line in (*config.link_env, *(image.get("Env") or ()), *config.env):
         name, equals, value = line.partition("=")
         if not name:
             raise InvalidArgument(f"invalid environment variable {line!r}: empty name", remedy="Write NAME=value.")
-        _no_nul(line, f"the environment variable {name}")
+        _reject_nul(line, f"the environment variable {name}")
         if equals:
             merged[name] = value
         else:
@@ -216,10 +218,10 @@ def _rlimits(host: HostInfo) -> tuple[Rlimit, ...]:
     return (Rlimit("RLIMIT_NOFILE", min(defaults.NOFILE_SOFT, hard), hard), Rlimit("RLIMIT_CORE", 0, 0))
 
 
-def _with_ulimits(spec: Spec, wanted: Sequence[Ulimit | types.Ulimit]) -> Spec:
+def _with_ulimits(spec: Spec, ulimits: Sequence[Ulimit | types.Ulimit]) -> Spec:
     """Return the spec with these ulimits; the last of each name wins. Raises InvalidArgument for an unknown name."""
     limits = {limit.type: limit for limit in spec.process.rlimits}
-    for limit in wanted:
+    for limit in ulimits:
         name = f"RLIMIT_{limit.name.upper()}"
         if name not in RLIMIT_NUMBERS:
             raise InvalidArgument(f"unknown ulimit {limit.name!r}", remedy="See setrlimit(2) for the names.")
@@ -234,7 +236,7 @@ def _sysctls(config: pb.ContainerConfig) -> dict[str, str]:
     for key, value in config.sysctls.items():
         if not is_namespaced_sysctl(key) or (key.startswith(("net.", "net/")) and not has_own_network):
             raise InvalidArgument(f"sysctl {key} is not namespaced for this container", remedy="Set it on the host.")
-        _no_nul(value, f"the sysctl {key}")
+        _reject_nul(value, f"the sysctl {key}")
     return {**(defaults.SYSCTL if has_own_network else {}), **config.sysctls}
 
 
@@ -244,8 +246,8 @@ def _default_mounts(host: HostInfo) -> tuple[Mount, ...]:
     if not host.cgroup_names:
         return defaults.MOUNTS
     point, options = defaults.CGROUP_V2_MOUNT.destination, defaults.CGROUP_V2_MOUNT.options
-    own = (Mount(f"{point}/{name}", "cgroup", name, options) for name in host.cgroup_names)
-    return (*defaults.MOUNTS, Mount(point, "cgroup", "", options), *own)
+    hierarchies = (Mount(f"{point}/{name}", "cgroup", name, options) for name in host.cgroup_names)
+    return (*defaults.MOUNTS, Mount(point, "cgroup", "", options), *hierarchies)
 
 
 def _init_mount(config: pb.ContainerConfig, host: HostInfo) -> tuple[Mount, ...]:
@@ -320,22 +322,26 @@ def _bind_options(mount: types.Mount) -> tuple[str, ...]:
     propagation = mount.propagation or ("rslave" if mount.rslave else "rprivate")
     if propagation not in PROPAGATIONS:
         raise InvalidArgument(f"invalid propagation mode: {propagation}", remedy=f"Use {', '.join(PROPAGATIONS)}.")
-    more = {
+    flags = {
         "ro": mount.read_only,
         defaults.TOP_ONLY: mount.read_only_non_recursive,
         defaults.MAKE_SOURCE: mount.create_source,
     }
-    return ("bind" if mount.non_recursive else "rbind", propagation, *(name for name, is_set in more.items() if is_set))
+    return (
+        "bind" if mount.non_recursive else "rbind",
+        propagation,
+        *(name for name, is_set in flags.items() if is_set),
+    )
 
 
 def _absolute(path: str, what: str) -> str:
-    _no_nul(path, what)
+    _reject_nul(path, what)
     if not path.startswith("/"):
         raise InvalidArgument(f"{what} {path!r} is not an absolute path", remedy="Start it with `/`.")
     # normpath keeps two leading slashes, to which POSIX allows a special meaning.
     return "/" + posixpath.normpath(path).lstrip("/")
 
 
-def _no_nul(value: str, what: str) -> None:
+def _reject_nul(value: str, what: str) -> None:
     if "\0" in value:
         raise InvalidArgument(f"{what} contains a NUL character", remedy="Remove it.")

@@ -38,28 +38,28 @@ NEW_CGROUP_LIMITS = CurrentLimits()
 _SOFT_LIMIT, _KERNEL_LIMIT = "memory.soft_limit_in_bytes", "memory.kmem.limit_in_bytes"
 
 
-def v1_files(resources: Resources, before: CurrentLimits = NEW_CGROUP_LIMITS) -> list[Setting]:
+def v1_files(resources: Resources, current: CurrentLimits = NEW_CGROUP_LIMITS) -> list[Setting]:
     """Return the settings to write, ordered so that no limit exceeds a dependent one at any step."""
     return [
-        *_v1_memory(resources.memory, before.memory_and_swap),
-        *_v1_cpu(resources.cpu, before.cpu_period),
+        *_v1_memory(resources.memory, current.memory_and_swap),
+        *_v1_cpu(resources.cpu, current.cpu_period),
         *_pids(resources),
         *_v1_block_io(resources.block_io),
-        *(Setting("hugetlb", f"hugetlb.{each.page_size}.limit_in_bytes", str(each.limit))
-          for each in resources.hugepage_limits),
+        *(Setting("hugetlb", f"hugetlb.{page.page_size}.limit_in_bytes", str(page.limit))
+          for page in resources.hugepage_limits),
         *_v1_network(resources),
         *_rdma(resources),
         *(_v1_device(rule) for rule in resources.devices),
     ]  # fmt: skip
 
 
-def v2_files(resources: Resources, before: CurrentLimits = NEW_CGROUP_LIMITS) -> list[Setting]:
+def v2_files(resources: Resources, current: CurrentLimits = NEW_CGROUP_LIMITS) -> list[Setting]:
     return [
-        *_v2_memory(resources.memory, before.memory),
-        *_v2_cpu(resources.cpu, before),
+        *_v2_memory(resources.memory, current.memory),
+        *_v2_cpu(resources.cpu, current),
         *_pids(resources),
         *_v2_block_io(resources.block_io),
-        *(Setting("hugetlb", f"hugetlb.{each.page_size}.max", str(each.limit)) for each in resources.hugepage_limits),
+        *(Setting("hugetlb", f"hugetlb.{page.page_size}.max", str(page.limit)) for page in resources.hugepage_limits),
         *_rdma(resources),
         *(Setting(key.partition(".")[0], key, value) for key, value in resources.unified.items()),
     ]
@@ -72,8 +72,8 @@ def v1_ignored(memory: MemoryLimit, read_file: Callable[[str], str]) -> list[str
     requested = (("reservation", memory.reservation, _SOFT_LIMIT), ("kernel", memory.kernel, _KERNEL_LIMIT))
     return [
         field
-        for field, wanted, file in requested
-        if 0 < wanted < V1_UNLIMITED_BYTES and int(read_file(file) or 0) >= V1_UNLIMITED_BYTES
+        for field, limit, file in requested
+        if 0 < limit < V1_UNLIMITED_BYTES and int(read_file(file) or 0) >= V1_UNLIMITED_BYTES
     ]
 
 
@@ -92,14 +92,14 @@ def io_weight(weight: int) -> int:
     return 1 + (weight - 10) * 9999 // 990
 
 
-def _v1_memory(memory: MemoryLimit, before: int) -> list[Setting]:
+def _v1_memory(memory: MemoryLimit, current_memsw: int) -> list[Setting]:
     limits = []
     swap = memory.swap or min(0, memory.limit)  # unlimited memory implies unlimited memory plus swap
     if memory.limit:
         limits.append(v1_memory_limit(memory.limit))
     if swap:
         limits.append(v1_memsw_limit(swap, optional=swap < 0))
-    if memory.limit == -1 or 0 <= before < memory.limit:
+    if memory.limit == -1 or 0 <= current_memsw < memory.limit:
         limits.reverse()
     others = [
         Setting("memory", name, str(value))
@@ -116,45 +116,47 @@ def _v1_memory(memory: MemoryLimit, before: int) -> list[Setting]:
     return [*limits, *others]
 
 
-def _v2_memory(memory: MemoryLimit, before: int) -> list[Setting]:
+def _v2_memory(memory: MemoryLimit, current_limit: int) -> list[Setting]:
     settings = []
     if memory.limit:
         settings.append(v2_memory_max(memory.limit))
     if memory.swap:
         # v1 counts memory and swap together, v2 swap alone.
-        swap = memory.swap if memory.swap < 0 else memory.swap - max(0, memory.limit or before)
+        swap = memory.swap if memory.swap < 0 else memory.swap - max(0, memory.limit or current_limit)
         settings.append(v2_swap_max(swap))
     if memory.reservation:
         settings.append(Setting("memory", "memory.low", or_max(memory.reservation)))
     return settings
 
 
-def _v1_cpu(cpu: CpuLimit, period_before: int) -> list[Setting]:
+def _v1_cpu(cpu: CpuLimit, current_period: int) -> list[Setting]:
     bandwidth = [v1_cpu_period(cpu.period)] if cpu.period else []
     if cpu.quota:
         bandwidth.append(v1_cpu_quota(cpu.quota))
-    if cpu.period < period_before:
+    if cpu.period < current_period:
         bandwidth.reverse()  # with a shorter period, the old quota may exceed the parent cgroup's
     return [
-        *_if_given("cpu.shares", cpu.shares or None),
-        *_if_given("cpu.rt_period_us", cpu.realtime_period or None),
-        *_if_given("cpu.rt_runtime_us", cpu.realtime_runtime or None),
+        *_if_set("cpu.shares", cpu.shares or None),
+        *_if_set("cpu.rt_period_us", cpu.realtime_period or None),
+        *_if_set("cpu.rt_runtime_us", cpu.realtime_runtime or None),
         *bandwidth,
-        *_if_given("cpu.cfs_burst_us", cpu.burst),
-        *_if_given("cpu.idle", cpu.idle),
-        *_if_given("cpuset.cpus", cpu.cpus or None),
-        *_if_given("cpuset.mems", cpu.mems or None),
+        *_if_set("cpu.cfs_burst_us", cpu.burst),
+        *_if_set("cpu.idle", cpu.idle),
+        *_if_set("cpuset.cpus", cpu.cpus or None),
+        *_if_set("cpuset.mems", cpu.mems or None),
     ]
 
 
-def _v2_cpu(cpu: CpuLimit, before: CurrentLimits) -> list[Setting]:
+def _v2_cpu(cpu: CpuLimit, current: CurrentLimits) -> list[Setting]:
     settings = []
     if cpu.idle is not None:
         settings.append(Setting("cpu", "cpu.idle", str(cpu.idle)))
     if cpu.shares:
         settings.append(Setting("cpu", "cpu.weight", str(cpu_weight(cpu.shares))))
     if cpu.quota or cpu.period:
-        settings.append(v2_cpu_max(cpu.quota or before.cpu_quota, period_microseconds=cpu.period or before.cpu_period))
+        settings.append(
+            v2_cpu_max(cpu.quota or current.cpu_quota, period_microseconds=cpu.period or current.cpu_period)
+        )
     if cpu.burst is not None:
         settings.append(Setting("cpu", "cpu.max.burst", str(cpu.burst)))
     if cpu.cpus:
@@ -174,15 +176,15 @@ def _v1_block_io(block_io: BlockIO) -> list[Setting]:
     settings = []
     if block_io.weight:  # Linux 5.0 removed CFQ's blkio.weight; BFQ has its own file, if it is loaded
         settings.append(Setting("blkio", "blkio.bfq.weight", str(block_io.weight), optional=True))
-    for each in block_io.weight_device:
-        value = f"{each.major}:{each.minor} {each.weight}"
+    for device in block_io.weight_device:
+        value = f"{device.major}:{device.minor} {device.weight}"
         settings.append(Setting("blkio", "blkio.bfq.weight_device", value, optional=True))
     for name, devices in (
         ("read_bps", block_io.throttle_read_bps_device), ("write_bps", block_io.throttle_write_bps_device),
         ("read_iops", block_io.throttle_read_iops_device), ("write_iops", block_io.throttle_write_iops_device),
     ):  # fmt: skip
         file = f"blkio.throttle.{name}_device"
-        settings += [Setting("blkio", file, f"{each.major}:{each.minor} {each.rate}") for each in devices]
+        settings += [Setting("blkio", file, f"{device.major}:{device.minor} {device.rate}") for device in devices]
     return settings
 
 
@@ -190,14 +192,14 @@ def _v2_block_io(block_io: BlockIO) -> list[Setting]:
     settings = []
     if block_io.weight:
         settings.append(Setting("io", "io.weight", f"default {io_weight(block_io.weight)}", optional=True))
-    for each in block_io.weight_device:
-        value = f"{each.major}:{each.minor} {io_weight(each.weight)}"
+    for device in block_io.weight_device:
+        value = f"{device.major}:{device.minor} {io_weight(device.weight)}"
         settings.append(Setting("io", "io.weight", value, optional=True))
     for name, devices in (
         ("rbps", block_io.throttle_read_bps_device), ("wbps", block_io.throttle_write_bps_device),
         ("riops", block_io.throttle_read_iops_device), ("wiops", block_io.throttle_write_iops_device),
     ):  # fmt: skip
-        settings += [Setting("io", "io.max", f"{one.major}:{one.minor} {name}={one.rate}") for one in devices]
+        settings += [Setting("io", "io.max", f"{dev.major}:{dev.minor} {name}={dev.rate}") for dev in devices]
     return settings
 
 
@@ -205,8 +207,8 @@ def _v1_network(resources: Resources) -> list[Setting]:
     settings = []
     if resources.network.class_id is not None:
         settings.append(Setting("net_cls", "net_cls.classid", str(resources.network.class_id)))
-    for each in resources.network.priorities:
-        settings.append(Setting("net_prio", "net_prio.ifpriomap", f"{each.name} {each.priority}"))
+    for entry in resources.network.priorities:
+        settings.append(Setting("net_prio", "net_prio.ifpriomap", f"{entry.name} {entry.priority}"))
     return settings
 
 
@@ -226,5 +228,5 @@ def _v1_device(rule: DeviceRule) -> Setting:
     return Setting("devices", file, f"{rule.type} {numbers} {rule.access or 'rwm'}")
 
 
-def _if_given(file: str, value: int | str | None) -> list[Setting]:
+def _if_set(file: str, value: int | str | None) -> list[Setting]:
     return [] if value is None else [Setting(file.partition(".")[0], file, str(value))]

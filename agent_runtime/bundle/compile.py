@@ -63,9 +63,9 @@ def compile_container(
     w = Writer()
     w.clone_flags = clone_flags(spec)
     if "report" in handover:
-        place = terminals.CONSOLE_MASTER + 1
+        min_fd = terminals.CONSOLE_MASTER + 1
         w.call(
-            "fcntl", handover.slot("report"), n.F_DUPFD_CLOEXEC, place, label="keep the report pipe", save=REPORT_SLOT
+            "fcntl", handover.slot("report"), n.F_DUPFD_CLOEXEC, min_fd, label="keep the report pipe", save=REPORT_SLOT
         )  # fmt: skip
     reset_signals(w)
     w.call("setsid", label="start a session")
@@ -82,8 +82,8 @@ def compile_container(
     initial_mounts.leave(rootfs)
     if spec.linux.rootfs_propagation:
         w.field = "linux.rootfsPropagation"
-        wanted = mount_options.propagation_named(spec.linux.rootfs_propagation)
-        rootfs.propagate_all(wanted, f"make the rootfs {spec.linux.rootfs_propagation}")
+        propagation = mount_options.propagation_named(spec.linux.rootfs_propagation)
+        rootfs.propagate_all(propagation, f"make the rootfs {spec.linux.rootfs_propagation}")
     if "stdout" in handover:
         _standard_streams(w, rootfs, handover, spec.process)
         _oom_score(w, rootfs, spec.process)
@@ -92,13 +92,9 @@ def compile_container(
     if spec.process.args[0] == defaults.INIT_POINT:
         # Otherwise a signal that arrives before the init blocks it is lost, and a stop would time out.
         block_signals(w)
-    hold = (
-        StartBarrier(handover.slot("sync"), handover.slot("go"))
-        if "go" in handover
-        else AT_THE_GATE
-        if is_held
-        else None
-    )
+    hold = AT_THE_GATE if is_held else None
+    if "go" in handover:
+        hold = StartBarrier(handover.slot("sync"), handover.slot("go"))
     exec_process(w, spec.process, cwd=cwd, seccomp=seccomp, preserved=preserved, hold=hold)
     return w.finish()
 
@@ -112,16 +108,16 @@ def _assemble_rootfs(
     rootfs = initial_mounts.attach(w, handover.slot("rootfs"))
     mounts = [(f"mounts[{index}]", mount) for index, mount in enumerate(spec.mounts)]
     masked_after = initial_mounts.mounts_before_masking(spec.mounts)
-    mounting = MountWriter(w, rootfs, handover, initial_mounts, is_directory)
+    mount_writer = MountWriter(w, rootfs, handover, initial_mounts, is_directory)
     for name, mount in mounts[:masked_after]:
-        mounting.write(name, mount)
+        mount_writer.write(name, mount)
     _sysctls(w, rootfs, spec, handover)
     _device_nodes(w, rootfs, spec, handover)
     if masked_after < len(mounts):
-        _hide(w, rootfs, spec, initial_mounts)
+        _mask_paths(w, rootfs, spec, initial_mounts)
     own_dev = rootfs.dev
     for name, mount in mounts[masked_after:]:
-        mounting.write(name, mount)
+        mount_writer.write(name, mount)
     for name in handover.all_of("file"):
         rootfs.bind_over(name.removeprefix("file "), handover.slot(name))
     rootfs.dev = rootfs.dev or own_dev  # the container's own /dev, hidden by the host's, still has a null device
@@ -129,19 +125,19 @@ def _assemble_rootfs(
         if "stdout" in handover:
             rootfs.bind_console(handover.slot("stdout"))
         else:
-            terminals.open_terminal(w, rootfs, spec.process, handover.slot("sync"), mounting.ptys)
+            terminals.open_terminal(w, rootfs, spec.process, handover.slot("sync"), mount_writer.ptys)
     w.field = "process.cwd"
     cwd = rootfs.directory(spec.process.cwd)
     if spec.hooks.prestart or spec.hooks.create_runtime or spec.hooks.create_container:
         w.field = "hooks"
         terminals.sync_with_parent(w, handover.slot("sync"), terminals.HOOKS)
-    mounting.finish()
+    mount_writer.finish()
     if masked_after == len(mounts):
-        _hide(w, rootfs, spec, initial_mounts)
+        _mask_paths(w, rootfs, spec, initial_mounts)
     return rootfs, cwd
 
 
-def _hide(w: Writer, rootfs: RootfsWriter, spec: Spec, initial_mounts: InitialMounts) -> None:
+def _mask_paths(w: Writer, rootfs: RootfsWriter, spec: Spec, initial_mounts: InitialMounts) -> None:
     w.field = "linux.maskedPaths"
     initial_mounts.hide(rootfs)
     w.field = "linux.readonlyPaths"
@@ -166,10 +162,10 @@ def _sysctls(w: Writer, rootfs: RootfsWriter, spec: Spec, handover: Handover) ->
 
 
 def _device_nodes(w: Writer, rootfs: RootfsWriter, spec: Spec, handover: Handover) -> None:
-    own = {device.path: index for index, device in enumerate(spec.linux.devices)}
+    indexes = {device.path: index for index, device in enumerate(spec.linux.devices)}
     parents = {} if rootfs.dev is None else {"/dev": rootfs.dev}
     for device in devices(spec):
-        w.field = f"linux.devices[{own[device.path]}]" if device.path in own else "linux.devices"
+        w.field = f"linux.devices[{indexes[device.path]}]" if device.path in indexes else "linux.devices"
         if f"device {device.path}" in handover:
             rootfs.bind(Mount(device.path, source=device.path), handover.slot(f"device {device.path}"), False)
             continue
@@ -177,12 +173,12 @@ def _device_nodes(w: Writer, rootfs: RootfsWriter, spec: Spec, handover: Handove
         if directory not in parents:
             parents[directory] = rootfs.directory(directory)
         mode = DEVICE_TYPES[device.type] | stat.S_IMODE(device.file_mode)
-        number, is_roots = os.makedev(device.major, device.minor), not device.uid and not device.gid
+        number, is_root_owned = os.makedev(device.major, device.minor), not device.uid and not device.gid
         # EEXIST: the image has this node. The device rules, which go by major and minor number, still restrict it.
-        exists = ((errno.EEXIST, 0 if is_roots else 1),)
+        exists = ((errno.EEXIST, 0 if is_root_owned else 1),)
         path, label = w.text(name), f"make {device.path}"
         w.call("mknodat", parents[directory], path, mode, number, label=label, tolerated=exists)
-        if not is_roots:
+        if not is_root_owned:
             label = f"give {device.path} away"
             w.call("fchownat", parents[directory], path, device.uid, device.gid, n.AT_SYMLINK_NOFOLLOW, label=label)
     w.field = "linux.devices"
@@ -210,7 +206,7 @@ def _standard_streams(w: Writer, rootfs: RootfsWriter, handover: Handover, proce
 
 
 def _oom_score(w: Writer, rootfs: RootfsWriter, process: Process) -> None:
-    """Must precede dropping privileges, as lowering the score needs a capability. The OCI CLI sets it from outside."""
+    """Set the OOM score while still privileged, since lowering it needs a capability. (The OCI CLI sets it itself.)"""
     if process.oom_score_adj is None:
         return
     w.field, file, score = "process.oomScoreAdj", w.new_slot(), str(process.oom_score_adj)
@@ -226,18 +222,18 @@ def _scheduling(w: Writer, process: Process) -> None:
         value = IO_CLASSES[process.io_priority.level] << 13 | process.io_priority.priority
         w.call("ioprio_set", 1, 0, value, label="set the I/O priority")
     if process.scheduler is not None:
-        w.field, wanted = "process.scheduler", process.scheduler
-        flags = sum(SCHEDULER_FLAGS[flag] for flag in wanted.flags)
+        w.field, scheduler = "process.scheduler", process.scheduler
+        flags = sum(SCHEDULER_FLAGS[flag] for flag in scheduler.flags)
         attributes = struct.pack(
-            "=IIQiIQQQ", 48, SCHEDULER_POLICIES[wanted.policy], flags, wanted.nice, wanted.priority,
-            wanted.runtime, wanted.deadline, wanted.period,
+            "=IIQiIQQQ", 48, SCHEDULER_POLICIES[scheduler.policy], flags, scheduler.nice, scheduler.priority,
+            scheduler.runtime, scheduler.deadline, scheduler.period,
         )  # fmt: skip
         w.call("sched_setattr", 0, w.block(attributes), 0, label="set the scheduling policy")
 
 
 def _personality(w: Writer, spec: Spec) -> None:
-    wanted = spec.linux.personality
-    if wanted is not None:
+    personality = spec.linux.personality
+    if personality is not None:
         w.field = "linux.personality"
-        value = PERSONALITIES[wanted.domain] | sum(PERSONALITY_FLAGS[flag] for flag in wanted.flags)
+        value = PERSONALITIES[personality.domain] | sum(PERSONALITY_FLAGS[flag] for flag in personality.flags)
         w.call("personality", value, label="set the personality")

@@ -42,7 +42,7 @@ def _open_directories(w: Writer, process: Process) -> tuple[Slot, Slot]:
 
 @dataclass(frozen=True)
 class JoinHandover:
-    """Descriptors of the first slots of `compile_join`, whose standard streams are its parent's."""
+    """The descriptors passed to the program of `compile_join`, which inherits its standard streams."""
 
     cgroup_files: int
 
@@ -86,7 +86,7 @@ def compile_join(
 
 @dataclass(frozen=True)
 class ExecHandover:
-    """Descriptors of the first slots: pidfd, stdin, stdout, stderr, then the `tasks` files of v1 cgroups."""
+    """The descriptors passed to an exec: pidfd, stdin, stdout, stderr, then the `tasks` files of v1 cgroups."""
 
     cgroup_files: int
 

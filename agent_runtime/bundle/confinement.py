@@ -22,32 +22,32 @@ def apply_confinement(
     """Apply `message` to `spec`, which has only the default mounts so far. `all_cgroups` are the names of the v1
     hierarchies. Raises InvalidArgument.
     """
-    wanted = from_message(message, Confinement)
+    settings = from_message(message, Confinement)
     modes = {
-        "pid": wanted.pid_namespace,
-        "ipc": wanted.ipc_namespace,
-        "uts": wanted.uts_namespace,
-        "cgroup": wanted.cgroup_namespace,
+        "pid": settings.pid_namespace,
+        "ipc": settings.ipc_namespace,
+        "uts": settings.uts_namespace,
+        "cgroup": settings.cgroup_namespace,
     }
     namespaces = tuple(
-        Namespace(each.type, modes[each.type]) if modes.get(each.type, "").startswith(OF_CONTAINER) else each
-        for each in spec.linux.namespaces
-        if modes.get(each.type) != OF_THE_NODE
+        Namespace(ns.type, modes[ns.type]) if modes.get(ns.type, "").startswith(OF_CONTAINER) else ns
+        for ns in spec.linux.namespaces
+        if modes.get(ns.type) != OF_THE_NODE
     )
-    if wanted.ipc_namespace == OF_THE_NODE:
+    if settings.ipc_namespace == OF_THE_NODE:
         for key in (key for key in spec.linux.sysctl if not key.startswith("net.")):
             raise InvalidArgument(f"sysctl {key} is not namespaced for this container", remedy="Set it on the host.")
     linux, process, mounts = replace(spec.linux, namespaces=namespaces), spec.process, spec.mounts
-    if wanted.privileged:
+    if settings.privileged:
         names = tuple(sorted(all_capabilities))
         process = replace(process, capabilities=Capabilities(bounding=names, effective=names, permitted=names))
         linux = replace(linux, masked_paths=(), readonly_paths=())
         mounts = _writable(mounts, all_cgroups)
-    elif wanted.own_paths:
-        linux = replace(linux, masked_paths=wanted.masked_paths, readonly_paths=wanted.read_only_paths)
-    if wanted.apparmor != UNCONFINED:
-        process = replace(process, apparmor_profile=wanted.apparmor)
-    return replace(spec, linux=linux, process=process, mounts=_with_shared_memory(mounts, wanted))
+    elif settings.own_paths:
+        linux = replace(linux, masked_paths=settings.masked_paths, readonly_paths=settings.read_only_paths)
+    if settings.apparmor != UNCONFINED:
+        process = replace(process, apparmor_profile=settings.apparmor)
+    return replace(spec, linux=linux, process=process, mounts=_with_shared_memory(mounts, settings))
 
 
 def _writable(mounts: tuple[Mount, ...], all_cgroups: tuple[str, ...]) -> tuple[Mount, ...]:
@@ -63,14 +63,14 @@ def _writable(mounts: tuple[Mount, ...], all_cgroups: tuple[str, ...]) -> tuple[
     return (*remaining, cgroup_root, *(Mount(f"{_CGROUPS}/{name}", "cgroup", name, ("rw",)) for name in all_cgroups))
 
 
-def _with_shared_memory(mounts: tuple[Mount, ...], wanted: Confinement) -> tuple[Mount, ...]:
-    """/dev/shm follows the IPC namespace. A bind mount must follow the kernel's file systems (`initial_mounts.py`)."""
-    mode, others = wanted.ipc_namespace, tuple(mount for mount in mounts if mount.destination != _SHM)
+def _with_shared_memory(mounts: tuple[Mount, ...], settings: Confinement) -> tuple[Mount, ...]:
+    """Match /dev/shm to the IPC mode. A bind mount must come after the kernel file systems (`initial_mounts.py`)."""
+    mode, others = settings.ipc_namespace, tuple(mount for mount in mounts if mount.destination != _SHM)
     if mode == "none":
         return others
     if mode == OF_THE_NODE or mode.startswith(OF_CONTAINER):
         return (*others, Mount(_SHM, "bind", _SHM if mode == OF_THE_NODE else mode, ("rbind", "rprivate")))
-    if not wanted.shm_size_bytes:
+    if not settings.shm_size_bytes:
         return mounts
     options = tuple(option for option in defaults.SHARED_MEMORY.options if not option.startswith("size="))
-    return (*others, replace(defaults.SHARED_MEMORY, options=(*options, f"size={wanted.shm_size_bytes}")))
+    return (*others, replace(defaults.SHARED_MEMORY, options=(*options, f"size={settings.shm_size_bytes}")))

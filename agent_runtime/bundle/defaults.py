@@ -6,7 +6,7 @@ from pyswarm.proto.model import confinement
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 SHARED_MEMORY = Mount("/dev/shm", "tmpfs", "shm", ("nosuid", "noexec", "nodev", "mode=1777", "size=67108864"))
-"""Has the size of /dev, whose tmpfs it shares: every extra file system makes a container's exit slower."""
+"""Has the same size as /dev because it shares that tmpfs: every extra file system slows a container's exit."""
 
 MOUNTS = (
     Mount("/proc", "proc", "proc", ("nosuid", "noexec", "nodev")),
@@ -29,7 +29,9 @@ MAKE_SOURCE, TOP_ONLY = "x-make-source", "x-top-only"
 NOFILE_SOFT, NOFILE_HARD = 1024, 524288
 
 INIT_POINT = "/dev/pyswarm-init"
-"""In /dev, which is private to the container and cannot be mounted over, so it leaves nothing in the writable layer."""
+"""The init's mount point. It is in /dev, which is private and cannot be mounted over, so the writable layer stays
+clean.
+"""
 
 NODES = (
     ("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0),

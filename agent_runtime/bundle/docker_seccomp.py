@@ -52,13 +52,13 @@ def seccomp_of(text: str, capabilities: Collection[str], machine: str, kernel: t
         profile = msgspec.json.decode(text, type=_Profile)
         if not profile.default_action and not profile.syscalls:
             return None
-        short, native = _NATIVE[machine]
-        rules = [rule for rule in profile.syscalls or () if _applies(rule, capabilities, short, kernel)]
+        go_arch, native = _NATIVE[machine]
+        rules = [rule for rule in profile.syscalls or () if _applies(rule, capabilities, go_arch, kernel)]
         _check(profile, rules)
     except ValueError as error:
         raise InvalidArgument(f"Decoding seccomp profile failed: {error}", remedy="Correct the profile.") from error
-    families = (each for each in profile.arch_map or () if each.architecture == native)
-    related = [name for each in families for name in each.sub_architectures or ()]
+    families = (family for family in profile.arch_map or () if family.architecture == native)
+    related = [name for family in families for name in family.sub_architectures or ()]
     return Seccomp(
         profile.default_action,
         profile.default_errno_ret,
@@ -71,17 +71,17 @@ def seccomp_of(text: str, capabilities: Collection[str], machine: str, kernel: t
 
 
 def _applies(rule: _Rule, capabilities: Collection[str], machine: str, kernel: tuple[int, int]) -> bool:
-    def is_reached(version: str) -> bool:
+    def kernel_at_least(version: str) -> bool:
         return kernel >= tuple(map(int, version.split(".")[:2]))
 
-    only, never = rule.includes or _Condition(), rule.excludes or _Condition()
+    includes, excludes = rule.includes or _Condition(), rule.excludes or _Condition()
     return (
-        machine in (only.arches or (machine,))
-        and all(name in capabilities for name in only.caps or ())
-        and is_reached(only.min_kernel or "0.0")
-        and machine not in (never.arches or ())
-        and not any(name in capabilities for name in never.caps or ())
-        and not (never.min_kernel and is_reached(never.min_kernel))
+        machine in (includes.arches or (machine,))
+        and all(name in capabilities for name in includes.caps or ())
+        and kernel_at_least(includes.min_kernel or "0.0")
+        and machine not in (excludes.arches or ())
+        and not any(name in capabilities for name in excludes.caps or ())
+        and not (excludes.min_kernel and kernel_at_least(excludes.min_kernel))
     )
 
 
@@ -92,7 +92,7 @@ def _check(profile: _Profile, rules: list[_Rule]) -> None:
     for number in (profile.default_errno_ret, *(rule.errno_ret for rule in rules)):
         if not 0 <= (number or 0) < 2**16:
             raise ValueError(f"invalid errno {number}")
-    for each in (each for rule in rules for each in rule.args or ()):
-        are_words = min(each.value, each.value_two) >= 0 and max(each.value, each.value_two) < 2**64
-        if each.op not in SECCOMP_OPERATORS or each.index not in _ARGUMENTS or not are_words:
-            raise ValueError(f"argument {each.index} cannot be compared with {each.value} by {each.op!r}")
+    for arg in (arg for rule in rules for arg in rule.args or ()):
+        fits_uint64 = min(arg.value, arg.value_two) >= 0 and max(arg.value, arg.value_two) < 2**64
+        if arg.op not in SECCOMP_OPERATORS or arg.index not in _ARGUMENTS or not fits_uint64:
+            raise ValueError(f"argument {arg.index} cannot be compared with {arg.value} by {arg.op!r}")

@@ -53,7 +53,7 @@ class StartBarrier:
 
     @property
     def is_released_by_parent(self) -> bool:
-        """Whether the process that releases the child is the one that cloned it, so the child must exit with it."""
+        """Whether the child is released by the process that cloned it, and so must exit when that process does."""
         return self.go == GATE_SLOT
 
 
@@ -147,8 +147,8 @@ def _find_program(w: Writer, process: Process, cwd: Slot) -> None:
     w.field = "process.args"
     paths = [w.text(path) for path in _candidates(process)]
     missing = tuple((number, 0) for number in _MISSING)
-    for at, path in enumerate(paths):
-        w.call("faccessat2", cwd, path, os.X_OK, 0, label=FIND_LABEL, skip=len(paths) - at, tolerated=missing)
+    for index, path in enumerate(paths):
+        w.call("faccessat2", cwd, path, os.X_OK, 0, label=FIND_LABEL, skip=len(paths) - index, tolerated=missing)
     w.call("faccessat2", cwd, paths[0], os.X_OK, 0, label=FIND_LABEL)
     if "/" in process.args[0]:
         # X_OK also succeeds for a directory. This open never succeeds, and fails with EISDIR for a directory.
@@ -169,9 +169,7 @@ def _wait(w: Writer, process: Process, seccomp: Filter, hold: StartBarrier, go: 
 
 
 def _waits_filtered(process: Process, seccomp: Filter, hold: StartBarrier) -> bool:
-    """Whether the filter is installed before the wait: if it is the daemon's filter, which allows the remaining calls,
-    or if `_needed_to_wait` requires it.
-    """
+    """Whether to install the filter before the wait. The daemon's filter always allows the remaining calls."""
     return hold.is_released_by_parent or bool(_needed_to_wait(process, listener=seccomp.listener))
 
 
@@ -221,10 +219,10 @@ def _drop_privileges(w: Writer, process: Process, *, for_filter: bool) -> None:
         w.call("prctl", n.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, label="set no_new_privs")
 
 
-def _set_capabilities(w: Writer, process: Process, *more: str) -> None:
+def _set_capabilities(w: Writer, process: Process, *extra: str) -> None:
     w.field, sets = "process.capabilities", process.capabilities
-    wanted = ({*sets.effective, *more}, {*sets.permitted, *more}, set(sets.inheritable))
-    masks = [capabilities.mask(names) for names in wanted]
+    name_sets = ({*sets.effective, *extra}, {*sets.permitted, *extra}, set(sets.inheritable))
+    masks = [capabilities.mask(names) for names in name_sets]
     words = struct.pack("=6I", *(mask & 0xFFFFFFFF for mask in masks), *(mask >> 32 for mask in masks))
     header = w.block(struct.pack("=Ii", n.LINUX_CAPABILITY_VERSION_3, 0))
     w.call("capset", header, w.block(words), label="set capabilities")
@@ -267,7 +265,7 @@ def _candidates(process: Process) -> list[str]:
 
 @dataclass(frozen=True)
 class ProgramSteps:
-    """What is needed to explain why a program failed: its operations from the `first` on, as (call, label)."""
+    """A program's operations from index `first` on, as (call, label) pairs. Used to explain a failed start."""
 
     first: int
     steps: tuple[tuple[str, str], ...]
@@ -279,20 +277,20 @@ class ProgramSteps:
     @classmethod
     def after_wait(cls, program: Program) -> "ProgramSteps":
         """Return the steps that a held child still has to run after its start."""
-        at = next(at for at, operation in enumerate(program.operations) if operation.label == WAIT_LABEL)
-        return cls(at, cls.of(program).steps[at:])
+        index = next(index for index, operation in enumerate(program.operations) if operation.label == WAIT_LABEL)
+        return cls(index, cls.of(program).steps[index:])
 
 
-def explain_failure(program: ProgramSteps, name: str, index: int, number: int) -> tuple[str, int]:
+def explain_failure(program: ProgramSteps, name: str, index: int, error_number: int) -> tuple[str, int]:
     """Return the error message for a failed start of the program `name`, and the exit code that a shell would give."""
     if index >= program.first + len(program.steps):
         return f'executable "{name}" not found in $PATH', 127
     call, label = program.steps[index - program.first]
-    reason = os.strerror(number)
+    reason = os.strerror(error_number)
     if call != "execve":
         return f"cannot {label}: {reason}", 128
-    if number == errno.ENOENT:
+    if error_number == errno.ENOENT:
         return f'cannot execute "{name}": no such file in the image, or its interpreter is missing', 127
-    if number == errno.ENOEXEC:
+    if error_number == errno.ENOEXEC:
         reason += f": it is not built for this node's architecture ({n.ARCHITECTURE}), or is a script without a #! line"
-    return f'cannot execute "{name}": {reason}', 127 if number == errno.ENOTDIR else 126
+    return f'cannot execute "{name}": {reason}', 127 if error_number == errno.ENOTDIR else 126

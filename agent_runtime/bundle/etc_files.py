@@ -31,8 +31,8 @@ LINKS = {"mtab": "/proc/mounts"}
 
 def paths_to_mount(destinations: Iterable[str]) -> list[str]:
     """Return the paths of the files to mount. A container's own mount at exactly such a path replaces that file."""
-    taken = set(destinations)
-    return [path for name in NAMES if (path := f"/etc/{name}") not in taken]
+    mounted = set(destinations)
+    return [path for name in NAMES if (path := f"/etc/{name}") not in mounted]
 
 
 def hosts(hostname: str, extra: Sequence[str], domainname: str = "") -> str:
@@ -43,16 +43,16 @@ def hosts(hostname: str, extra: Sequence[str], domainname: str = "") -> str:
         if not name or not address or any(c.isspace() for c in line):
             raise InvalidArgument(f"invalid extra host {line!r}: expected `name:address`", remedy="Write web:10.0.0.5.")
         lines.append(f"{address.strip('[]')}\t{name}\n")
-    own = f"127.0.1.1\t{hostname}\n" if not any(line.split("\t")[1] == f"{hostname}\n" for line in lines) else ""
-    text = own + "".join(lines)
+    own_entry = f"127.0.1.1\t{hostname}\n" if not any(line.split("\t")[1] == f"{hostname}\n" for line in lines) else ""
+    text = own_entry + "".join(lines)
     if domainname:  # first, because `hostname --fqdn` uses the first name
         text = text.replace(f"\t{hostname}\n", f"\t{hostname}.{domainname} {hostname}\n")
     return _LOOPBACK + text
 
 
-def hosts_of_node(machine: str, hostname: str) -> str:
+def hosts_of_node(node_hosts: str, hostname: str) -> str:
     """Return /etc/hosts of a container on the host's network: the host's file, in which its hostname resolves."""
-    lines = machine.splitlines()
+    lines = node_hosts.splitlines()
     if not any(hostname in line.partition("#")[0].split()[1:] for line in lines):
         lines.append(f"127.0.1.1\t{hostname}")
     return "".join(f"{line}\n" for line in lines)
@@ -74,25 +74,25 @@ def merge_resolv_conf(current: str, *, old: str, new: str) -> str:
     return new if current == old else current
 
 
-def resolv_conf(config: pb.ContainerConfig, machine: str, defaults: DnsDefaults = NO_DNS_DEFAULTS) -> str:
+def resolv_conf(config: pb.ContainerConfig, host_conf: str, defaults: DnsDefaults = NO_DNS_DEFAULTS) -> str:
     """Return /etc/resolv.conf: the requested DNS servers, else the node's defaults, else those of the host that a
     container can reach. Likewise for search domains, where "." means none, and options.
 
-    `machine` is the content of the host's resolv.conf.
+    `host_conf` is the content of the host's resolv.conf.
     """
     servers = list(config.dns_servers or defaults.servers)
-    search = [each for each in config.dns_search or defaults.search or search_domains(machine) if each != "."]
-    given_options = options = list(config.dns_options or defaults.options)
+    search = [domain for domain in config.dns_search or defaults.search or search_domains(host_conf) if domain != "."]
+    explicit_options = options = list(config.dns_options or defaults.options)
     if not servers and config.network_namespace == HOST:
-        servers = parse_nameservers(machine)
+        servers = parse_nameservers(host_conf)
     elif not servers:
-        reached = (_reachable_address(server, config.machines_resolver) for server in parse_nameservers(machine))
-        servers = [server for server in dict.fromkeys(reached) if server]
-    for line in machine.splitlines():
+        reachable = (_reachable_address(server, config.machines_resolver) for server in parse_nameservers(host_conf))
+        servers = [server for server in dict.fromkeys(reachable) if server]
+    for line in host_conf.splitlines():
         words = line.split()
-        if len(words) > 1 and words[0] == "options" and not given_options:
+        if len(words) > 1 and words[0] == "options" and not explicit_options:
             options = words[1:]
-    if list(config.dns_servers) == [EMBEDDED_DNS_ADDRESS] and not any(map(_is_ndots, given_options)):
+    if list(config.dns_servers) == [EMBEDDED_DNS_ADDRESS] and not any(map(_is_ndots, explicit_options)):
         # Service names have no dot, and must be looked up as they are before any search domain is tried.
         options = [*(option for option in options if not _is_ndots(option)), "ndots:0"]
     lines = [f"nameserver {server}" for server in servers]
@@ -100,9 +100,9 @@ def resolv_conf(config: pb.ContainerConfig, machine: str, defaults: DnsDefaults 
     return "".join(f"{line}\n" for line in lines)
 
 
-def has_reachable_server(machine: str) -> bool:
+def has_reachable_server(host_conf: str) -> bool:
     """Whether a resolv.conf lists a DNS server that every container can reach."""
-    return any(_reachable_address(server, "") for server in parse_nameservers(machine))
+    return any(_reachable_address(server, "") for server in parse_nameservers(host_conf))
 
 
 def _is_ndots(option: str) -> bool:

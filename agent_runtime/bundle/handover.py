@@ -46,7 +46,7 @@ def of_daemon(spec: Spec, *, cgroup_files: int, has_stdin: bool, files: Sequence
     names += [f"mounts[{index}]" for index, mount in enumerate(spec.mounts) if is_mounted_by_daemon(spec, mount)]
     names += [f"file {path}" for path in files]
     names += ["stdin"] if has_stdin else ()
-    names += ["namespace pid" for each in spec.linux.namespaces if each.type == "pid" and each.path]
+    names += ["namespace pid" for ns in spec.linux.namespaces if ns.type == "pid" and ns.path]
     return Handover(tuple(names))
 
 
@@ -61,7 +61,7 @@ def of_command_line(spec: Spec, *, cgroup_files: int, in_user_namespace: bool = 
 def _of_spec(spec: Spec, cgroup_files: int) -> list[str]:
     return [
         *(f"cgroup {index}" for index in range(cgroup_files)),
-        *(f"namespace {each.type}" for each in spec.linux.namespaces if each.path and each.type != "pid"),
+        *(f"namespace {ns.type}" for ns in spec.linux.namespaces if ns.path and ns.type != "pid"),
         *(f"mounts[{index}]" for index, mount in enumerate(spec.mounts) if is_handed_over(mount)),
     ]
 
@@ -93,5 +93,5 @@ def is_in_user_namespace(spec: Spec) -> bool:
 
 def devices(spec: Spec) -> tuple[Device, ...]:
     """Return the device nodes of a container: the configured ones and the defaults."""
-    own = {device.path for device in spec.linux.devices}
-    return (*(node for node in _DEFAULT_NODES if node.path not in own), *spec.linux.devices)
+    configured = {device.path for device in spec.linux.devices}
+    return (*(node for node in _DEFAULT_NODES if node.path not in configured), *spec.linux.devices)

@@ -24,8 +24,8 @@ class InitialMounts(Protocol):
     def mounts_before_masking(self, mounts: Sequence[Mount]) -> int:
         """Return the number of mounts after which masked and read-only paths are applied."""
 
-    def prepare(self, w: Writer, hidden: Sequence[str]) -> None:
-        """Open what is needed from the initial mounts before joining namespaces. `hidden`: the paths to mask."""
+    def prepare(self, w: Writer, masked_paths: Sequence[str]) -> None:
+        """Open what is needed from the initial mounts before joining namespaces. `masked_paths`: the paths to mask."""
 
     def attach(self, w: Writer, root: Slot) -> RootfsWriter:
         """Attach the rootfs."""
@@ -44,15 +44,15 @@ class SpawnerMounts:
     """The spawner's empty file system. Masks for files and directories come from the container's own mounts."""
 
     def __init__(self) -> None:
-        self._hidden: Sequence[str] = ()
+        self._masked_paths: Sequence[str] = ()
 
     def mounts_before_masking(self, mounts: Sequence[Mount]) -> int:
         """Count only the container's kernel file systems: a monitoring agent may mount the host's /sys over them."""
         return len([*takewhile(_is_kernel_filesystem, mounts)])
 
-    def prepare(self, w: Writer, hidden: Sequence[str]) -> None:
+    def prepare(self, w: Writer, masked_paths: Sequence[str]) -> None:
         del w
-        self._hidden = hidden
+        self._masked_paths = masked_paths
 
     def attach(self, w: Writer, root: Slot) -> RootfsWriter:
         rootfs = RootfsWriter(w, root)
@@ -68,35 +68,31 @@ class SpawnerMounts:
         return attached
 
     def hide(self, rootfs: RootfsWriter) -> None:
-        rootfs.hide(self._hidden, _EMPTY_POINT)
+        rootfs.hide(self._masked_paths, _EMPTY_POINT)
 
     def leave(self, rootfs: RootfsWriter) -> None:
         rootfs.pivot()
 
 
 class HostMounts:
-    """A copy of the host's mounts. `kernel_mounts` is for when pivot_root is impossible: see
-    `RootfsWriter.change_root`.
-    """
+    """A copy of the host's mounts. `kernel_mounts` is set if pivot_root is impossible (`RootfsWriter.change_root`)."""
 
     def __init__(self, kernel_mounts: Sequence[str] | None = None) -> None:
         self._kernel_mounts = kernel_mounts
-        self._covers: dict[str, Slot] = {}
+        self._masks: dict[str, Slot] = {}
         self._empty: Slot | None = None
 
     def mounts_before_masking(self, mounts: Sequence[Mount]) -> int:
         """Count all mounts, as the OCI specification defines it."""
         return len(mounts)
 
-    def prepare(self, w: Writer, hidden: Sequence[str]) -> None:
-        """Clone a mount of /dev/null for every masked path that may be a file, while /dev/null is certain to be the
-        host's.
-        """
+    def prepare(self, w: Writer, masked_paths: Sequence[str]) -> None:
+        """Clone a /dev/null mount for each masked path that may be a file, while /dev/null is still the host's."""
         w.field, null = "linux.maskedPaths", w.text("/dev/null")
-        self._covers = {path: w.new_slot() for path in hidden}
-        for path, cover in self._covers.items():
+        self._masks = {path: w.new_slot() for path in masked_paths}
+        for path, mask in self._masks.items():
             flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC
-            w.call("open_tree", n.AT_FDCWD, null, flags, label=f"hide {path}", save=cover)
+            w.call("open_tree", n.AT_FDCWD, null, flags, label=f"hide {path}", save=mask)
 
     def attach(self, w: Writer, root: Slot) -> RootfsWriter:
         # Later host mounts propagate in; none of ours propagate out.
@@ -110,7 +106,7 @@ class HostMounts:
 
     def hide(self, rootfs: RootfsWriter) -> None:
         assert self._empty is not None, "the rootfs is attached first"
-        rootfs.hide_by(self._covers, self._empty)
+        rootfs.hide_by(self._masks, self._empty)
 
     def leave(self, rootfs: RootfsWriter) -> None:
         if self._kernel_mounts is None:
@@ -120,5 +116,5 @@ class HostMounts:
 
 
 def _is_kernel_filesystem(mount: Mount) -> bool:
-    trees = any(f"{mount.destination}/".startswith(f"{tree}/") for tree in ("/proc", "/sys", "/dev"))
-    return trees and mount.type != "bind"
+    is_kernel_path = any(f"{mount.destination}/".startswith(f"{tree}/") for tree in ("/proc", "/sys", "/dev"))
+    return is_kernel_path and mount.type != "bind"

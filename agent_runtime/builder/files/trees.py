@@ -49,8 +49,8 @@ def overlay(layers: Sequence[str], scratch: Path, upper: Path | None = None) -> 
     """Return a detached overlay, whose writes go to a new directory: `upper`, or one in `scratch`."""
     directory = Path(mkdtemp(dir=scratch))
     upper = upper or directory / "upper"
-    for each in (upper, directory / "work"):
-        each.mkdir()
+    for path in (upper, directory / "work"):
+        path.mkdir()
     top = os.stat(layers[-1])
     os.chown(upper, top.st_uid, top.st_gid)
     os.chmod(upper, stat.S_IMODE(top.st_mode) | 0o055)
@@ -59,12 +59,9 @@ def overlay(layers: Sequence[str], scratch: Path, upper: Path | None = None) -> 
 
 @contextmanager
 def opened(tree: Tree, scratch: Path) -> Iterator[int]:
-    """Yield a readable descriptor of a tree's top."""
+    """Yield a readable descriptor of the tree's root directory."""
     top = overlay(tree.layers, scratch) if tree.is_overlay else os.open(tree.layers[0], DIRECTORY)
-    with (
-        closing_descriptor(top),
-        opened_directory(top, ".") as root,
-    ):
+    with closing_descriptor(top), opened_directory(top, ".") as root:
         yield root
 
 
@@ -81,15 +78,15 @@ def in_private_mount_namespace(work: Callable[[], T]) -> T:
 
 
 def submount(detached: int, path: str, scratch: Path) -> int:
-    """Return a detached mount of a file or directory inside a detached mount, which this consumes."""
+    """Return a detached mount of a file or directory inside `detached`. Takes ownership of that descriptor."""
     if path == "/":
         return detached
 
     def clone_submount() -> int:
         # Before Linux 6.15, only attached mounts can be cloned.
         syscall("move_mount", detached, b"", n.AT_FDCWD, os.fsencode(scratch), n.MOVE_MOUNT_F_EMPTY_PATH)
-        with closing_descriptor(openat2(detached, path, os.O_PATH | os.O_CLOEXEC, resolve=IN_ROOT)) as part:
-            return syscall("open_tree", part, b"", n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH)
+        with closing_descriptor(openat2(detached, path, os.O_PATH | os.O_CLOEXEC, resolve=IN_ROOT)) as subtree:
+            return syscall("open_tree", subtree, b"", n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH)
 
     with closing_descriptor(detached):
         return in_private_mount_namespace(clone_submount)
@@ -102,7 +99,7 @@ def children(root: int, start: str, directory: str) -> list[tuple[str, bool]]:
         os.scandir(opened_directory) as entries,
     ):
         listing = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries]
-    return sorted(listing, key=lambda each: os.fsencode(each[0]))
+    return sorted(listing, key=lambda item: os.fsencode(item[0]))
 
 
 def link_tree(source: str, target: Path, *, without: Sequence[str] = ()) -> None:
@@ -117,8 +114,8 @@ def link_tree(source: str, target: Path, *, without: Sequence[str] = ()) -> None
             else:
                 os.link(path, path, src_dir_fd=old, dst_dir_fd=new, follow_symlinks=False)
         for path in directories:
-            with opened_directory(old, path) as theirs, opened_directory(new, path) as ours:
-                copy_attributes(theirs, ours)
+            with opened_directory(old, path) as old_dir, opened_directory(new, path) as new_dir:
+                copy_attributes(old_dir, new_dir)
 
 
 def chown_to_root(directory: Path, *, evens_modes: bool = False) -> None:

@@ -21,7 +21,7 @@ _COMMIT = re.compile(r"[0-9a-f]{4,64}")
 
 @dataclass(frozen=True)
 class Scope:
-    """The context of an instruction. `origin` resolves what `from` names."""
+    """The context of an instruction. `origin` resolves the value of `--from` to a stage or a build context."""
 
     settings: ImageConfigBuilder
     options: Options
@@ -37,7 +37,7 @@ def run_of(instruction: Instruction, scope: Scope) -> Run:
     mounts: dict[object, Mounted] = {}
     for number, text in enumerate(flags.get("mount", ())):
         mount = run_mount(text, lambda word: settings.expanded(word, instruction), instruction.place)
-        agents = sum(each.mount.kind == "ssh" for each in mounts.values()) if mount.kind == "ssh" else 0
+        agents = sum(other.mount.kind == "ssh" for other in mounts.values()) if mount.kind == "ssh" else 0
         mounted = _mounted(mount, agents, instruction, scope)
         mounts[mounted.mount.target or number] = mounted  # the later mount would hide the earlier one
     env = tuple(f"{name}={value}" for name, value in settings.variables.items())
@@ -64,12 +64,12 @@ def _reject_unsupported_run(instruction: Instruction, flags: dict[str, list[str]
 
 
 def _network(instruction: Instruction, flags: dict[str, list[str]], options: Options) -> str:
-    (wanted,) = flags.get("network", ["default"])
-    if wanted not in ("default", "none", "host"):
-        raise instruction.place.error(f"invalid network mode {wanted!r}", "Use default, none or host.", "--network")
-    if wanted == "host" and not options.allows_host_network and options.network != "host":
+    (mode,) = flags.get("network", ["default"])
+    if mode not in ("default", "none", "host"):
+        raise instruction.place.error(f"invalid network mode {mode!r}", "Use default, none or host.", "--network")
+    if mode == "host" and not options.allows_host_network and options.network != "host":
         raise instruction.place.error("network.host is not allowed", "Build with --allow network.host.", "--network")
-    return options.network if wanted == "default" else wanted
+    return options.network if mode == "default" else mode
 
 
 def _command(instruction: Instruction, settings: ImageConfigBuilder) -> tuple[tuple[str, ...], tuple[str, str] | None]:
@@ -77,7 +77,7 @@ def _command(instruction: Instruction, settings: ImageConfigBuilder) -> tuple[tu
         return instruction.values, None
     (line,), heredocs = instruction.values, instruction.heredocs
     if len(heredocs) != 1 or heredoc_name(line) != heredocs[0].name:
-        return (*settings.shell, line + "".join(f"\n{each.written}{each.name}" for each in heredocs)), None
+        return (*settings.shell, line + "".join(f"\n{doc.written}{doc.name}" for doc in heredocs)), None
     if not heredocs[0].text.startswith("#!"):
         return (*settings.shell, heredocs[0].text), None
     name = heredocs[0].name
@@ -92,8 +92,8 @@ def _mounted(mount: RunMount, agents: int, instruction: Instruction, scope: Scop
     if target == "/" or is_reserved_target(target, is_bind=False):
         raise error(f"invalid mount target {target!r}", "Mount it elsewhere, or set a WORKDIR first.", "--mount")
     if mount.is_required:
-        given = options.secrets if mount.kind == "secret" else options.ssh
-        if given is not None and mount.id not in given:
+        provided = options.secrets if mount.kind == "secret" else options.ssh
+        if provided is not None and mount.id not in provided:
             flag = f"--secret id={mount.id},src=FILE" if mount.kind == "secret" else f"--ssh {mount.id}"
             raise error(f"{mount.kind} {mount.id}: not found", f"Build with {flag}.", f"type={mount.kind}")
     origin = scope.origin(mount.origin, instruction) if mount.origin else "" if mount.kind == "bind" else None
@@ -107,36 +107,40 @@ def copy_of(instruction: Instruction, scope: Scope) -> Copy:
     if "$" in origin:
         remedy = "Define a separate stage: `FROM $IMAGE AS name`, with the ARG before the first FROM."
         raise error("variable expansion is not supported for --from", remedy, origin)
-    given = {name: settings.expanded(values[0], instruction) for name, values in flags.items()}
-    if given.get("chmod") and changed_mode(given["chmod"], 0, is_directory=False) is None:
-        raise error(f"invalid chmod parameter: {given['chmod']}", "Write 0644, or u+x,go=rX.", "--chmod")
+    expanded = {name: settings.expanded(values[0], instruction) for name, values in flags.items()}
+    if expanded.get("chmod") and changed_mode(expanded["chmod"], 0, is_directory=False) is None:
+        raise error(f"invalid chmod parameter: {expanded['chmod']}", "Write 0644, or u+x,go=rX.", "--chmod")
     sources = tuple(_sources(instruction, settings))
-    checksum = given.get("checksum", "")
+    checksum = expanded.get("checksum", "")
     if checksum:
-        shape = {"web": _SHA256, "git": _COMMIT}.get(sources[0].kind)
-        if len(sources) > 1 or shape is None or not shape.fullmatch(checksum):
+        syntax = {"web": _SHA256, "git": _COMMIT}.get(sources[0].kind)
+        if len(sources) > 1 or syntax is None or not syntax.fullmatch(checksum):
             remedy = "Pass sha256:… for a single HTTP source, or the commit hash for a single git source."
             raise error(f"invalid checksum: {checksum}", remedy, "--checksum")
-    written = settings.expanded(instruction.values[-1], instruction)
-    is_directory = written.endswith(("/", "/.")) or written in ("", ".")
+    destination = settings.expanded(instruction.values[-1], instruction)
+    is_directory = destination.endswith(("/", "/.")) or destination in ("", ".")
     return Copy(
         scope.origin(origin, instruction) if origin else "",
         sources,
-        clean_path(written, settings.directory).rstrip("/") + "/" * is_directory or "/",
-        owner=given.get("chown", ""),
-        mode=given.get("chmod", ""),
+        clean_path(destination, settings.directory).rstrip("/") + "/" * is_directory or "/",
+        owner=expanded.get("chown", ""),
+        mode=expanded.get("chmod", ""),
         # The parent directories would get the new owner. BuildKit does not link in this case either.
-        is_linked=given.get("link") == "true" and not given.get("chown"),
-        keeps_parents=given.get("parents") == "true",
-        excludes=tuple(settings.expanded(each, instruction) for each in flags.get("exclude", ())),
-        unpacks=given["unpack"] == "true" if "unpack" in given else None if instruction.keyword == "ADD" else False,
+        is_linked=expanded.get("link") == "true" and not expanded.get("chown"),
+        keeps_parents=expanded.get("parents") == "true",
+        excludes=tuple(settings.expanded(pattern, instruction) for pattern in flags.get("exclude", ())),
+        unpacks=expanded["unpack"] == "true"
+        if "unpack" in expanded
+        else None
+        if instruction.keyword == "ADD"
+        else False,
         checksum=checksum,
-        keeps_git=given.get("keep-git-dir") == "true",
+        keeps_git=expanded.get("keep-git-dir") == "true",
     )
 
 
 def _sources(instruction: Instruction, settings: ImageConfigBuilder) -> Iterator[Source]:
-    heredocs = {each.name: each for each in instruction.heredocs}
+    heredocs = {doc.name: doc for doc in instruction.heredocs}
     words = iter(instruction.values[:-1])
     for word in words:
         opening = word + next(words, "") if heredocs and word in ("<<", "<<-") else word
@@ -148,6 +152,6 @@ def _sources(instruction: Instruction, settings: ImageConfigBuilder) -> Iterator
         if repository_of(value) is None and not is_web_address(value):
             yield Source("files", value)
         elif instruction.keyword == "COPY":
-            raise instruction.place.error("the source of COPY can't be an address", "Use ADD.", word)
+            raise instruction.place.error("the source of COPY can't be a URL", "Use ADD.", word)
         else:
             yield Source("git" if repository_of(value) else "web", value)

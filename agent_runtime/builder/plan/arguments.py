@@ -16,7 +16,7 @@ _YEAR_10000 = 253402300800
 
 
 def global_arguments(dockerfile: Dockerfile, options: Options, budget: Budget) -> dict[str, str]:
-    """Return the variables of FROM lines. Raises InvalidArgument."""
+    """Return the variables that FROM lines can use. Raises InvalidArgument."""
     frontend = options.arguments.get("BUILDKIT_SYNTAX")
     if frontend and not is_our_frontend(frontend):
         raise InvalidArgument(f"BUILDKIT_SYNTAX: the frontend {frontend} is not supported", remedy=FRONTEND_REMEDY)
@@ -38,7 +38,7 @@ def declare(
     instruction: Instruction,
     settings: ImageConfigBuilder,
     declared: dict[str, str],
-    outside: Mapping[str, str],
+    global_args: Mapping[str, str],
     options: Options,
 ) -> str:
     """Add an ARG's variables to a stage, and return its history line.
@@ -47,11 +47,11 @@ def declare(
     builder ENV always wins.
     """
     history = []
-    for written, equals, default in (value.partition("=") for value in instruction.values):
-        name = settings.expanded(written, instruction)
+    for raw_name, equals, default in (value.partition("=") for value in instruction.values):
+        name = settings.expanded(raw_name, instruction)
         value = options.arguments.get(name)
         if value is None:
-            value = settings.expanded(default, instruction) if equals else outside.get(name)
+            value = settings.expanded(default, instruction) if equals else global_args.get(name)
         if value is not None:
             declared[name] = value
             settings.variables[name] = settings.env.get(name, value) if options.is_classic else value
@@ -62,18 +62,20 @@ def declare(
 
 def proxies(options: Options) -> tuple[str, ...]:
     """Return the proxy variables that every RUN gets without an ARG, in both lower and upper case."""
-    given = {name: value for name, value in options.arguments.items() if name.lower() in _PROXIES}
-    both = {spelled: value for name, value in given.items() for spelled in (name.lower(), name.upper())} | given
-    return tuple(f"{name}={value}" for name, value in sorted(both.items()))
+    provided = {name: value for name, value in options.arguments.items() if name.lower() in _PROXIES}
+    variables = {
+        variant: value for name, value in provided.items() for variant in (name.lower(), name.upper())
+    } | provided
+    return tuple(f"{name}={value}" for name, value in sorted(variables.items()))
 
 
 def unused(dockerfile: Dockerfile, options: Options, planned: set[str]) -> tuple[str, ...]:
     """Return the given arguments that are not predefined and that no ARG declares, even in a skipped stage."""
-    instructions = (each for stage in dockerfile.stages for each in stage.instructions if each.keyword == "ARG")
-    known = planned | {value.partition("=")[0] for each in instructions for value in each.values}
+    instructions = (line for stage in dockerfile.stages for line in stage.instructions if line.keyword == "ARG")
+    declared = planned | {value.partition("=")[0] for line in instructions for value in line.values}
     return tuple(
         name
-        for name in sorted(options.arguments.keys() - known - {"SOURCE_DATE_EPOCH"})
+        for name in sorted(options.arguments.keys() - declared - {"SOURCE_DATE_EPOCH"})
         if name.lower() not in _PROXIES and not name.startswith("BUILDKIT_")
     )
 
@@ -91,5 +93,5 @@ def epoch(variables: Mapping[str, str]) -> int | None:
 
 def author(instructions: Iterable[Instruction]) -> dict[str, str]:
     """Return what MAINTAINER adds to an image's config."""
-    authors = [each.values[0] for each in instructions if each.keyword == "MAINTAINER"]
+    authors = [line.values[0] for line in instructions if line.keyword == "MAINTAINER"]
     return {"author": authors[-1]} if authors else {}

@@ -16,17 +16,17 @@ VERSION = 1
 """Increment this whenever a step would produce different files than before."""
 
 
-def key_of(action: Action, below: str, contents: Sequence[str], epoch: int | None) -> str:
-    """`below` is a chain id; `contents` are digests of the step's inputs, in the step's order."""
+def key_of(action: Action, parent: str, contents: Sequence[str], epoch: int | None) -> str:
+    """`parent` is a chain id; `contents` are digests of the step's inputs, in the step's order."""
     if isinstance(action, Copy):
-        below = "" if action.is_linked else below
+        parent = "" if action.is_linked else parent
         # Downloaded content is covered by `contents`, and the URL may contain a login.
-        sources = tuple(replace(each, value="") if each.kind in ("web", "git") else each for each in action.sources)
+        sources = tuple(replace(src, value="") if src.kind in ("web", "git") else src for src in action.sources)
         action = replace(action, origin="", sources=sources)
     elif isinstance(action, Run):
-        mounts = tuple(Mounted(replace(each.mount, origin="")) for each in action.mounts)
+        mounts = tuple(Mounted(replace(mounted.mount, origin="")) for mounted in action.mounts)
         action = replace(action, mounts=mounts, env=tuple(sorted(action.env)))
-    return digest(action, below, contents, epoch)
+    return digest(action, parent, contents, epoch)
 
 
 def digest(*parts: object) -> str:

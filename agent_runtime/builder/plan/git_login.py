@@ -1,6 +1,4 @@
-"""Pass credentials to git in environment variables, scoped to one server, so they appear in no file, command line or
-message.
-"""
+"""Pass git its credentials for one server in environment variables, to keep them out of files, argv and messages."""
 
 from urllib.parse import unquote
 
@@ -12,19 +10,19 @@ _HELPER = '!login() { printf "username=%s\\npassword=%s\\n" "$LOGIN_USER" "$LOGI
 
 
 def split_login(remote: str) -> tuple[str, dict[str, str]]:
-    """Return a remote without its login, and the variables for that. Raises InvalidArgument."""
-    scheme, login, host, path = _parts(remote)
+    """Return the remote without its credentials, and the variables that pass them to git. Raises InvalidArgument."""
+    scheme, login, host, path = _split_url(remote)
     if not is_web_address(remote) or not login:
         return remote, {}
     user, _, password = login.partition(":")
-    plain = f"{scheme}://{host}/{path}"
-    return plain, _with_password(plain, unquote(user), unquote(password), "the credentials in the URL")
+    url = f"{scheme}://{host}/{path}"
+    return url, _with_password(url, unquote(user), unquote(password), "the credentials in the URL")
 
 
 def secrets_for(remote: str) -> list[str]:
     """Return the ids of the secrets that may authenticate to a remote. As in BuildKit, the first one present wins."""
-    ends = (f".{_parts(remote)[2]}", "") if is_web_address(remote) else ()
-    return [name + end for end in ends for name in (_HEADER, _TOKEN)]
+    suffixes = (f".{_split_url(remote)[2]}", "") if is_web_address(remote) else ()
+    return [name + suffix for suffix in suffixes for name in (_HEADER, _TOKEN)]
 
 
 def of_secret(remote: str, name: str, value: bytes) -> dict[str, str]:
@@ -32,18 +30,16 @@ def of_secret(remote: str, name: str, value: bytes) -> dict[str, str]:
     text = value.decode("utf-8", "surrogateescape").strip()
     if name.startswith(_TOKEN):
         return _with_password(remote, "x-access-token", text, f"secret {name}")
-    _check(text, f"secret {name}")
+    _check_printable(text, f"secret {name}")
     # git would forward the header to any redirect target.
     scope = f"http.{_server(remote)}"
     return _settings({f"{scope}.extraHeader": f"Authorization: {text}", f"{scope}.followRedirects": "false"})
 
 
 def _with_password(remote: str, user: str, password: str, what: str) -> dict[str, str]:
-    _check(user + password, what)
-    return _settings({f"credential.{_server(remote)}.helper": _HELPER}) | {
-        "LOGIN_USER": user,
-        "LOGIN_PASSWORD": password,
-    }
+    _check_printable(user + password, what)
+    helper = _settings({f"credential.{_server(remote)}.helper": _HELPER})
+    return helper | {"LOGIN_USER": user, "LOGIN_PASSWORD": password}
 
 
 def _settings(settings: dict[str, str]) -> dict[str, str]:
@@ -53,17 +49,17 @@ def _settings(settings: dict[str, str]) -> dict[str, str]:
     return env
 
 
-def _check(text: str, what: str) -> None:
+def _check_printable(text: str, what: str) -> None:
     if not text.isprintable():
         raise InvalidArgument(f"{what} must be a single line of text", remedy="Pass only the token or password.")
 
 
 def _server(remote: str) -> str:
-    scheme, _, host, _ = _parts(remote)
+    scheme, _, host, _ = _split_url(remote)
     return f"{scheme}://{host}"
 
 
-def _parts(remote: str) -> tuple[str, str, str, str]:
+def _split_url(remote: str) -> tuple[str, str, str, str]:
     scheme, _, rest = remote.partition("://")
     authority, _, path = rest.partition("/")
     login, _, host = authority.rpartition("@")

@@ -26,9 +26,7 @@ def format_timestamp(seconds: float) -> str:
 
 
 def state_from_config(config: Mapping[str, Any]) -> ImageState:
-    """Return the state of a base image. Layers missing from its history get an entry, so that later entries stay
-    aligned.
-    """
+    """Return the state of a base image, with one history entry added for each layer that has none."""
     stack = tuple(config["rootfs"]["diff_ids"])
     history = [entry for entry in config["history"] if isinstance(entry, dict)]
     unlisted = len(stack) - sum(not entry.get("empty_layer") for entry in history)
@@ -36,9 +34,7 @@ def state_from_config(config: Mapping[str, Any]) -> ImageState:
 
 
 def after_step(state: ImageState, step: Step, stack: tuple[str, ...], at: float | None) -> ImageState:
-    """Return the state after a step. A step without a time takes the previous one's, so that a fully cached build
-    reproduces the same image.
-    """
+    """Return the state after a step. `at` defaults to the previous step's time, so cached builds are reproducible."""
     if not step.history:
         return state
     created = format_timestamp(at) if at is not None else state.created or format_timestamp(0)
@@ -57,15 +53,18 @@ def with_layer(state: ImageState, diff_id: str, at: float, **history: str) -> Im
     return ImageState((*state.stack, diff_id), (*state.history, entry), format_timestamp(at))
 
 
-def merged(below: Mapping[str, Any], above: Mapping[str, Any]) -> dict[str, Any]:
+def merged(base: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Merge one `config` object over another. An entrypoint, even an empty one, clears the inherited command."""
-    config = dict(below) | {name: above[name] for name in _REPLACED if above.get(name)}
+    config = dict(base) | {name: overrides[name] for name in _REPLACED if overrides.get(name)}
     for name in _MERGED:
-        config[name] = {**(below.get(name) or {}), **(above.get(name) or {})}
-    lines: Sequence[str] = [*(below.get("Env") or ()), *(above.get("Env") or ())]
+        config[name] = {**(base.get(name) or {}), **(overrides.get(name) or {})}
+    lines: Sequence[str] = [*(base.get("Env") or ()), *(overrides.get("Env") or ())]
     config["Env"] = [line for line in {line.partition("=")[0]: line for line in lines}.values() if "=" in line]
-    if above.get("Entrypoint"):
-        config |= {"Entrypoint": list(filter(None, above["Entrypoint"][:1])) + above["Entrypoint"][1:], "Cmd": None}
-    if above.get("Cmd"):
-        config["Cmd"] = above["Cmd"]
+    if overrides.get("Entrypoint"):
+        config |= {
+            "Entrypoint": list(filter(None, overrides["Entrypoint"][:1])) + overrides["Entrypoint"][1:],
+            "Cmd": None,
+        }
+    if overrides.get("Cmd"):
+        config["Cmd"] = overrides["Cmd"]
     return {name: value for name, value in config.items() if value}

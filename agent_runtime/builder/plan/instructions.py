@@ -32,7 +32,7 @@ def steps_of(
 
 def _step(instruction: Instruction, scope: Scope, declared: dict[str, str], outer: Mapping[str, str]) -> Step:
     keyword, place, settings = instruction.keyword, instruction.place, scope.settings
-    written = without_login(instruction.written)
+    text = without_login(instruction.written)
     # Each mount is resolved in the working directory, and compared with the mounts before it.
     flag_count = len(instruction.flags)
     flag_steps = (flag_count + 1) * (len(settings.directory) + flag_count)
@@ -42,24 +42,24 @@ def _step(instruction: Instruction, scope: Scope, declared: dict[str, str], oute
         # The history repeats the arguments and the command, and the step's key repeats the user.
         settings.budget.charge_texts((*run.env, *declared.values(), *run.words, run.user), place)
         values = [f"{name}={settings.variables[name]}" for name in declared]
-        given = [f"|{len(values)}", *values] if values else []
-        return Step(written, place, " ".join(("RUN", *given, *run.words, "# buildkit")), run, written)
+        build_args = [f"|{len(values)}", *values] if values else []
+        return Step(text, place, " ".join(("RUN", *build_args, *run.words, "# buildkit")), run, text)
     if keyword in ("COPY", "ADD"):
         copy = copy_of(instruction, scope)
         settings.budget.charge_steps(_STEPS_PER_PATTERN_CHARACTER * _pattern_length(copy), place)
         flags = [f"--{name}={value}" for name, value in (("chown", copy.owner), ("chmod", copy.mode)) if value]
-        sources = [f"<<{each.name}" if each.kind == "text" else without_login(each.value) for each in copy.sources]
+        sources = [f"<<{src.name}" if src.kind == "text" else without_login(src.value) for src in copy.sources]
         destination = settings.expanded(instruction.values[-1], instruction)
         words = (keyword, *["--parents"] * copy.keeps_parents, *flags, *sources, destination, "# buildkit")
-        return Step(written, place, " ".join(words), copy, written)
+        return Step(text, place, " ".join(words), copy, text)
     if keyword == "ARG":
-        return Step(written, place, arguments.declare(instruction, settings, declared, outer, scope.options))
+        return Step(text, place, arguments.declare(instruction, settings, declared, outer, scope.options))
     if keyword in ("MAINTAINER", "FROM"):
-        return Step(written, place, f"{keyword} {instruction.values[0]}")
+        return Step(text, place, f"{keyword} {instruction.values[0]}")
     history = settings.apply(instruction)
     if keyword == "WORKDIR" and settings.directory != "/":
-        return Step(written, place, history, Directory(settings.directory, settings.user), history)
-    return Step(written, place, "" if keyword == "ONBUILD" else history)  # BuildKit does not write one either
+        return Step(text, place, history, Directory(settings.directory, settings.user), history)
+    return Step(text, place, "" if keyword == "ONBUILD" else history)  # BuildKit omits this entry too
 
 
 def _pattern_length(copy: Copy) -> int:

@@ -20,10 +20,10 @@ def options_of(request: pb.BuildRequest, architecture: str) -> Options:
                 f"unsupported context {name}={without_login(address)}",
                 remedy="Use NAME= followed by a directory, a git repository, an HTTP URL or docker-image://IMAGE.",
             )
-    own = Platform(architecture, "v7" if architecture == "arm" else "")
+    native = Platform(architecture, "v7" if architecture == "arm" else "")
     return Options(
-        native=own,
-        platform=parse_platform(request.platform, own),
+        native=native,
+        platform=parse_platform(request.platform, native),
         target=request.target,
         arguments=dict(request.arguments),
         labels=dict(request.labels),

@@ -58,10 +58,10 @@ def plan(dockerfile: Dockerfile, options: Options, bases: BaseConfigs) -> Plan |
         raise
     except InvalidDockerfile:
         # The error may go away once the variables of a base image that is not known yet are available.
-        if not planner.wanted:
+        if not planner.missing_images:
             raise
-    if planner.wanted:
-        return MissingImages(planner.wanted)
+    if planner.missing_images:
+        return MissingImages(planner.missing_images)
     stages, document = planner.stages, planner.stages[target].document
     if options.labels:
         config = {**document["config"], "Labels": {**document["config"].get("Labels", {}), **options.labels}}
@@ -75,15 +75,10 @@ def _target(dockerfile: Dockerfile, options: Options) -> int:
     names = [stage.name for stage in dockerfile.stages]
     for name in filter(None, (options.target, *options.no_cache_stages)):
         if name.lower() not in names:
-            near = get_close_matches(name.lower()[:100], names, n=1)
-            known = ", ".join(filter(None, names))
-            remedy = (
-                f"Did you mean {near[0]}?"
-                if near
-                else f"There are: {known}."
-                if known
-                else "The Dockerfile has no named stages."
-            )
+            available = ", ".join(filter(None, names))
+            remedy = f"There are: {available}." if available else "The Dockerfile has no named stages."
+            if similar := get_close_matches(name.lower()[:100], names, n=1):
+                remedy = f"Did you mean {similar[0]}?"
             raise InvalidArgument(f'target stage "{name}" could not be found', remedy=remedy)
     return names.index(options.target.lower()) if options.target else len(names) - 1
 
@@ -94,7 +89,7 @@ class _Planner:
         self._options = options
         self._bases = bases
         self._numbers = {stage.name: number for number, stage in enumerate(dockerfile.stages) if stage.name}
-        self._contexts = {_familiar(name): name for name in options.contexts}
+        self._contexts = {_familiar_name(name): name for name in options.contexts}
         self._images: dict[BaseImageRef | None, int] = {}
         """Pseudo-stages for images that `from` names directly."""
         self._declared: dict[int, dict[str, str]] = {}
@@ -104,7 +99,7 @@ class _Planner:
         self._budget = Budget()
         self.outer = arguments.global_arguments(dockerfile, options, self._budget)
         self.stages: dict[int, Stage] = {}
-        self.wanted: dict[BaseImageRef, Any] = {}
+        self.missing_images: dict[BaseImageRef, Any] = {}
 
     def argument_names(self) -> set[str]:
         """Return the arguments that have a value globally or in a planned stage, also through ONBUILD."""
@@ -120,17 +115,17 @@ class _Planner:
             raise referrer.place.error(f"stage dependencies are more than {_DEPTH_MAX} deep", "Merge some stages.")
         if number not in self.stages:
             self._in_progress.append(number)
-            self.stages[number] = self._planned(number)
+            self.stages[number] = self._plan_stage(number)
             self._in_progress.pop()
         return number
 
-    def _planned(self, number: int) -> Stage:
-        written, options = self._file.stages[number], self._options
-        start = written.start
+    def _plan_stage(self, number: int) -> Stage:
+        parsed, options = self._file.stages[number], self._options
+        start = parsed.start
         name, platform = self._base_of(start)
         # A named context overrides the stage of the same name.
-        is_replaced = written.name in self._contexts
-        base, first = self._base(written.name if is_replaced else name, platform, number, start)
+        is_replaced = parsed.name in self._contexts
+        base, first = self._base(parsed.name if is_replaced else name, platform, number, start)
         document = self._document(base, platform)
         config = {"WorkingDir": "/"} if base is None else dict(document["config"])
         self._charge_inherited(config, base, start)
@@ -142,12 +137,12 @@ class _Planner:
         settings.variables = declared | settings.env
         stage_platform = Platform(document["architecture"], document.get("variant", ""))
         scope = Scope(settings, options, stage_platform, lambda name, referrer: self._origin(name, platform, referrer))
-        instructions = () if is_replaced else (*triggers, *written.instructions)
+        instructions = () if is_replaced else (*triggers, *parsed.instructions)
         steps = [first, *steps_of(instructions, scope, declared, self.outer)]
         self._count_layers(number, base, steps)
         document |= {"config": settings.config()} | arguments.author(instructions)
-        label = written.name or (f"stage-{number}" if len(self._file.stages) > 1 else "")
-        is_cached = not options.no_cache and written.name not in map(str.lower, options.no_cache_stages)
+        label = parsed.name or (f"stage-{number}" if len(self._file.stages) > 1 else "")
+        is_cached = not options.no_cache and parsed.name not in map(str.lower, options.no_cache_stages)
         return Stage(base, tuple(_numbered(steps, label)), document, is_cached)
 
     def _charge_inherited(self, config: Mapping[str, Any], base: BaseImageRef | int | None, start: Instruction) -> None:
@@ -159,7 +154,7 @@ class _Planner:
         self._budget.charge_steps(_STEPS_PER_TRIGGER_CHARACTER * trigger_length, start.place)
 
     def _base_of(self, start: Instruction) -> tuple[str, Platform]:
-        name, wanted = (
+        name, requested = (
             expand(word, self.outer, start.place, self._file.escape, budget=self._budget)
             for word in (start.values[0], flags_of(start).get("platform", [""])[0])
         )
@@ -167,7 +162,7 @@ class _Planner:
             remedy = "Declare its ARG before the first FROM, with a value."
             raise start.place.error(f"base name ({start.values[0]}) should not be blank", remedy, start.values[0])
         with _with_location(start, "--platform"):
-            return name, parse_platform(wanted, self._options.native) if wanted else self._options.platform
+            return name, parse_platform(requested, self._options.native) if requested else self._options.platform
 
     def _base(
         self, name: str, platform: Platform, number: int, start: Instruction
@@ -177,13 +172,13 @@ class _Planner:
             return self.stage(self._numbers[name.lower()], start), step
         source = self._external_source(name, platform, start)
         if isinstance(source, str):
-            whole = Copy(source, (Source("files", "/"),), "/")
-            return None, replace(step, name=f"FROM {name}", action=whole, history="COPY / / # buildkit")
+            copy_all = Copy(source, (Source("files", "/"),), "/")
+            return None, replace(step, name=f"FROM {name}", action=copy_all, history="COPY / / # buildkit")
         return source, replace(step, name=f"FROM {source.reference}") if source else step
 
     def _external_source(self, name: str, platform: Platform, referrer: Instruction) -> BaseImageRef | str | None:
         """Return the image or the context of this name; None for scratch."""
-        context = self._contexts.get(_familiar(name))
+        context = self._contexts.get(_familiar_name(name))
         if context is not None and not self._options.contexts[context].startswith(IMAGE):
             return context
         reference = name if context is None else self._options.contexts[context].removeprefix(IMAGE)
@@ -196,7 +191,7 @@ class _Planner:
             message = referrer.place.show(f"the build uses more than {IMAGES_MAX} different images", name)
             raise BudgetExceeded(message, remedy="Split it into several builds.")
         if image not in self._bases:
-            self.wanted.setdefault(image, referrer.place)
+            self.missing_images.setdefault(image, referrer.place)
         return image
 
     def _origin(self, name: str, platform: Platform, referrer: Instruction) -> Origin:
@@ -251,7 +246,7 @@ def _is_id(name: str) -> bool:
     return len(digits) in (12, 64) and not digits.strip("0123456789abcdef")
 
 
-def _familiar(name: str) -> str:
+def _familiar_name(name: str) -> str:
     return name.lower().removeprefix("docker.io/").removeprefix("library/").removesuffix(":latest")
 
 
@@ -259,10 +254,8 @@ def _numbered(steps: Sequence[Step], label: str) -> Iterator[Step]:
     total, position = sum(bool(step.name) for step in steps), 0
     for step in steps:
         position += bool(step.name)
-        counted = (
-            f"{label} {position:>{len(str(total))}}/{total}" if label else f"{position:>{len(str(total))}}/{total}"
-        )
-        yield replace(step, name=f"[{counted}] {step.name}") if step.name else step
+        counter = (f"{label} " if label else "") + f"{position:>{len(str(total))}}/{total}"
+        yield replace(step, name=f"[{counter}] {step.name}") if step.name else step
 
 
 def _needed(stages: Mapping[int, Stage]) -> dict[str, tuple[str, ...]]:

@@ -100,12 +100,12 @@ def reads_of(action: Action | None) -> list[tuple[Origin, str]]:
     if isinstance(action, Copy):
         return [(action.origin, source.value) for source in action.sources if source.kind == "files"]
     mounts = action.mounts if isinstance(action, Run) else ()
-    return [(each.origin, each.mount.source) for each in mounts if each.origin is not None]
+    return [(entry.origin, entry.mount.source) for entry in mounts if entry.origin is not None]
 
 
 class Step(Struct, frozen=True):
-    """One instruction. Without `action` it creates no layer, without `history` no history entry, and without `name` it
-    is one that BuildKit does not display.
+    """One instruction. `action` creates its layer, `history` is its history entry, and `name` is its progress label.
+    Each is empty if the step has none; BuildKit does not display every step.
     """
 
     written: str
