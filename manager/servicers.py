@@ -87,10 +87,10 @@ def build_servicers(
     autoscale_status: AutoscaleStatusOf,
 ) -> Servicers:
     """`dispatcher` returns None unless this manager is the leader. `ping` and `fetch_report` call another manager."""
-    parts: dict[str, Any] = {"store": store, "writer": writer, "clock": clock, "entropy": SYSTEM_ENTROPY}
-    issuer_parts = {**parts, "check_time": check_time, "signer": signer}
+    common_args: dict[str, Any] = {"store": store, "writer": writer, "clock": clock, "entropy": SYSTEM_ENTROPY}
+    issuer_args = {**common_args, "check_time": check_time, "signer": signer}
     control = ControlServicer(
-        consensus=engine, runtime_socket=config.paths.runtime_socket, autoscale_status=autoscale_status, **parts
+        consensus=engine, runtime_socket=config.paths.runtime_socket, autoscale_status=autoscale_status, **common_args
     )
     networks = NetworksServicer(store=store, writer=writer, consensus=engine, entropy=SYSTEM_ENTROPY)
     images = ClusterImagesServicer(store=store, writer=writer, consensus=engine, clock=clock, dispatcher=dispatcher)
@@ -103,9 +103,9 @@ def build_servicers(
         store=store,
         fetch_report=fetch_report,
     )
-    rotations = RootRotationsServicer(consensus=engine, **issuer_parts)
-    ca = CAServicer(**issuer_parts)
-    local_ca = LocalCAServicer(node_id=config.node_id, **issuer_parts)
+    rotations = RootRotationsServicer(consensus=engine, **issuer_args)
+    ca = CAServicer(**issuer_args)
+    local_ca = LocalCAServicer(node_id=config.node_id, **issuer_args)
     user_bootstrap = UserBootstrapServicer(
         store=store, writer=writer, consensus=engine, signer=signer, clock=clock, check_time=check_time
     )
@@ -132,9 +132,9 @@ def build_servicers(
         NodeStorageServicer(store, relay.query_storage).add_to_server,
         OverviewServicer(store, engine, clock).add_to_server,
         UsageServicer(store=store, consensus=engine, clock=clock, dispatcher=dispatcher).add_to_server,
-        VolumesServicer(consensus=engine, pools=pools, **parts).add_to_server,
+        VolumesServicer(consensus=engine, pools=pools, **common_args).add_to_server,
         BackupTargetsServicer(store=store, writer=writer, consensus=engine, clock=clock).add_to_server,
-        TargetBackupsServicer(consensus=engine, recorder=audit.recorder, **parts).add_to_server,
+        TargetBackupsServicer(consensus=engine, recorder=audit.recorder, **common_args).add_to_server,
         RoutesServicer(store=store, writer=writer, consensus=engine, clock=clock).add_to_server,
         lambda s: ca_pb2_grpc.add_CAStatusServicer_to_server(CAStatusServicer(store, signer), s),
         lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s),
@@ -145,7 +145,7 @@ def build_servicers(
         lambda s: raft_pb2_grpc.add_RaftMembershipServicer_to_server(membership, s),
         lambda s: raft_pb2_grpc.add_RaftOperationsServicer_to_server(operations, s),
         lambda s: root_rotation_pb2_grpc.add_RootRotationsServicer_to_server(rotations, s),
-        lambda s: users_pb2_grpc.add_UsersServicer_to_server(UsersServicer(consensus=engine, **parts), s),
+        lambda s: users_pb2_grpc.add_UsersServicer_to_server(UsersServicer(consensus=engine, **common_args), s),
     ]
     return Servicers(
         mutual=[
@@ -157,7 +157,7 @@ def build_servicers(
             lambda s: logs_pb2_grpc.add_LogBrokerServicer_to_server(LogBrokerServicer(broker), s),
         ],
         bootstrap=[
-            lambda s: ca_pb2_grpc.add_BootstrapServicer_to_server(BootstrapServicer(**issuer_parts), s),
+            lambda s: ca_pb2_grpc.add_BootstrapServicer_to_server(BootstrapServicer(**issuer_args), s),
             lambda s: users_pb2_grpc.add_UserBootstrapServicer_to_server(user_bootstrap, s),
         ],
         local=[*shared, lambda s: ca_pb2_grpc.add_LocalCAServicer_to_server(local_ca, s)],

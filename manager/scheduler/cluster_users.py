@@ -1,4 +1,4 @@
-"""Find the slots that mount cluster volumes, and the sets that those mounts connect (pure)."""
+"""Find the slots that mount cluster volumes, and the sets of volumes that must stay together (pure)."""
 
 from collections import defaultdict
 from collections.abc import Iterable
@@ -21,7 +21,7 @@ class VolumeUser(NamedTuple):
 
 
 def is_created(volume: ManagedVolume) -> bool:
-    """Whether a cluster volume has data in a pool. Before that, its node is that of the `local` data to convert."""
+    """Whether a cluster volume has data in a pool. Until then, `node_id` locates the `local` data to convert."""
     return volume.cluster is not None and volume.cluster.epoch > 0
 
 
@@ -45,8 +45,8 @@ def slot_numbers(snapshot: Snapshot, service: Service) -> list[int]:
 def failed_operations(snapshot: Snapshot, kind: OperationKind) -> dict[str, list[VolumeOperation]]:
     """Return, by volume id and oldest first, the stored operations of a kind that failed since its last success."""
     failures: dict[str, list[VolumeOperation]] = {}
-    finished = [each for each in snapshot.all(VolumeOperation) if each.kind is kind and each.is_finished]
-    for operation in sorted(finished, key=lambda each: each.version):
+    finished = [op for op in snapshot.all(VolumeOperation) if op.kind is kind and op.is_finished]
+    for operation in sorted(finished, key=lambda op: op.version):
         for volume in operation.volumes:
             if operation.phase is OperationPhase.FAILED:
                 failures.setdefault(volume.volume_id, []).append(operation)
@@ -70,7 +70,7 @@ class ClusterUsers:
         return tuple({user.service.id: user.service for user in self.of(*names)}.values())
 
     def set_of(self, name: str) -> tuple[str, ...]:
-        """Return the sorted names of the volumes that are connected with `name`, which is among them."""
+        """Return the sorted names of the volumes that shared mounts connect with `name`, including itself."""
         if name not in self._by_volume:
             return self._former_sets.get(name, (name,))
         names, frontier = {name}, {name}
@@ -80,7 +80,7 @@ class ClusterUsers:
 
     @cached_property
     def _former_sets(self) -> dict[str, tuple[str, ...]]:
-        """By name, the sets of the volumes that no service mounts any more."""
+        """The set of each volume that no service mounts any more, by volume name."""
         sets: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
         for volume in self._snapshot.all(ManagedVolume):
             cluster = volume.cluster

@@ -46,25 +46,26 @@ def _ready(info: NodeInfo, revision: Revision) -> bool:
 
 
 def _resources(info: NodeInfo, revision: Revision) -> bool:
-    wanted = reservations_of(revision.task_template)
-    if wanted == NO_RESOURCES:
-        return True
-    return not lacking(info, wanted)
+    requested = reservations_of(revision.task_template)
+    return requested == NO_RESOURCES or not lacking(info, requested)
 
 
-def lacking(info: NodeInfo, wanted: Resources) -> tuple[str, ...]:
-    """Return which of the wanted resources a node has too little of, in plain words."""
+def lacking(info: NodeInfo, requested: Resources) -> tuple[str, ...]:
+    """Return the names of the requested resources that a node does not have enough of."""
     free = info.free
     has_pids = bool(info.node.description.resources.pids)
-    short = [
-        ("CPUs", wanted.nano_cpus > max(0, free.nano_cpus)),
-        ("memory", wanted.memory_bytes > max(0, free.memory_bytes)),
+    checks = [
+        ("CPUs", requested.nano_cpus > max(0, free.nano_cpus)),
+        ("memory", requested.memory_bytes > max(0, free.memory_bytes)),
         # A node that reports no process limit is assumed to have enough.
-        ("processes", has_pids and wanted.pids > max(0, free.pids)),
+        ("processes", has_pids and requested.pids > max(0, free.pids)),
     ]
-    names = [name for name, is_short in short if is_short]
+    names = [name for name, is_short in checks if is_short]
     generic = info.generic
-    return (*names, *(need.kind for need in wanted.generic if generic is None or generic.left(need.kind) < need.count))
+    return (
+        *names,
+        *(need.kind for need in requested.generic if generic is None or generic.left(need.kind) < need.count),
+    )
 
 
 def _constraints(info: NodeInfo, revision: Revision) -> bool:
@@ -84,7 +85,7 @@ def network_refusal(info: NodeInfo, revision: Revision) -> str:
     networks = revision.task_template.networks
     if info.node.description.runtime:
         # The missing feature "routes" explains this better than a network that the user never named.
-        networks = tuple(each for each in networks if each.network_id != PROXY_NETWORK_ID)
+        networks = tuple(network for network in networks if network.network_id != PROXY_NETWORK_ID)
     return why_unsupported(info.node, need_of(networks, info.encrypted))
 
 
@@ -94,7 +95,7 @@ def _privileges(info: NodeInfo, revision: Revision) -> bool:
 
 
 def privileges_refusal(info: NodeInfo, revision: Revision) -> str:
-    """Return what a node does not allow a task of this revision, "" when it allows all."""
+    """Return which privileges a node denies to a task of this revision, or "" if it allows all of them."""
     return denial_reason(task_privileges(revision.task_template), info.node.description)
 
 
@@ -216,13 +217,11 @@ def passes_fixed_filters(info: NodeInfo, revision: Revision) -> bool:
 
 
 def has_capacity(info: NodeInfo, revision: Revision, affinity_filter: AffinityFilter | None = None) -> bool:
-    """Whether a node that passes the fixed filters has capacity for another such task: the filters that are not
-    `FIXED`.
-    """
+    """Whether a node has capacity for another such task. Checks only the filters that are not `FIXED`."""
     template = revision.task_template
-    wanted = reservations_of(template)
+    requested = reservations_of(template)
     return (
-        (wanted == NO_RESOURCES or not lacking(info, wanted))
+        (requested == NO_RESOURCES or not lacking(info, requested))
         and (not revision.ports or _host_port(info, revision))
         and (not template.placement.max_replicas or _max_replicas(info, revision))
         and (affinity_filter is None or affinity_filter.admits(info))
@@ -236,11 +235,11 @@ def explain(refusals: Counter[str]) -> StateReason:
     return ReasonCode.NO_SUITABLE_NODE.of(refusals="; ".join(parts) or "the cluster has no nodes")
 
 
-def has_same_reasons(one: TaskStatus, other: TaskStatus) -> bool:
+def has_same_reasons(first: TaskStatus, second: TaskStatus) -> bool:
     """Whether two pending tasks wait for the same reasons. Node counts are ignored: they change all the time."""
-    if one.err == other.err:
+    if first.err == second.err:
         return True
-    return bool(one.err and (refusals := _refusals_in(one)) and refusals == _refusals_in(other))
+    return bool(first.err and (refusals := _refusals_in(first)) and refusals == _refusals_in(second))
 
 
 def _refusals_in(status: TaskStatus) -> frozenset[str]:

@@ -10,17 +10,17 @@ from collections.abc import Collection, Iterable
 
 from pyswarm.proto.model.resources import GenericResource
 
-Wanted = tuple[GenericResource, ...]
+Units = tuple[GenericResource, ...]
 
 
 class GenericResourcePool:
     """The generic resources of a node that no task holds."""
 
-    def __init__(self, inventory: Wanted) -> None:
+    def __init__(self, inventory: Units) -> None:
         self._inventory = frozenset(inventory)
         self._counted = Counter({unit.kind: unit.count for unit in inventory if not unit.name})
         self._named: defaultdict[str, set[str]] = defaultdict(set)
-        self._in_order: defaultdict[str, list[str]] = defaultdict(list)
+        self._name_heaps: defaultdict[str, list[str]] = defaultdict(list)
         """Heaps of names, including some that have been taken since."""
         for unit in inventory:
             if unit.name:
@@ -29,11 +29,11 @@ class GenericResourcePool:
     def left(self, kind: str) -> int:
         return self._counted[kind] + (len(self._named[kind]) if kind in self._named else 0)
 
-    def choose(self, wanted: Wanted) -> Wanted:
+    def choose(self, requested: Units) -> Units:
         """Return the units for a task; there must be enough."""
         chosen: list[GenericResource] = []
-        for need in wanted:
-            names = self._first(need.kind, need.count)
+        for need in requested:
+            names = self._first_free_names(need.kind, need.count)
             if names:
                 chosen += [GenericResource(need.kind, name=name) for name in names]
             else:
@@ -71,11 +71,11 @@ class GenericResourcePool:
     def _put(self, unit: GenericResource) -> None:
         if unit.name not in self._named[unit.kind]:
             self._named[unit.kind].add(unit.name)
-            heapq.heappush(self._in_order[unit.kind], unit.name)
+            heapq.heappush(self._name_heaps[unit.kind], unit.name)
 
-    def _first(self, kind: str, count: int) -> list[str]:
+    def _first_free_names(self, kind: str, count: int) -> list[str]:
         """Return the first free names, up to the requested count."""
-        names, free = self._in_order[kind], self._named[kind]
+        names, free = self._name_heaps[kind], self._named[kind]
         first: list[str] = []
         while names and len(first) < count:
             name = heapq.heappop(names)

@@ -1,4 +1,4 @@
-"""The node on which each slot has written its host paths (pure). volume_placement.py sends its next task there.
+"""Find the node on which each slot has written its host paths (pure), for volume_placement.py.
 
 Unlike a volume, a host path never makes a task wait: the administrator may have mounted the same storage on each node.
 """
@@ -14,7 +14,7 @@ from pyswarm.proto.model.spec import ServiceSpec
 
 
 class HostData(NamedTuple):
-    """`last` is the task that wrote `paths` on the node, while it is known."""
+    """Host paths written on a node. `last` is the task that wrote them, if it is still stored."""
 
     node_id: str
     paths: frozenset[str]
@@ -22,7 +22,7 @@ class HostData(NamedTuple):
 
 
 class HostDataLocations:
-    """For one spec of the service `service_id`, which is "" if the service does not exist yet."""
+    """Where a service's slots have written host paths. `service_id` is "" if the service does not exist yet."""
 
     def __init__(self, snapshot: Snapshot, service_id: str, spec: ServiceSpec) -> None:
         self._snapshot, self._service_id, self._name = snapshot, service_id, spec.name
@@ -38,7 +38,7 @@ class HostDataLocations:
         return HostData(home.node_id, paths) if home is not None and paths else None
 
     def writes(self) -> Iterator[tuple[int, HostData]]:
-        """Yield each task that has run with some of the paths, with its slot. Those of a slot come oldest first."""
+        """Yield the slot and data of each task that has run with any of the paths, oldest first within a slot."""
         by_revision: dict[str, frozenset[str]] = {}
         for task in filter(has_run, self._snapshot.tasks_of_service(self._service_id)):
             if task.revision_id not in by_revision:

@@ -76,7 +76,7 @@ def place_least_loaded(
     affinity_filter: RevisionAffinityFilter | None,
     wide_nodes: int | None = None,
 ) -> list[Placed]:
-    """Return what becomes of each task, and book each decision."""
+    """Place the tasks, book each placement in the table, and return the result for each task."""
     service_id = revision.service_id
     candidates = _candidate_nodes(revision, table, affinity_filter)
     is_few = candidates is not None and len(candidates) <= FEW_NODES
@@ -86,25 +86,25 @@ def place_least_loaded(
         (None, ()) if is_few else _pool(len(tasks), revision, table, candidates, service_id if is_wide else "")
     )
     if candidates is not None and is_few:
-        apart = set(candidates)
+        distinct_ids = set(candidates)
     else:
-        apart = set(table.failing_nodes(revision.id, now)) if is_wide else table.distinct_nodes(revision, now)
-    known = known_nodes(apart, revision, table, now) if apart else []
+        distinct_ids = set(table.failing_nodes(revision.id, now)) if is_wide else table.distinct_nodes(revision, now)
+    ranks = known_nodes(distinct_ids, revision, table, now) if distinct_ids else []
     skipped: list[int] = []
     placed: list[Placed] = []
     for number, task in enumerate(tasks):
-        info = best_node(pool, known, apart, skipped, revision, table, now, affinity_filter, unchecked)
+        info = best_node(pool, ranks, distinct_ids, skipped, revision, table, now, affinity_filter, unchecked)
         if info is None:
-            why_not = refusals.note(revision, affinity_filter)
-            placed += [(left, "", why_not) for left in tasks[number:]]
+            reason = refusals.note(revision, affinity_filter)
+            placed += [(unplaced, "", reason) for unplaced in tasks[number:]]
             break
         table.book(task, info, revision)
         if affinity_filter is not None:
             affinity_filter.record_placement(info)
         placed.append((task, info.node.id, ""))
-        if number + 1 < len(tasks) and (not is_wide or info.node.id in apart):
-            apart.add(info.node.id)
-            heapq.heappush(known, info.rank(service_id, revision.id, now))
+        if number + 1 < len(tasks) and (not is_wide or info.node.id in distinct_ids):
+            distinct_ids.add(info.node.id)
+            heapq.heappush(ranks, info.rank(service_id, revision.id, now))
             if (
                 number == 0
                 and pool is not None
@@ -119,9 +119,9 @@ def place_least_loaded(
     return placed
 
 
-def known_nodes(apart: Iterable[str], revision: Revision, table: NodeTable, now: float) -> list[Rank]:
+def known_nodes(distinct_ids: Iterable[str], revision: Revision, table: NodeTable, now: float) -> list[Rank]:
     """Return a heap, by rank, of the nodes that differ from all others for this service."""
-    infos = (info for id in apart if (info := table.infos.get(id)) is not None)
+    infos = (info for id in distinct_ids if (info := table.infos.get(id)) is not None)
     ranks = [i.rank(revision.service_id, revision.id, now) for i in infos if passes_fixed_filters(i, revision)]
     heapq.heapify(ranks)
     return ranks
@@ -129,8 +129,8 @@ def known_nodes(apart: Iterable[str], revision: Revision, table: NodeTable, now:
 
 def best_node(
     pool: Pool | None,
-    known: list[Rank],
-    apart: Collection[str],
+    ranks: list[Rank],
+    distinct_ids: Collection[str],
     skipped: list[int],
     revision: Revision,
     table: NodeTable,
@@ -144,18 +144,18 @@ def best_node(
     """
     while pool is not None and (emptiest := pool.emptiest()) is not None:
         if (
-            emptiest.node.id not in apart
+            emptiest.node.id not in distinct_ids
             and has_capacity(emptiest, revision, affinity_filter)
             and (not unchecked or satisfies(emptiest.node, unchecked))
         ):
             return emptiest
         skipped.append(pool.skip())
-    while known:
-        rank = heapq.heappop(known)
+    while ranks:
+        rank = heapq.heappop(ranks)
         info = table.infos[rank[3]]
-        fresh = info.rank(revision.service_id, revision.id, now)
-        if fresh != rank:
-            heapq.heappush(known, fresh)
+        current_rank = info.rank(revision.service_id, revision.id, now)
+        if current_rank != rank:
+            heapq.heappush(ranks, current_rank)
         elif has_capacity(info, revision, affinity_filter):
             return info
     return None
@@ -172,14 +172,14 @@ def _candidate_nodes(
 
 
 def _pool(
-    tasks: int, revision: Revision, table: NodeTable, candidates: Collection[str] | None, service_id: str
+    task_count: int, revision: Revision, table: NodeTable, candidates: Collection[str] | None, service_id: str
 ) -> tuple[Pool, tuple[str, ...]]:
     """Return the pool of nodes to choose from, and the constraints that must still be checked."""
     placement = revision.task_template.placement
     key = (placement.constraints, placement.platforms, table.need_of(revision))
     if (
         placement.constraints
-        and tasks <= FEW_TASKS
+        and task_count <= FEW_TASKS
         and not service_id
         and table.cached_pool(key) is None
         and (unchecked := tuple([text for text in placement.constraints if not parse_constraint(text).is_equal]))

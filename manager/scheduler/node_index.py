@@ -1,5 +1,4 @@
-"""Index of nodes by the attributes that constraints test, so that a task limited to three nodes checks only three
-(pure).
+"""Index of nodes by the attributes that constraints test, so that only candidate nodes are checked (pure).
 
 Values are compared as in placement.py: case-insensitively, and with architecture names as images spell them. `node.ip`
 tests for a network and is not indexed.
@@ -13,7 +12,7 @@ from pyswarm.common.rules.constraints import normal_architecture
 from pyswarm.common.specs.constraint import LABEL_PREFIXES, Constraint, parse_constraint
 from pyswarm.proto.model.objects import Node
 
-_PLAIN: Final[Mapping[str, Callable[[Node], str]]] = {
+_ATTRIBUTE_GETTERS: Final[Mapping[str, Callable[[Node], str]]] = {
     "node.id": lambda node: node.id,
     "node.hostname": lambda node: node.description.hostname,
     "node.role": lambda node: node.role.name,
@@ -33,16 +32,16 @@ class NodeIndex:
         """The indexes built so far: one for all labels, and one for each other key."""
 
     def having(self, constraint: Constraint) -> Collection[str] | None:
-        """Return the ids of the nodes of which `key==value` is true, None when that cannot be looked up."""
+        """Return the ids of the nodes that match `key==value`, or None if the key is not indexed."""
         key, value = constraint.key, constraint.value
         if key.startswith(LABEL_PREFIXES):
             index = self._ids.get("labels")
             if index is None:
                 index = self._ids["labels"] = self._by_label()
-        elif key in _PLAIN:
+        elif key in _ATTRIBUTE_GETTERS:
             index = self._ids.get(key)
             if index is None:
-                index = self._ids[key] = self._by(key)
+                index = self._ids[key] = self._by_attribute(key)
             value = normal_architecture(value) if key == "node.platform.arch" else value
         else:
             return None
@@ -70,9 +69,9 @@ class NodeIndex:
                 ids[f"engine.labels.{name}", value.casefold()].append(node.id)
         return dict(ids)
 
-    def _by(self, key: str) -> _Ids:
+    def _by_attribute(self, key: str) -> _Ids:
         ids: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
-        value_of = _PLAIN[key]
+        value_of = _ATTRIBUTE_GETTERS[key]
         for node in self._nodes:
             ids[key, value_of(node).casefold()].append(node.id)
         return dict(ids)

@@ -37,7 +37,7 @@ class NodeInfo:
     tasks_of_service: dict[str, int] = field(default_factory=dict)
     """Tasks that hold resources here, including those that are stopping. The filters use these counts."""
     leaving_of_service: dict[str, int] = field(default_factory=dict)
-    """Those of them that are stopping. Spreading ignores them."""
+    """The subset of those tasks that are stopping. Spreading ignores them."""
     failed_at: dict[str, list[float]] = field(default_factory=dict)
     """When tasks of a revision failed here, oldest first, at most `FAILURES_MAX`."""
     host_ports: Counter[tuple[int, str]] = field(default_factory=Counter)
@@ -52,9 +52,9 @@ class NodeInfo:
     tolerated: Callable[[Revision], Severity] = field(default=lambda _: Severity.NONE, compare=False, repr=False)
     """The severity of node conditions that a revision's tasks must tolerate; it depends on the other nodes."""
     penalties: Penalties = field(default_factory=Penalties, compare=False)
-    """One object for all nodes."""
+    """Shared by all nodes."""
     alone: frozenset[str] = field(init=False, compare=False, repr=False)
-    """The set of only this node's id."""
+    """A set that contains only this node's id."""
 
     def __post_init__(self) -> None:
         self.alone = frozenset((self.node.id,))
@@ -63,8 +63,8 @@ class NodeInfo:
         self, service_id: str, revision: Revision, units: tuple[GenericResource, ...] = (), *, is_active: bool = True
     ) -> None:
         template = revision.task_template
-        if (wanted := reservations_of(template)) != NO_RESOURCES:
-            self.free -= wanted
+        if (requested := reservations_of(template)) != NO_RESOURCES:
+            self.free -= requested
         self.tasks_of_service[service_id] = self.tasks_of_service.get(service_id, 0) + 1
         if is_active:
             self.active_total += 1
@@ -86,11 +86,11 @@ class NodeInfo:
             self.anti_affinities.subtract(anti_affinities_of(revision))
             self.anti_affinities = +self.anti_affinities
         self.free += reservations_of(revision.task_template)
-        _count_down(self.tasks_of_service, service_id)
+        _decrement(self.tasks_of_service, service_id)
         if is_active:
             self.active_total -= 1
         else:
-            _count_down(self.leaving_of_service, service_id)
+            _decrement(self.leaving_of_service, service_id)
         if revision.ports:
             self.host_ports.subtract(host_ports(revision.ports))
 
@@ -123,9 +123,9 @@ class NodeInfo:
     @property
     def fullness(self) -> float:
         """The share of the node that is reserved: of CPUs or of memory, whichever is more."""
-        has = capacity_of(self.node)
-        cpus = 1 - self.free.nano_cpus / has.nano_cpus if has.nano_cpus else 0.0
-        memory = 1 - self.free.memory_bytes / has.memory_bytes if has.memory_bytes else 0.0
+        capacity = capacity_of(self.node)
+        cpus = 1 - self.free.nano_cpus / capacity.nano_cpus if capacity.nano_cpus else 0.0
+        memory = 1 - self.free.memory_bytes / capacity.memory_bytes if capacity.memory_bytes else 0.0
         return max(cpus, memory)
 
     def uses(self, port: tuple[int, str]) -> bool:
@@ -138,7 +138,7 @@ def capacity_of(node: Node) -> Resources:
     return total if allocatable is None else replace(allocatable, generic=total.generic)
 
 
-def _count_down(counts: dict[str, int], key: str) -> None:
+def _decrement(counts: dict[str, int], key: str) -> None:
     counts[key] -= 1
     if not counts[key]:
         del counts[key]

@@ -1,7 +1,7 @@
 """The scheduler's node table: free capacity, tasks by service, host ports and recent failures of all nodes.
 
 It is built from one snapshot and updated from store events, so that a decision never walks over all tasks. A booking
-counts at once, because the filters of the next decision must see it (swarm mistake 39). It is confirmed when its event
+counts at once, because the filters of the next decision must see it. It is confirmed when its event
 comes back from the store, or rolled back if its write failed. The table is mutable and owned by the scheduler's caller.
 It reads no clock.
 """
@@ -50,7 +50,7 @@ class Booking(Struct, frozen=True, gc=False):
 
 
 Packed = tuple[float, int, str]
-"""How full a node is and how many tasks it has, both negative, and its id: the fullest comes first."""
+"""(negated fullness, negated task count, node id), so that the fullest node sorts first."""
 
 
 class NodeTable:
@@ -142,15 +142,15 @@ class NodeTable:
         self._forget_node(node.id)
         self._read_node(node, snapshot)
         self.writers.wake_all()
-        for booked in self._booked.values():
-            if booked.node_id == node.id:
-                self._take(self.infos[node.id], booked.revision, booked.units)
+        for booking in self._booked.values():
+            if booking.node_id == node.id:
+                self._take(self.infos[node.id], booking.revision, booking.units)
         self._forget_pools()
 
     def node_removed(self, node_id: str) -> None:
         self._forget_node(node_id)
         self.penalties.forget_node(node_id)
-        self._booked = {task_id: booked for task_id, booked in self._booked.items() if booked.node_id != node_id}
+        self._booked = {task_id: booking for task_id, booking in self._booked.items() if booking.node_id != node_id}
         self._forget_pools()
 
     def task_changed(self, old: Task | None, new: Task | None, snapshot: Snapshot) -> None:
@@ -167,26 +167,26 @@ class NodeTable:
                 self.penalties.record_start(new)
         before = old if old is not None and holds_resources(old) else None
         after = new if new is not None and holds_resources(new) else None
-        if before is not None and after is not None and _counts_as(before) == _counts_as(after):
+        if before is not None and after is not None and _accounting_key(before) == _accounting_key(after):
             return
         if len(self._pools) + len(self._branches) > POOL_CACHE_SIZE:
             self._pools.clear()
             self._branches.clear()
         self._forget_packed()
-        if after is not None and (booked := self._booked.pop(after.id, None)) is not None:
-            self._release(booked.node_id, booked.revision, booked.units)
+        if after is not None and (booking := self._booked.pop(after.id, None)) is not None:
+            self._release(booking.node_id, booking.revision, booking.units)
         if before is not None:
             self._unbook(before, snapshot)
         if after is not None:
             self._book(after, snapshot)
         if new is not None and new.state.is_failure and (old is None or not old.state.is_failure):
-            self._note_failure(new)
+            self._record_failure(new)
             self.penalties.record_failure(new, snapshot)
 
     def confirm(self, task: Task) -> bool:
         """Confirm a task's booking if the stored task matches it, and return whether it did. It is counted already."""
-        booked = self._booked.get(task.id)
-        if booked is None or booked.node_id != task.node_id or not (holds_resources(task) and task.is_wanted):
+        booking = self._booked.get(task.id)
+        if booking is None or booking.node_id != task.node_id or not (holds_resources(task) and task.is_wanted):
             return False
         del self._booked[task.id]
         if task.addresses:
@@ -198,15 +198,15 @@ class NodeTable:
     def book(self, task: Task, info: NodeInfo, revision: Revision) -> None:
         """Count a task on a node before that is written to the store."""
         units: tuple[GenericResource, ...] = ()
-        if info.generic is not None and (wanted := reservations_of(revision.task_template).generic):
-            units = info.generic.choose(wanted)
+        if info.generic is not None and (requested := reservations_of(revision.task_template).generic):
+            units = info.generic.choose(requested)
         self._booked[task.id] = Booking(info.node.id, revision, units)
         self._take(info, revision, units)
         self.filled.append(info.node.id)
         if mounts_of(revision.task_template):
             self.writers.book(task, info.node.id, revision)
         if self._packed:
-            self._enter_packed(info)
+            self._push_packed(info)
 
     @property
     def booked(self) -> Collection[str]:
@@ -221,21 +221,21 @@ class NodeTable:
         """Roll back the bookings of tasks whose placement was not written."""
         for task in tasks:
             self.addresses.release_unwritten(task)
-            booked = self._booked.pop(task.id, None)
-            if booked is not None:
+            booking = self._booked.pop(task.id, None)
+            if booking is not None:
                 self.writers.release(task.id)
                 self._forget_packed()
-                self._release(booked.node_id, booked.revision, booked.units)
+                self._release(booking.node_id, booking.revision, booking.units)
 
     def lift(self, task: Task, revision: Revision) -> None:
         """Temporarily remove a stored task from its node, for a what-if check; `put_back` undoes it."""
         self._release(task.node_id, revision, task.assigned_generic)
-        self._enter_packed(self.infos[task.node_id])
+        self._push_packed(self.infos[task.node_id])
 
     def put_back(self, task: Task, revision: Revision) -> None:
         info = self.infos[task.node_id]
         self._take(info, revision, task.assigned_generic)
-        self._enter_packed(info)
+        self._push_packed(info)
 
     def cached_pool(self, key: object) -> Pool | None:
         """Return the pool that all services with this key share, if `pool` has built it."""
@@ -256,7 +256,7 @@ class NodeTable:
         """
         pool = self._pools.get((key, service_id))
         if pool is None:
-            count = partial(_tasks_for, service_id) if service_id else _ACTIVE_TOTAL
+            count = partial(_service_load, service_id) if service_id else _ACTIVE_TOTAL
             infos = self.infos if among is None else {id: self.infos[id] for id in among}
             pool = Pool(self.infos, [id for id, info in infos.items() if admits(info)], count)
             self._pools[key, service_id] = pool
@@ -276,8 +276,7 @@ class NodeTable:
         return cached
 
     def packed(self, key: object, admits: Callable[[NodeInfo], bool]) -> list[Packed]:
-        """Return a heap of the nodes that `admits` accepts, the fullest first, cached while only our own bookings
-        change.
+        """Return a heap of the nodes that `admits` accepts, fullest first. Cached while only bookings change.
 
         A booking pushes a new entry for its node; stale entries are ignored (`is_current`).
         """
@@ -293,7 +292,7 @@ class NodeTable:
         return entry == _packed(self.infos[entry[2]])
 
     def is_untried(self, revision: Revision) -> bool:
-        """Whether all nodes are alike to a revision, as they are to most when their first task is placed."""
+        """Whether nodes differ only in load for a revision, as is usual when its first task is placed."""
         is_new = revision.service_id not in self.nodes_of_service
         return is_new and not self.penalties.revisions and (not self.failing or revision.id not in self.failing)
 
@@ -316,10 +315,12 @@ class NodeTable:
     # -- internals
 
     def _read_node(self, node: Node, snapshot: Snapshot) -> list[Task]:
-        """Add a node with its tasks, and return those of them that have failed."""
-        has = capacity_of(node)
-        units = GenericResourcePool(has.generic) if has.generic else None
-        self.infos[node.id] = NodeInfo(node, has, generic=units, encrypted=self.encrypted, penalties=self.penalties)
+        """Add a node with its tasks, and return its failed tasks."""
+        capacity = capacity_of(node)
+        units = GenericResourcePool(capacity.generic) if capacity.generic else None
+        self.infos[node.id] = NodeInfo(
+            node, capacity, generic=units, encrypted=self.encrypted, penalties=self.penalties
+        )
         if node.description.runtime:
             self._engine_nodes.add(node.id)
             self.infos[node.id].cluster_images = self._cluster_images
@@ -331,7 +332,7 @@ class NodeTable:
             if holds_resources(task):
                 self._book(task, snapshot)
             elif task.state.is_failure:
-                self._note_failure(task)
+                self._record_failure(task)
                 failures.append(task)
         return failures
 
@@ -348,7 +349,7 @@ class NodeTable:
         for affinity in info.anti_affinities:
             self.anti_affinities.remove(info.node, affinity)
 
-    def _enter_packed(self, info: NodeInfo) -> None:
+    def _push_packed(self, info: NodeInfo) -> None:
         """Add an entry for a node to every heap of `packed` that accepts it."""
         for key, heap in self._packed.items():
             if self._admits[key](info):
@@ -423,7 +424,7 @@ class NodeTable:
         else:
             del self.nodes_of_service[service_id]
 
-    def _note_failure(self, task: Task) -> None:
+    def _record_failure(self, task: Task) -> None:
         info = self.infos.get(task.node_id)
         if info is not None:
             failure_times = info.failed_at.setdefault(task.revision_id, [])
@@ -433,12 +434,12 @@ class NodeTable:
             self.failing.setdefault(task.revision_id, set()).add(task.node_id)
 
 
-def _counts_as(task: Task) -> tuple[str, bool]:
+def _accounting_key(task: Task) -> tuple[str, bool]:
     """Return the node on which a task holds resources, and whether the task is meant to keep running."""
     return task.node_id, task.is_wanted
 
 
-def _tasks_for(service_id: str, info: NodeInfo) -> int:
+def _service_load(service_id: str, info: NodeInfo) -> int:
     """Return a node's load for a service: the service's tasks there, with all tasks as the tie-break."""
     return info.active_of_service(service_id) << 32 | info.active_total
 

@@ -66,7 +66,7 @@ class Penalties:
             self._blame(task.node_id, task.revision_id)
 
     def record_start(self, task: Task) -> None:
-        """A task runs: that clears its own node, and shows that others were at fault for failing to start it."""
+        """Record that a task runs. This clears its node's penalty and blames the nodes that failed to start it."""
         self.forget_node(task.node_id)
         self._last_start_at[task.node_id] = task.status.running_at
         revision = self.revisions.get(task.revision_id)

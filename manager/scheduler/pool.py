@@ -32,9 +32,9 @@ class Pool:
         self._ids = sorted(ids)
         self._infos = [infos[id] for id in self._ids]
         self._heap: list[int] = []
-        self._fill()
+        self._rebuild()
 
-    def _fill(self) -> None:
+    def _rebuild(self) -> None:
         """Rebuild the heap with one entry for each node."""
         self._heap = [self._entry(index) for index in range(len(self._ids))]
         heapq.heapify(self._heap)
@@ -56,7 +56,7 @@ class Pool:
         return None
 
     def emptiest_took_task(self) -> None:
-        """Count one more task for the node that `emptiest` returned, which saves the next call a correction."""
+        """Count one more task for the node that `emptiest` returned, so the next call need not correct its entry."""
         heapq.heapreplace(self._heap, self._heap[0] + _ONE_TASK)
 
     def skip(self) -> int:
@@ -75,7 +75,7 @@ class Pool:
         if len(self._heap) < ENTRIES_PER_NODE_MAX * len(self._ids):
             self.put_back([index])
         else:
-            self._fill()
+            self._rebuild()
 
 
 class PreferenceTree:

@@ -22,15 +22,15 @@ class Ranking:
     def __init__(self, leaves: Iterable[Path], load_of: Callable[[Path], Any]) -> None:
         """`load_of` returns the load of a leaf or an inner node. The lowest comes first; ties are broken by name."""
         self._load_of = load_of
-        below: defaultdict[Path, set[Path]] = defaultdict(set)
+        children: defaultdict[Path, set[Path]] = defaultdict(set)
         self._leaves = set(leaves)
         for leaf in self._leaves:
             for depth in range(len(leaf)):
-                below[leaf[:depth]].add(leaf[: depth + 1])
+                children[leaf[:depth]].add(leaf[: depth + 1])
         self._queues: dict[Path, list[tuple[Key, Path]]] = {}
         # Innermost first: an inner node's key includes that of its best child.
-        for path in sorted(below, key=len, reverse=True):
-            queue = [(key, each) for each in below[path] if (key := self._key(each)) is not None]
+        for path in sorted(children, key=len, reverse=True):
+            queue = [(key, child) for child in children[path] if (key := self._key(child)) is not None]
             heapq.heapify(queue)
             self._queues[path] = queue
 
@@ -69,12 +69,12 @@ class Ranking:
     def _front(self, path: Path) -> tuple[Key, Path] | None:
         queue = self._queues[path]
         while queue:
-            known, each = queue[0]
-            key = self._key(each)
-            if key == known:
+            stored_key, child = queue[0]
+            key = self._key(child)
+            if key == stored_key:
                 return queue[0]
             if key is None:
                 heapq.heappop(queue)
             else:
-                heapq.heapreplace(queue, (key, each))
+                heapq.heapreplace(queue, (key, child))
         return None

@@ -22,23 +22,23 @@ REMEMBERED_MAX: Final = 8
 class _NodesLackingResources:
     """The ready nodes that lack the resources for some reservations. Updated as tasks are placed."""
 
-    def __init__(self, wanted: Resources, table: NodeTable) -> None:
+    def __init__(self, requested: Resources, table: NodeTable) -> None:
         self._table = table
-        self._wanted = wanted
-        self._followed = len(table.filled)
+        self._requested = requested
+        self._bookings_seen = len(table.filled)
         self.ids = {
             id
             for id, info in table.infos.items()
-            if wanted != NO_RESOURCES and is_ready(info) and lacking(info, wanted)
+            if requested != NO_RESOURCES and is_ready(info) and lacking(info, requested)
         }
 
-    def follow(self) -> None:
-        if self._wanted == NO_RESOURCES:
+    def refresh(self) -> None:
+        if self._requested == NO_RESOURCES:
             return
-        for id in self._table.filled[self._followed :]:
-            if id not in self.ids and lacking(self._table.infos[id], self._wanted):
+        for id in self._table.filled[self._bookings_seen :]:
+            if id not in self.ids and lacking(self._table.infos[id], self._requested):
                 self.ids.add(id)
-        self._followed = len(self._table.filled)
+        self._bookings_seen = len(self._table.filled)
 
 
 class Refusals:
@@ -46,7 +46,7 @@ class Refusals:
         self._table = table
         table.filled.clear()
         self._messages: dict[object, StateReason] = {}
-        self._nowhere: list[tuple[Resources, StateReason]] = []
+        self._unsatisfiable: list[tuple[Resources, StateReason]] = []
         """Reservations that no node has left, regardless of other requirements, each with its message."""
         self._short: dict[Resources, _NodesLackingResources] = {}
         self._unready: frozenset[str] | None = None
@@ -55,22 +55,22 @@ class Refusals:
         """Return why no node can take a task of the revision, or "" if that is not known yet."""
         if not self._messages:
             return ""
-        wanted = reservations_of(revision.task_template)
-        for least, why_not in self._nowhere:
-            if _is_at_least(wanted, least):
-                return why_not
+        requested = reservations_of(revision.task_template)
+        for minimum, message in self._unsatisfiable:
+            if _is_at_least(requested, minimum):
+                return message
         return "" if affinity_filter is not None else self._messages.get(requirements_key(revision, self._table), "")
 
     def note(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> Why:
         """Record that no node could take a task of the revision; return why."""
         reasons = self._reasons(revision, affinity_filter)
-        why_not = explain(reasons)
-        self._messages[requirements_key(revision, self._table) if affinity_filter is None else None] = why_not
+        message = explain(reasons)
+        self._messages[requirements_key(revision, self._table) if affinity_filter is None else None] = message
         if reasons.keys() <= {READY[0], RESOURCES[0]}:
-            wanted = reservations_of(revision.task_template)
-            kept = [(least, why) for least, why in self._nowhere if not _is_at_least(least, wanted)]
-            self._nowhere = [*kept[1 - REMEMBERED_MAX :], (wanted, why_not)]
-        return why_not
+            requested = reservations_of(revision.task_template)
+            entries = [(minimum, text) for minimum, text in self._unsatisfiable if not _is_at_least(minimum, requested)]
+            self._unsatisfiable = [*entries[1 - REMEMBERED_MAX :], (requested, message)]
+        return message
 
     def _reasons(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> Counter[str]:
         placement, infos = revision.task_template.placement, self._table.infos
@@ -79,16 +79,12 @@ class Refusals:
             return Counter(refusal(info, revision, affinity_filter) for info in infos.values())
         # All other nodes fail the constraints, unless an earlier filter has rejected them.
         unready, short = self._find_unready(), self._find_short(reservations_of(revision.task_template))
-        unready_candidates, short_candidates = (
-            sum(id in unready for id in candidates),
-            sum(id in short for id in candidates),
-        )
+        other_unready = len(unready) - sum(id in unready for id in candidates)
+        other_short = len(short) - sum(id in short for id in candidates)
         reasons = Counter(refusal(infos[id], revision) for id in candidates)
-        reasons[READY[0]] += len(unready) - unready_candidates
-        reasons[RESOURCES[0]] += len(short) - short_candidates
-        reasons[CONSTRAINTS[0]] += (
-            len(infos) - len(candidates) - (len(unready) - unready_candidates) - (len(short) - short_candidates)
-        )
+        reasons[READY[0]] += other_unready
+        reasons[RESOURCES[0]] += other_short
+        reasons[CONSTRAINTS[0]] += len(infos) - len(candidates) - other_unready - other_short
         return +reasons
 
     def _find_unready(self) -> frozenset[str]:
@@ -96,28 +92,28 @@ class Refusals:
             self._unready = frozenset(id for id, info in self._table.infos.items() if not is_ready(info))
         return self._unready
 
-    def _find_short(self, wanted: Resources) -> set[str]:
-        short = self._short.get(wanted)
+    def _find_short(self, requested: Resources) -> set[str]:
+        short = self._short.get(requested)
         if short is None:
             if len(self._short) >= REMEMBERED_MAX:
                 self._short.clear()
-            short = self._short[wanted] = _NodesLackingResources(wanted, self._table)
-        short.follow()
+            short = self._short[requested] = _NodesLackingResources(requested, self._table)
+        short.refresh()
         return short.ids
 
 
 def requirements_key(revision: Revision, table: NodeTable) -> object:
     """Return a key that is equal for revisions with the same placement requirements."""
     placement, reserved = revision.task_template.placement, reservations_of(revision.task_template)
-    own = revision.service_id if placement.max_replicas else ""
+    service_id = revision.service_id if placement.max_replicas else ""
     need = table.need_of(revision)
-    return placement.constraints, placement.platforms, reserved, revision.ports, own, need
+    return placement.constraints, placement.platforms, reserved, revision.ports, service_id, need
 
 
-def _is_at_least(wanted: Resources, least: Resources) -> bool:
+def _is_at_least(requested: Resources, minimum: Resources) -> bool:
     return (
-        wanted.nano_cpus >= least.nano_cpus
-        and wanted.memory_bytes >= least.memory_bytes
-        and wanted.pids >= least.pids
-        and (not least.generic or wanted.generic == least.generic)
+        requested.nano_cpus >= minimum.nano_cpus
+        and requested.memory_bytes >= minimum.memory_bytes
+        and requested.pids >= minimum.pids
+        and (not minimum.generic or requested.generic == minimum.generic)
     )

@@ -51,9 +51,9 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
     refusals = Refusals(table)
     # The tasks share one status, because it is identical.
     assigned = TaskStatus(state=TaskState.ASSIGNED, timestamp=now, message="assigned to a node")
-    assert may_change(TaskState.PENDING, TaskState.ASSIGNED, Actor.SCHEDULER), "asked once: all of them make this move"
+    assert may_change(TaskState.PENDING, TaskState.ASSIGNED, Actor.SCHEDULER), "every task makes this transition"
     changes: list[Change] = []
-    last_why_not: Why | None = None
+    last_reason: Why | None = None
     for revision, tasks in _in_scheduling_order(snapshot, groups):
         if len(tasks) > 1:
             tasks.sort(key=lambda t: (t.slot, t.node_id, t.id))
@@ -64,13 +64,13 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
         affinity_filter = affinity_filter_for(snapshot, revision, table)
         networks = stored_ids(references) if (references := revision.task_template.networks) else ()
         may_be_relocated = mounts_of(revision.task_template) and snapshot.count("volume")
-        place = _placed_until_addresses_run_out if networks else _placed
-        for task, node_id, why_not in place(snapshot, tasks, revision, table, now, refusals, affinity_filter):
+        place = _place_while_addresses_last if networks else _place_group
+        for task, node_id, reason in place(snapshot, tasks, revision, table, now, refusals, affinity_filter):
             if node_id:
                 placed = replace(task, updated_at=now, status=assigned, node_id=node_id)
                 if task.status.node_condition or may_be_relocated:
-                    # An update's progress deadline does not count the time that it waited for its node to recover, or
-                    # for a volume operation. volume_relocation.py reads this as the time of the placement.
+                    # An update's progress deadline excludes the time that the task waited for its node to recover, or
+                    # for a volume operation. volume_relocation.py reads `start_after` as the time of the placement.
                     placed = replace(placed, start_after=max(now, task.start_after))
                 if needs_generic:
                     placed = replace(placed, assigned_generic=table.generic_for(task))
@@ -78,11 +78,9 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
                     placed = replace(placed, addresses=table.addresses.allocate(task, networks))
                 changes.append(Update(placed))
                 continue
-            if why_not is not last_why_not:  # thousands of tasks may share one
-                last_why_not = why_not
-                refused = TaskStatus(
-                    pending, now, "waiting for a node", str(why_not), reason=storable(snapshot, why_not)
-                )
+            if reason is not last_reason:  # thousands of tasks may share a reason
+                last_reason = reason
+                refused = TaskStatus(pending, now, "waiting for a node", str(reason), reason=storable(snapshot, reason))
             if not has_same_reasons(task.status, refused):
                 status = replace(refused, node_condition=_awaited_condition(task, revision, table))
                 changes.append(Update(replace(observe(task, status, by=Actor.SCHEDULER), updated_at=now)))
@@ -90,8 +88,9 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
 
 
 def _in_scheduling_order(snapshot: Snapshot, groups: Mapping[str, list[Task]]) -> Iterator[tuple[Revision, list[Task]]]:
-    """Yield each revision with its tasks, in the order in which they may choose: by priority, and within a priority
-    first those that are bound to a node (global services) or have data on one.
+    """Yield each revision with its tasks, in scheduling order.
+
+    Higher priorities come first, and within a priority, tasks that are bound to a node or have data on one.
     """
     by_order: defaultdict[tuple[int, int], list[tuple[Revision, list[Task]]]] = defaultdict(list)
     for id in sorted(groups):
@@ -114,12 +113,14 @@ def place_one(
     sooner.
     """
     affinity_filter = affinity_filter_for(snapshot, revision, table)
-    placed = _placed(snapshot, [task], revision, table, now, Refusals(table), affinity_filter, wide_nodes=wide_nodes)
+    placed = _place_group(
+        snapshot, [task], revision, table, now, Refusals(table), affinity_filter, wide_nodes=wide_nodes
+    )
     ((_, node_id, _),) = placed
     return node_id
 
 
-def _placed_until_addresses_run_out(
+def _place_while_addresses_last(
     snapshot: Snapshot,
     tasks: Sequence[Task],
     revision: Revision,
@@ -128,22 +129,24 @@ def _placed_until_addresses_run_out(
     refusals: Refusals,
     affinity_filter: RevisionAffinityFilter | None,
 ) -> Iterator[Placed]:
-    """As `_placed`, for a caller that gives each task with a node its addresses before it asks for the next."""
+    """Like `_place_group`. The caller must allocate each placed task's addresses before it takes the next result."""
     start, available = 0, len(tasks)
     while start < len(tasks):
         available, scarcest = table.addresses.available(
             snapshot, revision.task_template.networks, min(available, len(tasks) - start)
         )
         if not available:
-            why_not = table.addresses.enqueue(snapshot, scarcest, tasks[start:])
-            yield from [(task, "", why_not) for task in tasks[start:]]
+            reason = table.addresses.enqueue(snapshot, scarcest, tasks[start:])
+            yield from [(task, "", reason) for task in tasks[start:]]
             return
         # A task that gets no node leaves its addresses for the next task.
-        yield from _placed(snapshot, tasks[start : start + available], revision, table, now, refusals, affinity_filter)
+        yield from _place_group(
+            snapshot, tasks[start : start + available], revision, table, now, refusals, affinity_filter
+        )
         start += available
 
 
-def _placed(
+def _place_group(
     snapshot: Snapshot,
     tasks: Sequence[Task],
     revision: Revision,
@@ -154,42 +157,42 @@ def _placed(
     *,
     wide_nodes: int | None = None,
 ) -> Iterable[Placed]:
-    """Return what becomes of each task, and book each decision."""
-    settled: list[Placed] = []
+    """Place the tasks, book each placement in the table, and return the result for each task."""
+    by_mounts: list[Placed] = []
     if mounts_of(revision.task_template):
         if has_cluster_mount(revision.task_template):
             return list(place_on_cluster_volumes(snapshot, tasks, revision, table, affinity_filter))
-        settled = list(place_by_mounts(snapshot, tasks, revision, table, affinity_filter, now))
-        decided = {task.id for task, _, _ in settled}
+        by_mounts = list(place_by_mounts(snapshot, tasks, revision, table, affinity_filter, now))
+        decided = {task.id for task, _, _ in by_mounts}
         tasks = [task for task in tasks if task.id not in decided]
         if not tasks:
-            return settled
+            return by_mounts
     if tasks[0].node_id:
-        return [*settled, *_check_bound(tasks, revision, table, affinity_filter)]
+        return [*by_mounts, *_place_bound_tasks(tasks, revision, table, affinity_filter)]
     placement = revision.task_template.placement
-    elsewhere: Iterable[Placed]
-    if why_not := refusals.known(revision, affinity_filter):
-        elsewhere = [(task, "", why_not) for task in tasks]
+    by_strategy: Iterable[Placed]
+    if reason := refusals.known(revision, affinity_filter):
+        by_strategy = [(task, "", reason) for task in tasks]
     elif placement.strategy is PlacementStrategy.BINPACK:
-        elsewhere = place_packed(tasks, revision, table, now, refusals, affinity_filter)
+        by_strategy = place_packed(tasks, revision, table, now, refusals, affinity_filter)
     elif placement.preferences:
-        elsewhere = place_spread(tasks, revision, table, now, refusals, affinity_filter)
+        by_strategy = place_spread(tasks, revision, table, now, refusals, affinity_filter)
     else:
-        elsewhere = place_least_loaded(tasks, revision, table, now, refusals, affinity_filter, wide_nodes)
-    return [*settled, *elsewhere] if settled else elsewhere
+        by_strategy = place_least_loaded(tasks, revision, table, now, refusals, affinity_filter, wide_nodes)
+    return [*by_mounts, *by_strategy] if by_mounts else by_strategy
 
 
-def _check_bound(
+def _place_bound_tasks(
     tasks: Sequence[Task], revision: Revision, table: NodeTable, affinity_filter: RevisionAffinityFilter | None
 ) -> Iterator[Placed]:
     for task in tasks:
         info = table.infos.get(task.node_id)
-        why_not = refusal(info, revision, affinity_filter, is_tied=True) if info is not None else "its node was removed"
-        if not why_not and info is not None:
+        reason = refusal(info, revision, affinity_filter, is_tied=True) if info is not None else "its node was removed"
+        if not reason and info is not None:
             table.book(task, info, revision)
             if affinity_filter is not None:
                 affinity_filter.record_placement(info)
-        yield task, "" if why_not else task.node_id, explain(Counter({why_not: 1})) if why_not else ""
+        yield task, "" if reason else task.node_id, explain(Counter({reason: 1})) if reason else ""
 
 
 def _awaited_condition(task: Task, revision: Revision, table: NodeTable) -> str:

@@ -1,7 +1,4 @@
-"""Resolve an affinity's selector to services: the one with that name, or all that carry a label.
-
-Mutable, owned by node_table.py.
-"""
+"""Resolve an affinity's selector to services, by name or by label (mutable, owned by node_table.py)."""
 
 from collections import defaultdict
 
@@ -23,11 +20,11 @@ class ServiceSelector:
         if self._version != snapshot.version:
             self._version, self._labelled = snapshot.version, {}
         if affinity.label not in self._labelled:
-            self._labelled[affinity.label] = _by_value(affinity.label, snapshot)
+            self._labelled[affinity.label] = _services_by_label_value(affinity.label, snapshot)
         return self._labelled[affinity.label].get(affinity.value.casefold(), frozenset())
 
 
-def _by_value(label: str, snapshot: Snapshot) -> dict[str, frozenset[str]]:
+def _services_by_label_value(label: str, snapshot: Snapshot) -> dict[str, frozenset[str]]:
     ids: defaultdict[str, set[str]] = defaultdict(set)
     for service in snapshot.services():
         if value := service.spec.labels.get(label, ""):

@@ -39,13 +39,13 @@ class SpreadPlacer:
         )
         self._load: Counter[Path] = Counter()
         for id in table.nodes_of_service.get(revision.service_id, ()):
-            self._add(self._branch_of(table.infos[id]), table.infos[id].active_of_service(revision.service_id))
+            self._add_load(self._branch_of(table.infos[id]), table.infos[id].active_of_service(revision.service_id))
         for id in table.failing_nodes(revision.id, now):
-            self._add(self._branch_of(table.infos[id]), table.infos[id].has_failed_start(revision.id, now))
+            self._add_load(self._branch_of(table.infos[id]), table.infos[id].has_failed_start(revision.id, now))
         self._distinct = table.distinct_nodes(revision, now)
-        self._known: defaultdict[Path, list[Rank]] = defaultdict(list)
+        self._ranks: defaultdict[Path, list[Rank]] = defaultdict(list)
         for rank in known_nodes(self._distinct, revision, table, now):
-            heapq.heappush(self._known[self._branches.branch_of[rank[3]]], rank)
+            heapq.heappush(self._ranks[self._branches.branch_of[rank[3]]], rank)
         self._skipped: defaultdict[Path, list[int]] = defaultdict(list)
         self._ranking = Ranking(self._branches.pools, self._load_of)
         self._failing: list[Path] | None = []
@@ -56,7 +56,7 @@ class SpreadPlacer:
         while (branch := self._next_branch()) is not None:
             info = best_node(
                 self._branches.pools[branch],
-                self._known[branch],
+                self._ranks[branch],
                 self._distinct,
                 self._skipped[branch],
                 self._revision,
@@ -75,7 +75,7 @@ class SpreadPlacer:
             self._table.book(task, info, self._revision)
             if self._affinity_filter is not None:
                 self._affinity_filter.record_placement(info)
-            self._add(branch, 1)
+            self._add_load(branch, 1)
             self._add_candidate(info, branch)
             return info.node.id
         return ""
@@ -83,7 +83,7 @@ class SpreadPlacer:
     def changed(self, info: NodeInfo, tasks: int) -> None:
         """Record that a node's count of the revision's tasks changed by `tasks` outside of this object."""
         branch = self._branch_of(info)
-        self._add(branch, tasks)
+        self._add_load(branch, tasks)
         if info.node.id in self._branches.branch_of:
             self._add_candidate(info, branch)
             self._ranking.add(branch)
@@ -96,15 +96,15 @@ class SpreadPlacer:
     def _next_branch(self) -> Path | None:
         branch = self._ranking.best()
         if branch is None and self._failing:
-            for each in self._failing:
-                self._ranking.add(each)
+            for failing_branch in self._failing:
+                self._ranking.add(failing_branch)
             self._failing = None
             return self._ranking.best()
         return branch
 
     def _add_candidate(self, info: NodeInfo, branch: Path) -> None:
         self._distinct.add(info.node.id)
-        heapq.heappush(self._known[branch], info.rank(self._revision.service_id, self._revision.id, self._now))
+        heapq.heappush(self._ranks[branch], info.rank(self._revision.service_id, self._revision.id, self._now))
 
     def _branch_of(self, info: NodeInfo) -> Path:
         return tuple([label_value(info.node, key) for key in self._preferences])
@@ -114,12 +114,12 @@ class SpreadPlacer:
             return self._load[path]
         emptiest = self._branches.pools[path].emptiest()
         if emptiest is None:
-            # The service is on all of its nodes: the best of them is next.
-            known = self._known[path]
-            return self._load[path], known[0][2] if known else 0
+            # The service already runs on every node of this branch, so use the load of the best one.
+            ranks = self._ranks[path]
+            return self._load[path], ranks[0][2] if ranks else 0
         return self._load[path], emptiest.active_total
 
-    def _add(self, branch: Path, tasks: int) -> None:
+    def _add_load(self, branch: Path, tasks: int) -> None:
         for depth in range(1, len(branch) + 1):
             self._load[branch[:depth]] += tasks
 
@@ -132,15 +132,15 @@ def place_spread(
     refusals: Refusals,
     affinity_filter: RevisionAffinityFilter | None,
 ) -> list[Placed]:
-    """Return what becomes of each task, and book each decision."""
-    spreading = SpreadPlacer(revision, table, now, affinity_filter)
+    """Place the tasks, book each placement in the table, and return the result for each task."""
+    placer = SpreadPlacer(revision, table, now, affinity_filter)
     placed: list[Placed] = []
     for number, task in enumerate(tasks):
-        node_id = spreading.place(task)
+        node_id = placer.place(task)
         if not node_id:
-            why_not = refusals.note(revision, affinity_filter)
-            placed += [(left, "", why_not) for left in tasks[number:]]
+            reason = refusals.note(revision, affinity_filter)
+            placed += [(unplaced, "", reason) for unplaced in tasks[number:]]
             break
         placed.append((task, node_id, ""))
-    spreading.end()
+    placer.end()
     return placed

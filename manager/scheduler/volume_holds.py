@@ -1,6 +1,6 @@
-"""Which tasks a move or a restore of their volumes stops, and keeps from starting (pure).
+"""Decide which tasks must stop, or may not start, while their volumes are moved or restored (pure).
 
-The orchestrators stop the tasks and replace them at once. The scheduler lets the replacements wait.
+The orchestrators stop the tasks and replace them at once. The scheduler keeps the replacements pending.
 """
 
 from collections.abc import Iterator
@@ -44,7 +44,7 @@ def has_operations(snapshot: Snapshot) -> bool:
 
 
 def stopping_hold(snapshot: Snapshot, task: Task) -> VolumeHold | None:
-    """Return the hold for which a task that is on a node must stop."""
+    """Return the hold that requires an assigned task to stop, if any."""
     revision = snapshot.revision_of(task)
     if revision is None or not (task.is_live or task.is_draining_connections) or task.state < TaskState.ASSIGNED:
         return None
@@ -101,10 +101,10 @@ def _holds_on(snapshot: Snapshot, volume: str) -> Iterator[VolumeHold]:
     if ".Node." in volume:
         for operation in snapshot.found_by(VolumeOperation, "running", YES):
             name = name_on_node(volume, snapshot.node(operation.destination_node_id))
-            if operation.holds_tasks and any(each.name == name for each in operation.volumes):
+            if operation.holds_tasks and any(affected.name == name for affected in operation.volumes):
                 yield hold_of(snapshot, operation, name)
     for operation in snapshot.found_by(VolumeOperation, "volume", volume):
-        # A restore to another node, or under a new name, has no data in use there: a task would start empty.
+        # A restore to another node, or under a new name, has no data there yet: a task would get an empty volume.
         is_arriving = (
             operation.kind is OperationKind.RESTORE and operation.source_node_id != operation.destination_node_id
         )

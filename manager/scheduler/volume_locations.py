@@ -89,14 +89,14 @@ class VolumeLocations:
             service = snapshot.service(service_id)
             for task in self._last_tasks(service_id).get(volume, ()):
                 revision = snapshot.revision_of(task)
-                assert revision is not None, "its volumes were read from it"
+                assert revision is not None, "the task's volumes were read from its revision"
                 is_written = _named_volumes(revision, task.slot)[volume]
                 owner = service if task.desired_state < TaskState.REMOVE else None
                 # The task is at least as recent as the record of its slot.
                 record = records.pop(f"{revision.service_name}.{task.slot}", None)
                 name = record.hostname if record is not None and record.node_id == task.node_id else ""
                 evidence = _evidence_of(owner, volume, task.slot, was_written=is_written)
-                yield evidence, *self._present_node(volume, task.node_id, name, placed_at(task))
+                yield evidence, *self._current_node(volume, task.node_id, name, placed_at(task))
                 if owner is not None:
                     owned.add(owner.id)
         for record in records.values():
@@ -105,11 +105,11 @@ class VolumeLocations:
             evidence = _evidence_of(service, volume, int(slot))
             if service is not None and service.id in owned:
                 evidence = min(evidence, Evidence.PAST_WRITER)  # this slot was scaled away
-            yield evidence, *self._present_node(volume, record.node_id, record.hostname, record.updated_at)
+            yield evidence, *self._current_node(volume, record.node_id, record.hostname, record.updated_at)
         for relocated in relocated_volumes(snapshot, volume):
             yield Evidence.PAST_WRITER, relocated.node_id, relocated.node_name
 
-    def _present_node(self, volume: str, node_id: str, name: str, used_at: float) -> tuple[str, str]:
+    def _current_node(self, volume: str, node_id: str, name: str, used_at: float) -> tuple[str, str]:
         relocation = relocation_of(self.snapshot, volume, node_id, used_at=used_at)
         return (node_id, name) if relocation is None else (relocation.node_id, relocation.node_name)
 
@@ -138,7 +138,7 @@ def local_volumes(template: TaskSpec, service_name: str, slot: int) -> dict[str,
 
 
 def _named_volumes(revision: Revision, slot: int) -> dict[str, bool]:
-    """Like `local_volumes`, with plugins too: a mount that gives only the name is empty on a node that never had it."""
+    """Like `local_volumes`, plus plugin volumes: mounted by name only, they are empty on a node that never had them."""
     mounts = [mount for mount in mounts_of(revision.task_template) if not is_cluster_mount(mount)]
     return _writability(filter(is_named_volume, mounts), revision.service_name, slot)
 
@@ -153,12 +153,12 @@ def _writability(mounts: Iterable[Mount], service_name: str, slot: int) -> dict[
 
 
 def volume_location_id(service_name: str, slot: int) -> str:
-    """Return the id of a slot's volume location record, which a service of the same name finds again."""
+    """Return the id of a slot's `VolumeHome`. It is based on the service's name, so it survives re-creation."""
     return f"{service_name}.{slot}"
 
 
 def has_run(task: Task) -> bool:
-    """A short job completes without a manager ever seeing it run."""
+    """Whether a task has run. A short job may complete without a manager ever seeing it in RUNNING."""
     return bool(task.node_id) and (task.status.running_at > 0 or task.state in (TaskState.RUNNING, TaskState.COMPLETE))
 
 

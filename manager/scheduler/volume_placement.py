@@ -1,5 +1,4 @@
-"""Volume-aware placement: which node has a task's data, and whether the task waits for it (pure but for the
-`NodeTable`).
+"""Find the node that has a task's data, and decide whether the task waits for it (pure but for the `NodeTable`).
 
 A volume is a directory on one node, unless its driver or options let other nodes reach the same data; such volumes do
 not count here (`specs/volume_options.py`). A task that went elsewhere would find an empty or stale volume: a database
@@ -53,11 +52,11 @@ from pyswarm.proto.model.states import Availability, NodeState, TaskState, Volum
 _STILL_STOPPING = "is still stopping the previous task"
 
 NAMES_MAX = 3
-"""Nodes that a message lists by name."""
+"""The maximum number of nodes that a message lists by name."""
 
 
 class VolumeNode(NamedTuple):
-    """Where a slot's data is; `last` is the task that had it there, while it is known. `volume` is one of the names."""
+    """The node with a slot's data. `last` is the task that used it there, if known; `volume` names one volume."""
 
     node_id: str
     name: str = ""
@@ -78,12 +77,12 @@ class Destination(NamedTuple):
 
 def keeps_data(template: TaskSpec) -> bool:
     """Whether tasks leave data on their node for later tasks. An anonymous volume is removed with its container."""
-    mounts = mounts_of(template)  # most have none, and the scheduler asks for each group of tasks
+    mounts = mounts_of(template)  # most tasks have none, and this runs for every group of tasks
     return bool(mounts) and any(map(is_node_local_volume, mounts))
 
 
 def follows_volumes(template: TaskSpec) -> bool:
-    """Whether volumes, `local` or `cluster`, decide on the node of such a task."""
+    """Whether `local` or `cluster` volumes determine the node of such a task."""
     mounts = mounts_of(template)
     return bool(mounts) and any(is_node_local_volume(mount) or is_cluster_mount(mount) for mount in mounts)
 
@@ -99,22 +98,17 @@ def written_directories(template: TaskSpec) -> frozenset[str]:
     return frozenset([mount.source for mount in mounts if mount.volume is None or not mount.volume.options])
 
 
-def _waits(snapshot: Snapshot, service: Service | None) -> bool:
-    """Whether tasks of a service with volumes wait for their data. They do so only once all managers support volume
-    policies.
-    """
-    is_known = can_store(snapshot, "ServiceSpec.volume_policy")
-    return is_known and (service is None or service.spec.volume_policy is not VolumePolicy.EMPTY)
+def _waits_for_data(snapshot: Snapshot, service: Service | None) -> bool:
+    """Whether a service's tasks wait for their data, which requires that all managers support volume policies."""
+    is_supported = can_store(snapshot, "ServiceSpec.volume_policy")
+    return is_supported and (service is None or service.spec.volume_policy is not VolumePolicy.EMPTY)
 
 
 def is_pinned_to_data(snapshot: Snapshot, service: Service | None) -> bool:
-    """Whether tasks of a service wait for the node that has their volumes.
-
-    A global service's tasks are bound to their node anyway.
-    """
+    """Whether a service's tasks wait for the node with their volumes. Global tasks are bound to a node anyway."""
     return (
         service is not None
-        and _waits(snapshot, service)
+        and _waits_for_data(snapshot, service)
         and not service.spec.mode.is_per_node
         and keeps_data(service.spec.task_template)
     )
@@ -142,11 +136,11 @@ def ran_last(snapshot: Snapshot, service_id: str, volumes: frozenset[str]) -> Ma
     for task in snapshot.tasks_of_service(service_id):
         if not has_run(task):
             continue
-        if (with_them := has_volumes.get(task.revision_id)) is None:
+        if (uses_volumes := has_volumes.get(task.revision_id)) is None:
             revision = snapshot.revision_of(task)
-            with_them = revision is None or not volumes.isdisjoint(volumes_of(revision.task_template))
-            has_volumes[task.revision_id] = with_them
-        if with_them:
+            uses_volumes = revision is None or not volumes.isdisjoint(volumes_of(revision.task_template))
+            has_volumes[task.revision_id] = uses_volumes
+        if uses_volumes:
             by_slot[task.slot] = task
     return by_slot
 
@@ -166,11 +160,11 @@ def place_by_mounts(
     template, service = revision.task_template, snapshot.service(revision.service_id)
     locations = table.writers.locations(snapshot)
     has_data = keeps_data(template) and not tasks[0].node_id
-    before = ran_last(snapshot, revision.service_id, volumes_of(template)) if has_data else {}
+    last_tasks = ran_last(snapshot, revision.service_id, volumes_of(template)) if has_data else {}
     is_exclusive = affinity_filter is not None and affinity_filter.exclusive is not None
     is_single = service is not None and follows_other_services(service.spec)
-    common = () if is_single else claims_of(mounts_of(template), slot_values(revision.service_name))
-    shared_keys = {claim.key for claim in common}
+    shared_claims = () if is_single else claims_of(mounts_of(template), slot_values(revision.service_name))
+    shared_keys = {claim.key for claim in shared_claims}
     open_slots: set[int | str] = set()
     host_data = None if service is None or tasks[0].node_id else HostDataLocations(snapshot, service.id, service.spec)
     for task in tasks:
@@ -178,7 +172,7 @@ def place_by_mounts(
         slot = task.slot or task.node_id
         holds = start_holds(snapshot, revision, task.slot)
         destination = (
-            destination_of(locations, service, revision, task.slot, before.get(task.slot)) if has_data else None
+            destination_of(locations, service, revision, task.slot, last_tasks.get(task.slot)) if has_data else None
         )
         if hold := _hold_at(holds, task, destination):
             placed = task, "", hold.wait_reason
@@ -192,7 +186,7 @@ def place_by_mounts(
         elif destination is not None:
             placed = _place_with_data(snapshot, task, revision, destination, table, affinity_filter, now)
             if placed is None and holds:
-                placed = task, "", holds[0].wait_reason  # any node might be one of those that are held
+                placed = task, "", holds[0].wait_reason  # the task could otherwise land on a held node
         if placed is None and host_data is not None and (data := host_data.of(task.slot)) is not None:
             placed = _place_with_host_data(snapshot, task, revision, data, table, affinity_filter, now)
         if placed is None:
@@ -204,10 +198,10 @@ def place_by_mounts(
 
 
 def _hold_at(holds: Sequence[VolumeHold], task: Task, destination: Destination | None) -> VolumeHold | None:
-    """Return a hold on the node to which the task is bound, or on one that has its data."""
+    """Return a hold on the node to which the task is bound, or on a node that has its data."""
     if not holds:
         return None
-    node_ids = {task.node_id} if destination is None else {each.node_id for each in destination.volume_nodes}
+    node_ids = {task.node_id} if destination is None else {entry.node_id for entry in destination.volume_nodes}
     return next((hold for hold in holds if not hold.node_ids.isdisjoint(node_ids)), None)
 
 
@@ -230,10 +224,10 @@ def destination_of(
     volumes = local_volumes(template, revision.service_name, slot)
     by_volume = own_volume_nodes(snapshot, template, revision.service_name, slot, last)
     if snapshot.count("volume"):
-        by_volume |= _arrived_volume_nodes(locations, revision, slot, by_volume, is_follower=is_follower)
-    own_nodes = {each.node_id: each for each in reversed(by_volume.values())}
+        by_volume |= _relocated_volume_nodes(locations, revision, slot, by_volume, is_follower=is_follower)
+    own_nodes = {entry.node_id: entry for entry in reversed(by_volume.values())}
     if len(own_nodes) > 1:
-        split = {volume: {each.node_id: each.name or each.node_id} for volume, each in by_volume.items()}
+        split = {volume: {entry.node_id: entry.name or entry.node_id} for volume, entry in by_volume.items()}
         return Destination(tuple(own_nodes[id] for id in sorted(own_nodes)), split=split)
     own = next(iter(own_nodes.values()), None)
     own_destination = Destination((own,) if own is not None else ())
@@ -242,21 +236,21 @@ def destination_of(
     is_job = service.spec.mode.is_job
     if own is not None and not is_job and any(volumes.values()):
         return own_destination
-    known = {volume: location for volume in volumes if (location := locations.of(volume)) is not None}
-    written = {volume: each for volume, each in known.items() if each.evidence > Evidence.READER}
-    if not known or (not written and own is not None):
+    located = {volume: location for volume in volumes if (location := locations.of(volume)) is not None}
+    written = {volume: entry for volume, entry in located.items() if entry.evidence > Evidence.READER}
+    if not located or (not written and own is not None):
         return own_destination
-    node_names = [location.node_names for location in (written or known).values()]
+    node_names = [location.node_names for location in (written or located).values()]
     common = {id: name for id, name in node_names[0].items() if all(id in names for names in node_names[1:])}
     if own is not None and own.node_id in common:
         return own_destination
     candidates = common or {id: name for names in node_names for id, name in names.items()}
     volume_nodes = [
-        VolumeNode(id, name, volume=min(volume for volume, each in known.items() if id in each.node_names))
+        VolumeNode(id, name, volume=min(volume for volume, entry in located.items() if id in entry.node_names))
         for id, name in sorted(candidates.items())
     ]
     if not common and written and (is_job or any(relocated_volumes(snapshot, volume) for volume in written)):
-        return Destination(tuple(volume_nodes), split={volume: each.node_names for volume, each in written.items()})
+        return Destination(tuple(volume_nodes), split={volume: entry.node_names for volume, entry in written.items()})
     nodes = {
         volume_node: node for volume_node in volume_nodes if (node := snapshot.node(volume_node.node_id)) is not None
     }
@@ -297,12 +291,12 @@ def own_volume_nodes(
     return by_volume
 
 
-def _arrived_volume_nodes(
+def _relocated_volume_nodes(
     locations: VolumeLocations, revision: Revision, slot: int, own: Mapping[str, VolumeNode], *, is_follower: bool
 ) -> dict[str, VolumeNode]:
     """Return the volumes that are new to a slot, and whose only data a restore or a move has put on a node.
 
-    Replicas that share a volume's name have one such volume on each node, so they are not drawn to it.
+    Replicas that share a volume's name have one such volume on each node, so they are not sent to that node.
     """
     snapshot, template = locations.snapshot, revision.task_template
     if is_follower and not own:
@@ -321,8 +315,8 @@ def move_command(volume_node: VolumeNode) -> str:
     return f"pyswarm volume move {volume_node.volume} --to NODE"
 
 
-def _ways_out(snapshot: Snapshot, volume_node: VolumeNode, service_name: str) -> str:
-    """A task's message is not rewritten when a backup or a copy changes, so it leaves their order to `why`."""
+def _remedy(snapshot: Snapshot, volume_node: VolumeNode, service_name: str) -> str:
+    """Return what the operator can do. `pyswarm why` ranks the options, as a task's message would become stale."""
     if is_lost(snapshot.node(volume_node.node_id)):
         return f"`pyswarm why {service_name}` lists the ways to continue, safest first"
     return f"to keep them, run `{move_command(volume_node)}`"
@@ -352,26 +346,29 @@ def _place_with_data(
     now: float,
 ) -> tuple[Task, str, Why] | None:
     """Book the task on a node with its data, or return why it waits. Return None if it may go to any node."""
-    waits = destination.is_required and _waits(snapshot, snapshot.service(revision.service_id))
+    waits = destination.is_required and _waits_for_data(snapshot, snapshot.service(revision.service_id))
     volume_nodes = destination.volume_nodes
     if not volume_nodes or (not waits and volume_nodes[0].last is not None and volume_nodes[0].last.move is not None):
         return None
     if destination.split and waits:
-        stranded = next((each for each in volume_nodes if is_lost(snapshot.node(each.node_id))), volume_nodes[0])
+        stranded = next((entry for entry in volume_nodes if is_lost(snapshot.node(entry.node_id))), volume_nodes[0])
         problem = f"no node has all of its volumes ({locations_text(destination.split)})"
-        return task, "", f"{problem}; {_ways_out(snapshot, stranded, revision.service_name)}"
+        return task, "", f"{problem}; {_remedy(snapshot, stranded, revision.service_name)}"
     reasons = [
-        _why_not(snapshot, task, volume_node, table.infos.get(volume_node.node_id), revision, table, affinity_filter)
+        _data_node_refusal(
+            snapshot, task, volume_node, table.infos.get(volume_node.node_id), revision, table, affinity_filter
+        )
         for volume_node in volume_nodes
     ]
     usable = [
         table.infos[volume_node.node_id]
-        for volume_node, why_not in zip(volume_nodes, reasons, strict=True)
-        if not why_not
+        for volume_node, reason in zip(volume_nodes, reasons, strict=True)
+        if not reason
     ]
     if usable:
         info = min(
-            usable, key=lambda each: (each.node.id in table.impaired, each.rank(revision.service_id, revision.id, now))
+            usable,
+            key=lambda entry: (entry.node.id in table.impaired, entry.rank(revision.service_id, revision.id, now)),
         )
         table.book(task, info, revision)
         if affinity_filter is not None:
@@ -389,7 +386,7 @@ def _place_with_data(
         return task, "", ReasonCode.DATA_NODE.of(node=name, data=f"its volumes: {refused}")
     data = f"its volumes and {reasons[0]}"
     if reasons[0] != _STILL_STOPPING:
-        data += f"; {_ways_out(snapshot, volume_nodes[0], revision.service_name)}"
+        data += f"; {_remedy(snapshot, volume_nodes[0], revision.service_name)}"
     return task, "", ReasonCode.DATA_NODE.of(node=name, data=data)
 
 
@@ -419,8 +416,8 @@ def waits_for_writer(node: Node | None, holder: Writer, claim: Claim) -> StateRe
     storage = f"exclusive {claim.label}" if claim.is_exclusive else claim.label
     if is_lost(node):
         return ReasonCode.WRITER_DOWN.of(storage=storage, owner=holder.service, node=name)
-    doing = "is still stopping" if holder.is_stopping else "has it mounted for writing"
-    return ReasonCode.WRITER.of(storage=storage, owner=holder.service, activity=f"on node {name} {doing}")
+    activity = "is still stopping" if holder.is_stopping else "has it mounted for writing"
+    return ReasonCode.WRITER.of(storage=storage, owner=holder.service, activity=f"on node {name} {activity}")
 
 
 def _volume_node(snapshot: Snapshot, volume: str, node_id: str, name: str, last: Task | None = None) -> VolumeNode:
@@ -431,7 +428,7 @@ def _volume_node(snapshot: Snapshot, volume: str, node_id: str, name: str, last:
     )
 
 
-def _why_not(
+def _data_node_refusal(
     snapshot: Snapshot,
     task: Task,
     volume_node: VolumeNode,
@@ -440,29 +437,29 @@ def _why_not(
     table: NodeTable,
     affinity_filter: RevisionAffinityFilter | None,
 ) -> str:
-    """Return why a task cannot be where its data is, "" when it can."""
+    """Return why a task cannot run on the node with its data, or "" if it can."""
     if info is None:
         return "was removed from the cluster"
     last = volume_node.last
-    leaving = last is not None and holds_resources(last) and not last.is_wanted
-    old = snapshot.revision_of(last) if last is not None and leaving else None
-    if last is None or old is None:
-        why_not = refusal(info, revision, affinity_filter, is_tied=True)
+    is_stopping = last is not None and holds_resources(last) and not last.is_wanted
+    old_revision = snapshot.revision_of(last) if last is not None and is_stopping else None
+    if last is None or old_revision is None:
+        reason = refusal(info, revision, affinity_filter, is_tied=True)
     else:
         # The old task is stopping and the new one starts only afterwards, so it can use the old one's capacity.
-        table.lift(last, old)
-        why_not = refusal(info, revision, affinity_filter, is_tied=True)
-        table.put_back(last, old)
-    if not why_not and leaving and task.desired_state >= TaskState.RUNNING:
+        table.lift(last, old_revision)
+        reason = refusal(info, revision, affinity_filter, is_tied=True)
+        table.put_back(last, old_revision)
+    if not reason and is_stopping and task.desired_state >= TaskState.RUNNING:
         # It was lost with its node and may still be running there. Two tasks must never use the same data at once.
         return _STILL_STOPPING
-    if why_not != READY[0]:
-        return f"does not take it ({why_not})" if why_not else ""
+    if reason != READY[0]:
+        return f"does not take it ({reason})" if reason else ""
     return unready_state(info.node)
 
 
 def unready_state(node: Node) -> str:
-    """Complete the sentence "the node ..." for one that takes no new tasks."""
+    """Return the end of the sentence "the node ..." for a node that takes no new tasks."""
     if node.spec.availability is not Availability.ACTIVE:
         return "is drained" if node.spec.availability is Availability.DRAIN else "is paused"
     return f"is {node.status.state.name.lower()}"

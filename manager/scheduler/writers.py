@@ -31,7 +31,7 @@ from pyswarm.proto.model.states import TaskState
 
 AGENT_TOO_OLD = "agent too old for exclusive mounts"
 
-_OF_ONE_TASK = (".Task.ID", ".Task.Name")
+_TASK_PLACEHOLDERS = (".Task.ID", ".Task.Name")
 
 
 class _Index:
@@ -67,7 +67,7 @@ class WriterTable:
     def __bool__(self) -> bool:
         return bool(self._writers or self._waiting)
 
-    # -- following the store and the scheduler
+    # -- updates from the store and the scheduler
 
     def book(self, task: Task, node_id: str, revision: Revision) -> None:
         """Count a task that the scheduler has just placed."""
@@ -110,7 +110,7 @@ class WriterTable:
         for claim in writer.claims if writer is not None else ():
             self._wake(claim.key)
 
-    # -- questions of the scheduler
+    # -- queries by the scheduler
 
     def locations(self, snapshot: Snapshot) -> VolumeLocations:
         """Return where volumes have data, including the tasks that were booked since this snapshot was first used."""
@@ -121,18 +121,18 @@ class WriterTable:
     def blocker(
         self, snapshot: Snapshot, task: Task, revision: Revision, shared_keys: Container[str]
     ) -> tuple[Writer, Claim] | None:
-        """Return a writer that must stop before the task may be placed on any node, and the claim that waits.
+        """Return a writer that must stop before the task may be placed on any node, and the blocked claim.
 
-        `shared_keys` is the storage that the service's replicas write side by side anyway: one stopping task of another
+        `shared_keys` is the storage that the service's replicas write concurrently anyway: one stopping task of another
         slot must not hold all of them back.
         """
         waiter = _as_writer(task, revision)
         predecessors = [self._writers[id] for id in self._index.get(("slot", waiter.slot_key))]
         # The user asked for start-first, or the orchestrator holds the task back while its image is pulled.
-        is_ordered = task.desired_state is TaskState.READY or any(not each.is_stopping for each in predecessors)
+        is_ordered = task.desired_state is TaskState.READY or any(not old.is_stopping for old in predecessors)
         for holder in chain(predecessors, map(self._writers.__getitem__, self._candidates(waiter, shared_keys))):
             is_node_lost = _cannot_report(snapshot, holder)
-            reachable = tuple(each for each in waiter.claims if _may_share(each, waiter, holder, is_node_lost))
+            reachable = tuple(own for own in waiter.claims if _may_share(own, waiter, holder, is_node_lost))
             claim = blocking_claim(waiter._replace(claims=reachable), holder)
             if claim is not None and (claim.is_exclusive or not (is_ordered or is_node_lost)):
                 return holder, claim
@@ -216,7 +216,7 @@ class WriterTable:
 
 
 class ExclusiveFilter:
-    """Keeps a revision's tasks off nodes where an exclusive mount would have two writers, or is not understood."""
+    """Keeps a revision's tasks off nodes where an exclusive mount would have two writers, or is unsupported."""
 
     def __init__(self, table: WriterTable, claims: tuple[Claim, ...]) -> None:
         self._table = table
@@ -242,9 +242,9 @@ def exclusive_mount_remedy(refusal: str, node_name: str) -> str:
 
 
 def _as_writer(task: Task, revision: Revision) -> Writer:
-    # Placeholders of the node stay in the keys: they are only ever compared within one node.
+    # Node placeholders stay unexpanded, because such keys are only compared within one node.
     values = slot_values(revision.service_name, task.slot) | {".Service.ID": task.service_id}
-    claims = claims_of(mounts_of(revision.task_template), values | dict.fromkeys(_OF_ONE_TASK, task.id))
+    claims = claims_of(mounts_of(revision.task_template), values | dict.fromkeys(_TASK_PLACEHOLDERS, task.id))
     is_removed = task.desired_state >= TaskState.REMOVE
     return Writer(task.id, revision.service_name, task.slot, claims, task.node_id, not task.is_wanted, is_removed)
 

@@ -43,9 +43,7 @@ class KeyFileDamaged(Internal):
 
 
 class Kek(Struct, frozen=True):
-    """The key encryption key: 32 bytes, or b"" without autolock. `version` is that of the cluster object it
-    came from.
-    """
+    """The key encryption key (32 bytes, or b"" without autolock), with the version of its cluster object."""
 
     key: bytes = b""
     version: int = 0
@@ -118,7 +116,7 @@ class KeyFile:
 
     @property
     def certificates(self) -> Certificates | None:
-        """The manager's certificates; None in a file from before managers had separate ones."""
+        """The manager's certificates; None in a file written before managers had separate certificates."""
         return self._keys.own.certificates if self._keys.own is not None else None
 
     @property
@@ -156,13 +154,13 @@ class KeyFile:
         """
         with self._write_lock:
             keys = self._keys
-            lay_open = not keys.kek.key
-            own = keys.own and replace(keys.own, lay_open=bool(kek.key) and (keys.own.lay_open or lay_open))
-            needs_rotation = bool(kek.key) and (keys.needs_rotation or lay_open)
+            was_plaintext = not keys.kek.key
+            own = keys.own and replace(keys.own, lay_open=bool(kek.key) and (keys.own.lay_open or was_plaintext))
+            needs_rotation = bool(kek.key) and (keys.needs_rotation or was_plaintext)
             self._store(replace(keys, kek=kek, needs_rotation=needs_rotation, own=own))
 
     def _store(self, keys: _Keys) -> None:
-        self._write(_sealed(keys, self._entropy))
+        self._write(_seal(keys, self._entropy))
         self._keys = keys
 
     def _write(self, stored: _KeyFile) -> None:
@@ -210,16 +208,16 @@ def open_key_file(directory: Path, *, unlock_keys: Sequence[bytes] = (), entropy
 
     Raises:
         Locked: the stored keys are wrapped and none of `unlock_keys`, 32 bytes each, opens them.
-        KeyFileDamaged: the file is not what was written.
+        KeyFileDamaged: the file is corrupt.
     """
     if not has_key_file(directory):
         return create_key_file(directory, entropy=entropy)
     file = directory / FILE
-    return KeyFile(file, _opened(_decoded(file.read_bytes(), _KeyFile), unlock_keys), entropy=entropy)
+    return KeyFile(file, _unseal(_decode(file.read_bytes(), _KeyFile), unlock_keys), entropy=entropy)
 
 
 def open_sealer(directory: Path, *, unlock_keys: Sequence[bytes] = (), entropy: Entropy = SYSTEM_ENTROPY) -> Sealer:
-    """Return only the sealer of a manager that is not running; raises as `open_key_file`."""
+    """Return the sealer of a manager that is not running. Raises the same errors as `open_key_file`."""
     return open_key_file(directory, unlock_keys=unlock_keys, entropy=entropy).sealer
 
 
@@ -235,7 +233,7 @@ def wrap(key: bytes, plain: bytes, aad: bytes, entropy: Entropy) -> bytes:
 
 
 def unwrap(keys: Sequence[bytes], wrapped: bytes, aad: bytes) -> tuple[bytes, bytes]:
-    """Return the key in `keys` that decrypts it, and the plaintext. Raises Locked if none does."""
+    """Return the key in `keys` that decrypts `wrapped`, and the plaintext. Raises Locked if none does."""
     if not keys:
         raise Locked("this manager's state is locked")
     nonce, sealed = wrapped[:_NONCE_BYTES], wrapped[_NONCE_BYTES:]
@@ -251,14 +249,14 @@ def _aad(kek_version: int, needs_rotation: bool) -> bytes:
     return _AAD + kek_version.to_bytes(8, "big") + bytes([needs_rotation])
 
 
-def _decoded(content: bytes, kind: type[T]) -> T:
+def _decode(content: bytes, kind: type[T]) -> T:
     try:
         return msgspec.msgpack.decode(content, type=kind)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise KeyFileDamaged(f"the file with this manager's keys is damaged: {error}") from error
 
 
-def _sealed(keys: _Keys, entropy: Entropy) -> _KeyFile:
+def _seal(keys: _Keys, entropy: Entropy) -> _KeyFile:
     kek, joined = keys.kek, b"".join(keys.data_keys)
     own = msgspec.msgpack.encode(keys.own) if keys.own is not None else b""
     if kek.key:
@@ -267,7 +265,7 @@ def _sealed(keys: _Keys, entropy: Entropy) -> _KeyFile:
     return _KeyFile(1, bool(kek.key), joined, kek.version, keys.needs_rotation, own)
 
 
-def _opened(stored: _KeyFile, unlock_keys: Sequence[bytes]) -> _Keys:
+def _unseal(stored: _KeyFile, unlock_keys: Sequence[bytes]) -> _Keys:
     """Return the file's content. Without autolock, its KEK has an empty key."""
     key, joined, own = b"", stored.key, stored.own
     if stored.wrapped:
@@ -279,5 +277,5 @@ def _opened(stored: _KeyFile, unlock_keys: Sequence[bytes]) -> _Keys:
         Kek(key, stored.kek_version),
         tuple(joined[offset : offset + DATA_KEY_BYTES] for offset in range(0, len(joined), DATA_KEY_BYTES)),
         stored.needs_rotation,
-        _decoded(own, _StoredCertificates) if own else None,
+        _decode(own, _StoredCertificates) if own else None,
     )

@@ -7,7 +7,7 @@ keys.
 
 The data key can be rotated while the manager runs. New files use the newest key. A file's salt begins with the
 fingerprint of its data key, and an older key is kept as long as such a file exists; dropping it sooner would leave an
-unreadable journal (swarm mistake 15).
+unreadable journal.
 """
 
 import threading
@@ -29,7 +29,7 @@ FINGERPRINT_BYTES = 4
 
 
 class SealBroken(Internal):
-    """A sealed frame does not open: it was altered, is incomplete, or was sealed under another key."""
+    """A frame cannot be decrypted: it was altered, is incomplete, or was sealed under another key."""
 
     remedy = "Remove this manager's state and let it join again, or restore a backup together with its keys."
 
@@ -43,15 +43,11 @@ class FileSealer:
         """The fingerprint of the data key that `key` was derived from."""
 
     def seal(self, number: int, plain: bytes, header: bytes) -> bytes:
-        """Return `plain` sealed as frame `number`: 16 bytes longer. `header` is authenticated, not contained."""
+        """Encrypt `plain` as frame `number`, which adds 16 bytes. `header` is authenticated but not included."""
         return self._aead.encrypt(number.to_bytes(NONCE_BYTES, "big"), plain, header)
 
     def open(self, number: int, sealed: bytes, header: bytes) -> bytes:
-        """Return the plain bytes of frame `number`.
-
-        Raises:
-            SealBroken: these are not the bytes that were sealed under this number and header.
-        """
+        """Decrypt frame `number`. Raises SealBroken unless it was sealed with this number and header."""
         try:
             return self._aead.decrypt(number.to_bytes(NONCE_BYTES, "big"), sealed, header)
         except InvalidTag as error:
@@ -86,14 +82,14 @@ class Sealer:
         return len(self._keys)
 
     def new_salt(self, entropy: Entropy) -> bytes:
-        """Return a new file's salt: the newest data key's fingerprint, and what makes the file's own key unique."""
+        """Return a new file's salt: the newest data key's fingerprint, followed by random bytes."""
         return self.fingerprint + entropy.bytes(SALT_BYTES - FINGERPRINT_BYTES)
 
     def for_file(self, kind: bytes, salt: bytes) -> FileSealer:
-        """Return the sealer of the file with this `salt`; `kind` keeps files of different use apart.
+        """Return the sealer of the file with this `salt`; `kind` separates the keys of different file types.
 
         Raises:
-            SealBroken: it was sealed under a key that is not there.
+            SealBroken: the file's data key is missing.
         """
         assert len(salt) == SALT_BYTES, "a file's salt has 256 bits"
         fingerprint = salt[:FINGERPRINT_BYTES]
@@ -106,11 +102,11 @@ class Sealer:
         return file_sealer
 
     def rotate(self, entropy: Entropy) -> None:
-        """Seal new files under a new data key. Blocking: it is on the disk before anything is sealed under it."""
+        """Seal new files under a new data key. Blocks until the key is on disk, before its first use."""
         self._replace_keys((*self._keys, entropy.bytes(DATA_KEY_BYTES)))
 
     def forget_unused(self, salts: Callable[[], Iterable[bytes]]) -> None:
-        """Forget the older keys that no file needs: none of those that `salts` finds, and none being written or read.
+        """Drop the older keys that are needed neither by an open file nor by a file whose salt `salts` returns.
 
         Blocking. Keeping an old key too long is harmless, but dropping one that is still needed loses data.
         """

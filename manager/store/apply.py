@@ -28,10 +28,10 @@ from pyswarm.proto.model.objects import Object
 from pyswarm.proto.model.strict import Struct
 
 MAX_WRITERS: Final = 256
-"""Writers remembered. Each manager start creates one; the least recently active is evicted first."""
+"""The maximum number of writer records. Each manager start adds one; the least recently active is evicted first."""
 
 MAX_OUTCOMES: Final = 4096
-"""Outcomes remembered of one writer: more than it may have in flight (`writer.MAX_IN_FLIGHT`)."""
+"""The maximum number of outcomes stored per writer: more than it may have in flight (`writer.MAX_IN_FLIGHT`)."""
 
 
 class AuditPayload(Struct, frozen=True, array_like=True, gc=False):
@@ -44,7 +44,7 @@ class AuditPayload(Struct, frozen=True, array_like=True, gc=False):
 class Entry(Struct, frozen=True, array_like=True):
     """A proposal: one writer's changes. Numbers below `settled_below` will never be proposed again.
 
-    `schema_hash` is the hash of the schema that they were encoded with (digest.py). `audit` exists from format
+    `form` is the hash of the schema that they were encoded with (digest.py). `audit` exists from format
     3 on, and is not encoded while it is None: older managers reject an entry with six elements.
     """
 
@@ -97,7 +97,7 @@ Outcome = Applied | Refused | Invalid | Forgotten
 
 
 class WriterRecord(Struct, frozen=True):
-    """What is remembered of one writer: outcomes by sequence number, and when it last wrote."""
+    """The deduplication state of one writer: outcomes by sequence number, and when it last wrote."""
 
     last_index: int
     settled_below: int
@@ -105,12 +105,12 @@ class WriterRecord(Struct, frozen=True):
 
 
 class State(Struct, frozen=True):
-    """All that is replicated. Immutable: a state can be read and written out while later ones are made."""
+    """The whole replicated state. It is immutable, so it can be read and saved while later entries are applied."""
 
     view: Snapshot
     writers: Map[str, WriterRecord]
     audit_count: int = 0
-    """The audit records of all entries that took effect. It numbers them alike on every manager."""
+    """The number of audit records in all applied entries, which gives them the same numbers on every manager."""
 
 
 EMPTY: Final = State(Snapshot(), Map())
@@ -152,9 +152,9 @@ def decode_outcome(data: bytes) -> Outcome:
 
 
 def apply_entry(state: State, index: int, payload: bytes) -> tuple[State, Outcome, tuple[Event, ...]]:
-    """Return the state after the entry at `index`, its outcome, and what happened to which object.
+    """Return the state after the entry at `index`, its outcome, and its events.
 
-    Raises ManagerTooOld when this version cannot go on.
+    Raises ManagerTooOld if this version cannot apply the entry.
     """
     try:
         entry = _entry_decoder.decode(payload)
@@ -180,16 +180,16 @@ def apply_entry(state: State, index: int, payload: bytes) -> tuple[State, Outcom
         if entry.audit is not None:
             audit_count += entry.audit.count
     except Conflict as error:
-        view = _at(state.view, index)
+        view = _at_index(state.view, index)
         outcome = Refused(error.kind, error.id, error.expected, error.found, error.message)
     except InvalidChanges as error:
-        view, outcome = _at(state.view, index), Invalid(error.message)
+        view, outcome = _at_index(state.view, index), Invalid(error.message)
     except (TypeError, ValueError, LookupError, AttributeError) as error:
         # The entry triggers a bug. Rejecting it on every manager is better than all of them crashing on it at each
         # start. The step is pure, so nothing is partly applied.
-        view, outcome = _at(state.view, index), Invalid(f"entry {index} cannot be applied: {error!r}")
+        view, outcome = _at_index(state.view, index), Invalid(f"entry {index} cannot be applied: {error!r}")
     check_readable(view)
-    writers = _remember(state.writers, record, entry, index, outcome)
+    writers = _record_outcome(state.writers, record, entry, index, outcome)
     return State(view, writers, audit_count), outcome, events
 
 
@@ -200,14 +200,14 @@ def _has_current_schema(payload: bytes) -> bool:
         return False
 
 
-def _remember(
-    writers: Map[str, WriterRecord], known: WriterRecord | None, entry: Entry, index: int, outcome: Outcome
+def _record_outcome(
+    writers: Map[str, WriterRecord], record: WriterRecord | None, entry: Entry, index: int, outcome: Outcome
 ) -> Map[str, WriterRecord]:
-    outcomes: Map[int, Outcome] = known.outcomes if known is not None else Map()
-    settled_below = max(entry.settled_below, known.settled_below if known is not None else 0)
+    outcomes: Map[int, Outcome] = record.outcomes if record is not None else Map()
+    settled_below = max(entry.settled_below, record.settled_below if record is not None else 0)
     with outcomes.mutate() as draft:
-        if known is not None and settled_below > known.settled_below:
-            for sequence in _settled(known, settled_below):
+        if record is not None and settled_below > record.settled_below:
+            for sequence in _settled_sequences(record, settled_below):
                 draft.pop(sequence, None)
         draft[entry.sequence] = outcome
         outcomes = draft.finish()
@@ -221,22 +221,20 @@ def _remember(
     return writers
 
 
-def _settled(known: WriterRecord, settled_below: int) -> Iterable[int]:
-    """Return the sequence numbers to evict, scanning the newly settled range or the stored ones, whichever
-    is smaller.
-    """
-    if settled_below - known.settled_below <= len(known.outcomes):
-        return range(known.settled_below, settled_below)
-    return [sequence for sequence in known.outcomes if sequence < settled_below]
+def _settled_sequences(record: WriterRecord, settled_below: int) -> Iterable[int]:
+    """Return the sequence numbers to evict. Scans the newly settled range or the stored numbers, whichever is less."""
+    if settled_below - record.settled_below <= len(record.outcomes):
+        return range(record.settled_below, settled_below)
+    return [sequence for sequence in record.outcomes if sequence < settled_below]
 
 
-def _at(view: Snapshot, index: int) -> Snapshot:
+def _at_index(view: Snapshot, index: int) -> Snapshot:
     """Return the same objects at a later index, after an entry that had no effect."""
     return Snapshot(view.tables, index)
 
 
 def _skipped(state: State, index: int) -> State:
-    return State(_at(state.view, index), state.writers, state.audit_count)
+    return State(_at_index(state.view, index), state.writers, state.audit_count)
 
 
 def state_digest(state: State, objects_tally: int | None = None) -> str:
@@ -256,7 +254,7 @@ def state_objects(state: State) -> Iterable[Object]:
 
 
 class StoredWriter(Struct, frozen=True, tag="writer"):
-    """A `WriterRecord` as it is written out."""
+    """The serialized form of a `WriterRecord`."""
 
     client_id: str
     last_index: int
@@ -265,12 +263,8 @@ class StoredWriter(Struct, frozen=True, tag="writer"):
 
 
 def state_writers(state: State) -> Iterable[StoredWriter]:
-    """Yield what is remembered of each writer, by client id."""
+    """Yield each writer's record, ordered by client id."""
     for client_id in sorted(state.writers):
-        known = state.writers[client_id]
-        yield StoredWriter(
-            client_id,
-            known.last_index,
-            known.settled_below,
-            tuple((n, known.outcomes[n]) for n in sorted(known.outcomes)),
-        )
+        record = state.writers[client_id]
+        outcomes = tuple((n, record.outcomes[n]) for n in sorted(record.outcomes))
+        yield StoredWriter(client_id, record.last_index, record.settled_below, outcomes)

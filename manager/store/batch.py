@@ -15,18 +15,16 @@ from pyswarm.manager.store.conflict import Conflict
 from pyswarm.proto.errors import InvalidArgument
 
 CHANGES_PER_PART: Final = 200
-"""The most objects changed by one part (as in SwarmKit's batches): applying a part blocks everything else."""
+"""The maximum number of changes in a part (as in SwarmKit's batches): applying a part blocks everything else."""
 
 PART_BYTES: Final = 512 * 1024
-"""The most encoded bytes in one part, unless it is a single large change. Far below an entry's limit."""
+"""The maximum encoded size of a part, unless it is a single large change. Far below an entry's limit."""
 
 ENTRY_BYTES_MAX: Final = 1_572_864
 """The largest entry that Raft accepts, and so the largest list of changes that can be atomic."""
 
 ATOMIC_PART_BYTES: Final = ENTRY_BYTES_MAX - 16 * 1024
-"""The most encoded bytes in a part whose changes must be atomic. Leaves space for what the writer adds (timestamps,
-writer id).
-"""
+"""The maximum encoded size of an atomic part. Leaves space for the timestamps and id that the writer adds."""
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -65,36 +63,36 @@ class BatchOutcome(Struct, frozen=True):
 def parts(
     changes: Sequence[Change], *, changes_max: int = CHANGES_PER_PART, bytes_max: int = PART_BYTES
 ) -> Iterator[tuple[Change, ...]]:
-    """Yield `changes` in their order, in parts of at most `changes_max` and, if each fits, `bytes_max` encoded."""
+    """Split `changes`, in order, into parts of at most `changes_max` changes and, if possible, `bytes_max` bytes."""
     for start in range(0, len(changes), changes_max):
         for part in encoded_parts(changes[start : start + changes_max], bytes_max=bytes_max):
             yield part.changes
 
 
 def encoded(changes: Sequence[Change]) -> Part:
-    """Return changes that take effect together, however large they are."""
+    """Encode the changes as a single part, whatever its size."""
     change_tuple = tuple(changes)
     return Part(change_tuple, msgspec.Raw(_encoder.encode(change_tuple)))
 
 
 def encoded_parts(changes: Sequence[Change], *, bytes_max: int = PART_BYTES) -> Iterator[Part]:
-    """Yield `changes` in their order, in parts of at most `bytes_max` encoded if each fits."""
+    """Split `changes`, in order, into encoded parts of at most `bytes_max` bytes. A larger change gets its own part."""
     # Encode all at once, and measure them individually only if they do not fit.
     whole = encoded(changes)
     if len(whole.encoded) <= bytes_max:
         yield whole
     else:
-        yield from map(encoded, _by_bytes(changes, bytes_max))
+        yield from map(encoded, _split_by_size(changes, bytes_max))
 
 
-def _by_bytes(changes: Sequence[Change], bytes_max: int) -> Iterator[tuple[Change, ...]]:
+def _split_by_size(changes: Sequence[Change], bytes_max: int) -> Iterator[tuple[Change, ...]]:
     part: list[Change] = []
     size = 0
     for change in changes:
-        added = len(_encoder.encode(change))
-        if part and size + added > bytes_max:
+        change_size = len(_encoder.encode(change))
+        if part and size + change_size > bytes_max:
             yield tuple(part)
             part, size = [], 0
         part.append(change)
-        size += added
+        size += change_size
     yield tuple(part)

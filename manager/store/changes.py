@@ -68,9 +68,9 @@ class Plan(Struct, frozen=True):
         return None
 
     def __add__(self, other: "Plan") -> "Plan":
-        times = [m for m in (self.recheck_at, other.recheck_at) if m is not None]
+        times = [time for time in (self.recheck_at, other.recheck_at) if time is not None]
         return Plan(
             self.changes + other.changes,
             min(times) if times else None,
-            "; ".join(w for w in (self.why, other.why) if w),
+            "; ".join(text for text in (self.why, other.why) if text),
         )

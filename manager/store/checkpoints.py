@@ -14,7 +14,7 @@ from msgspec import Struct
 
 CHECKPOINT_VERSIONS: Final = 1_000
 CHECKPOINTS_MAX: Final = 64
-"""A manager that lags is compared as long as it is not further behind than this many checkpoints."""
+"""A lagging manager can be compared as long as it is at most this many checkpoints behind."""
 
 
 class Checkpoint(Struct, frozen=True):
@@ -30,9 +30,9 @@ class Checkpoints:
     def __init__(self) -> None:
         self._checkpoints: deque[Checkpoint] = deque(maxlen=CHECKPOINTS_MAX)
 
-    def is_due(self, before: int, now: int) -> bool:
+    def is_due(self, old_version: int, new_version: int) -> bool:
         """Whether every manager takes a checkpoint after the step from one version to the next."""
-        return before // CHECKPOINT_VERSIONS != now // CHECKPOINT_VERSIONS
+        return old_version // CHECKPOINT_VERSIONS != new_version // CHECKPOINT_VERSIONS
 
     def add(self, checkpoint: Checkpoint) -> None:
         self._checkpoints.append(checkpoint)

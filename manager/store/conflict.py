@@ -9,7 +9,7 @@ from pyswarm.proto.errors import Internal, OutOfSequence
 
 
 class Conflict(OutOfSequence):
-    """An object is not at the version a change was decided on; nothing of the write took effect.
+    """An object is not at the version that a change was based on; no part of the write took effect.
 
     `expected` and `found` are versions; 0 stands for "does not exist". If a service's name conflicts, `found` is the
     version of the service `id` that holds it and `expected` is 0.

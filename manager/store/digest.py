@@ -19,19 +19,19 @@ from pyswarm.proto.model.objects import Object
 TALLY_BITS: Final = 128
 TALLY_MASK: Final = (1 << TALLY_BITS) - 1
 
-# Deterministic: labels are one mapping whatever order they were written in.
+# Deterministic order, so that equal label maps encode identically.
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
 
 # Looked up once, because they are called for every object that changes.
-_encode, _digest, _number = _encoder.encode, hashlib.blake2s, int.from_bytes
+_encode, _digest, _from_bytes = _encoder.encode, hashlib.blake2s, int.from_bytes
 
 
 def fingerprint(object: Object) -> int:
     """Return a number for the object's kind, id, version and content: the same in every process.
 
-    BLAKE2s, because for the hundred or two bytes of an object it costs half of what SHA-256 does.
+    BLAKE2s, because it is twice as fast as SHA-256 on a typical object of 100 to 200 bytes.
     """
-    return _number(_digest(_encode(object)).digest(), "big")
+    return _from_bytes(_digest(_encode(object)).digest(), "big")
 
 
 @cache
@@ -51,7 +51,7 @@ def tally(objects: Iterable[Object]) -> int:
 
 
 def combined(version: int, objects_tally: int, records: Iterable[Struct]) -> str:
-    """Return one fingerprint, in hexadecimal, of a version, the objects at it, and further records in their order."""
+    """Return a hexadecimal hash of a version, the tally of its objects, and the given records in order."""
     hasher = hashlib.sha256(_encoder.encode((version, objects_tally.to_bytes(TALLY_BITS // 8, "big"))))
     for record in records:
         hasher.update(_encoder.encode(record))

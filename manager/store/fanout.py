@@ -73,13 +73,13 @@ class Fanout:
 
     def deliver(self, commit: Commit) -> None:
         """Deliver the commit's matching events to each subscription, and drop those whose queue is full."""
-        lost = [
+        overrun = [
             subscription
             for part, subscribers in self._parts(commit)
             for subscription in subscribers
             if not subscription.deliver(part)
         ]
-        for subscription in lost:
+        for subscription in overrun:
             self.remove(subscription)
 
     def fail_all(self, error: Overrun) -> None:
@@ -97,34 +97,34 @@ class Fanout:
                 yield _narrowed(commit, events), subscribers
         if not self._narrow:
             return
-        wanted: dict[Subscription, list[Event]] = {}
+        by_subscription: dict[Subscription, list[Event]] = {}
         for event in commit.events:
             for selector in matching_selectors(event, self._index_use_counts):
                 for subscription in self._narrow.get(selector, ()):
-                    selected = wanted.setdefault(subscription, [])
-                    # A subscription with two selectors that fit one event gets it once.
+                    selected = by_subscription.setdefault(subscription, [])
+                    # A subscription with two selectors that match the same event gets it once.
                     if not selected or selected[-1] is not event:
                         selected.append(event)
-        for subscription, selected in wanted.items():
+        for subscription, selected in by_subscription.items():
             yield _narrowed(commit, tuple(selected)), (subscription,)
 
 
 def select(commits: Iterable[Commit], selectors: frozenset[Selector]) -> Iterator[Commit]:
-    """Yield the commits with those events that any of `selectors` selects; those that have none are left out."""
+    """Yield the commits, reduced to the events that match `selectors`. Commits with no such events are skipped."""
     kinds = {selector.kind for selector in selectors if not selector.by}
     # Avoids `matching_selectors` for speed: thousands of events are filtered at once.
     narrow: dict[Kind, list[tuple[Callable[[Object], str], str]]] = {}
     for selector in selectors:
-        if selector.by and selector.by in _VALUES[selector.kind]:
-            narrow.setdefault(selector.kind, []).append((_VALUES[selector.kind][selector.by], selector.value))
+        if selector.by and selector.by in _KEY_GETTERS[selector.kind]:
+            narrow.setdefault(selector.kind, []).append((_KEY_GETTERS[selector.kind][selector.by], selector.value))
     for commit in commits:
         events = tuple([e for e in commit.events if e.kind in kinds or _matches(e, narrow.get(e.kind, ()))])
         if events:
             yield _narrowed(commit, events)
 
 
-def _matches(event: Event, wanted: Iterable[tuple[Callable[[Object], str], str]]) -> bool:
-    for value_of, value in wanted:
+def _matches(event: Event, conditions: Iterable[tuple[Callable[[Object], str], str]]) -> bool:
+    for value_of, value in conditions:
         if value_of(event.object) == value or (event.old is not None and value_of(event.old) == value):
             return True
     return False
@@ -133,7 +133,7 @@ def _matches(event: Event, wanted: Iterable[tuple[Callable[[Object], str], str]]
 def matching_selectors(event: Event, indexes_in_use: Mapping[tuple[Kind, By], int]) -> Iterator[Selector]:
     """Yield every selector that matches the event, restricted to the indexes that are in use."""
     kind = event.kind
-    for by, value_of in _VALUES[kind].items():
+    for by, value_of in _KEY_GETTERS[kind].items():
         if not indexes_in_use.get((kind, by)):
             continue
         value = value_of(event.object)
@@ -158,7 +158,7 @@ def _remove_from(index: dict[K, Subscribers], key: K, subscription: Subscription
             del index[key]
 
 
-_VALUES: Final[Mapping[Kind, Mapping[By, Callable[[Any], str]]]] = {
+_KEY_GETTERS: Final[Mapping[Kind, Mapping[By, Callable[[Any], str]]]] = {
     kind.name: {
         "": lambda _: "",
         "id": attrgetter("id"),

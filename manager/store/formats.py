@@ -21,7 +21,7 @@ from pyswarm.proto.model.fields import name_finder
 from pyswarm.proto.model.spec import spec_fields
 
 FORMAT: Final = 4
-"""What this version reads and writes."""
+"""The format that this version reads and writes."""
 
 AUDIT_FORMAT: Final = 3
 """The format from which entries may carry audit records."""
@@ -100,7 +100,7 @@ _DESCRIPTIONS: Final[Mapping[str, str]] = {
     "ServiceSpec.stable_slots": "stable_slots, which every StatefulSet uses,",
     "Stack.replaced_payloads": "changing the content of a stack's secret or config in a deploy",
 }
-"""Users' words for the names in SINCE that a request can reach without meeting a more specific check first."""
+"""User-facing descriptions of the names in SINCE that no more specific check rejects first."""
 
 
 class ManagerTooOld(FailedPrecondition):

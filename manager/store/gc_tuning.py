@@ -71,7 +71,7 @@ async def collect_periodically() -> None:
 
 
 def _types_of_maps() -> tuple[type, ...]:
-    """Return what persistent maps consist of; the types of their nodes have no public names."""
+    """Return the types that make up a persistent map. They are discovered, because the node types are not public."""
     types: dict[type, None] = {}
     pending: list[object] = [Map(dict.fromkeys(range(_NODES_OF_EACH_KIND)))]
     while pending:

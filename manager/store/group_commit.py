@@ -16,7 +16,7 @@ UNBATCHED_WRITES_MAX: Final = 2
 """With fewer writes in flight, a new one is proposed at once: two entries may be in flight together."""
 
 BATCH_SIZE_MIN: Final = 3
-"""After a batch of at least this size, its callers are expected to write again. Two or three callers would lose by
+"""After a batch of at least this size, its callers are expected to write again. Two or three callers would lose time by
 waiting for each other.
 """
 
@@ -81,9 +81,7 @@ class GroupCommit:
         self._release_if_ready()
 
     def _release_if_ready(self) -> None:
-        """Release the waiting writes, unless others are in flight or more are expected; in the latter case, set a
-        timer.
-        """
+        """Release the waiting writes if none are in flight. If more are expected, set a timer instead."""
         if self._in_flight or not self._waiting:
             return
         loop = asyncio.get_running_loop()

@@ -46,28 +46,28 @@ class GroupsDraft:
 
     def __init__(self, base: Map[str, Group]) -> None:
         self._base = base
-        self._open: dict[str, MapMutation[str, None]] = {}
+        self._mutations: dict[str, MapMutation[str, None]] = {}
 
     def move(self, moves: Iterable[Move]) -> None:
         """Take ids out of one group and put them into another."""
         for id, from_group, to_group in moves:
             if from_group != to_group:
                 if from_group:
-                    del self._opened(from_group)[id]
+                    del self._mutation_of(from_group)[id]
                 if to_group:
-                    self._opened(to_group)[id] = None
+                    self._mutation_of(to_group)[id] = None
 
     def reorder(self, group: str) -> None:
-        """Something that the group's order depends on has changed."""
+        """Invalidate the group's cached order."""
         if group:
-            self._opened(group)
+            self._mutation_of(group)
 
     def finish(self) -> Map[str, Group]:
-        """Return the groups as they are now; ends the draft."""
-        if not self._open:
+        """End the draft and return the resulting groups."""
+        if not self._mutations:
             return self._base
         groups = self._base.mutate()
-        for name, mutation in self._open.items():
+        for name, mutation in self._mutations.items():
             ids = mutation.finish()
             if ids:
                 groups[name] = Group(ids)
@@ -75,11 +75,11 @@ class GroupsDraft:
                 groups.pop(name, None)
         return groups.finish()
 
-    def _opened(self, group: str) -> MapMutation[str, None]:
-        mutation = self._open.get(group)
+    def _mutation_of(self, group: str) -> MapMutation[str, None]:
+        mutation = self._mutations.get(group)
         if mutation is None:
             existing = self._base.get(group)
-            mutation = self._open[group] = (Map() if existing is None else existing.ids).mutate()
+            mutation = self._mutations[group] = (Map() if existing is None else existing.ids).mutate()
         return mutation
 
 
@@ -100,14 +100,14 @@ class CountsDraft:
         """Does nothing, because counts have no order."""
 
     def finish(self) -> Map[str, int]:
-        """Return the current counts that are above 0; ends the draft."""
+        """End the draft and return the nonzero counts."""
         return self._counts.finish()
 
-    def _add(self, group: str, more: int) -> None:
+    def _add(self, group: str, delta: int) -> None:
         if not group:
             return
-        counted = self._counts.get(group, 0) + more
-        if counted:
-            self._counts[group] = counted
+        count = self._counts.get(group, 0) + delta
+        if count:
+            self._counts[group] = count
         else:
             del self._counts[group]

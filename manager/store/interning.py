@@ -28,11 +28,13 @@ _parts: dict[tuple[type[Struct], bytes], Struct] = {}
 
 
 def intern_spec(service: Service) -> Service:
-    before = service.previous_spec
-    return replace(service, spec=_sharing(service.spec), previous_spec=_sharing(before) if before else None)
+    previous = service.previous_spec
+    return replace(
+        service, spec=_intern_parts(service.spec), previous_spec=_intern_parts(previous) if previous else None
+    )
 
 
-def _sharing(spec: ServiceSpec) -> ServiceSpec:
+def _intern_parts(spec: ServiceSpec) -> ServiceSpec:
     return _with_shared_parts(replace(spec, task_template=_with_shared_parts(spec.task_template)))
 
 
@@ -47,7 +49,7 @@ def _with_shared_parts(record: S) -> S:
 
 
 def intern_template(revision: Revision, service: Service | None) -> Revision:
-    """Return the revision sharing its service's task template if they are identical. Most are, and it is large."""
+    """Make the revision share its service's task template if they are identical, as most are. Templates are large."""
     if service is None or _encoder.encode(service.spec.task_template) != _encoder.encode(revision.task_template):
         return revision
     return replace(revision, task_template=service.spec.task_template)

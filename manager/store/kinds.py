@@ -80,7 +80,7 @@ By = Literal[
 """Lookup keys: "" selects all objects of a kind, "id" selects one, and the others name indexes."""
 
 Find = Callable[[Kind, str], Any]
-"""Returns the object of a kind and id as it is stored so far, or None."""
+"""Returns the currently stored object with a kind and id, or None."""
 
 
 class Index(NamedTuple):
@@ -104,7 +104,7 @@ class ManyIndex(NamedTuple):
 class Claims(NamedTuple):
     """A uniqueness constraint: no other object of any kind may hold an address or subnet that `of` returns.
 
-    `field` reads the field that they come from. It is checked first, in C, because most writes are task updates and may
+    `member` reads the field that they come from. It is checked first, in C, because most writes are task updates and may
     have none.
     """
 
@@ -113,7 +113,7 @@ class Claims(NamedTuple):
 
 
 class StoredKind(NamedTuple):
-    """All that the store has to know of a kind of object."""
+    """Everything that the store needs to know about one kind of object."""
 
     name: Kind
     record: type[Object]
@@ -123,7 +123,7 @@ class StoredKind(NamedTuple):
     indexes: tuple[Index, ...] = ()
     many_indexes: tuple[ManyIndex, ...] = ()
     ordered_by: Callable[[Any], object] | None = None
-    """Returns the sort key within a group, as far as it can change while the object stays in that group."""
+    """Returns the part of the sort key that can change while the object stays in its group."""
     sharing: Callable[[Any, Find], Any] | None = None
     """Returns the object with its common parts deduplicated (interning.py)."""
     claims: Claims | None = None
@@ -151,7 +151,7 @@ def _spec_name(object: Any) -> str:
     return name
 
 
-def _base(object: Secret | Config) -> str:
+def _base_name_key(object: Secret | Config) -> str:
     """Return the name key of a versioned secret's or config's base name; "" if it is not a version."""
     base = object.spec.labels.get(VERSION_OF_LABEL)
     return name_key(base) if base else ""
@@ -165,16 +165,16 @@ def port_keys(port: PortConfig) -> tuple[str, ...]:
     return (number, f"{INGRESS} {number}") if port.publish_mode is PublishMode.INGRESS else (number,)
 
 
-def _published(service: Service) -> frozenset[str]:
+def _published_port_keys(service: Service) -> frozenset[str]:
     return frozenset([key for port in service.ports for key in port_keys(port)]) if service.ports else _NO_KEYS
 
 
-def _payloads_named(service: Service) -> frozenset[str]:
+def _payload_ids(service: Service) -> frozenset[str]:
     ids = payload_ids_of(service.spec.task_template)
     return frozenset(ids) if ids else _NO_KEYS
 
 
-def _networks_named(holder: Service | Revision) -> frozenset[str]:
+def _network_ids(holder: Service | Revision) -> frozenset[str]:
     networks = (holder.spec.task_template if isinstance(holder, Service) else holder.task_template).networks
     return frozenset([reference.network_id for reference in networks]) if networks else _NO_KEYS
 
@@ -195,10 +195,10 @@ def _storage_written(service: Service) -> frozenset[str]:
 def _volumes_at_location(location: VolumeHome) -> frozenset[str]:
     """Return the volumes' names both with and without the node's placeholders filled in."""
     service_name, _, slot = location.id.rpartition(".")
-    of_slot = {".Service.Name": service_name, ".Task.Slot": slot}
-    on_node = of_slot | {".Node.ID": location.node_id, ".Node.Hostname": location.hostname}
+    for_slot = {".Service.Name": service_name, ".Task.Slot": slot}
+    on_node = for_slot | {".Node.ID": location.node_id, ".Node.Hostname": location.hostname}
     return frozenset(
-        [expand_placeholders(volume, values) for volume in location.volumes for values in (of_slot, on_node)]
+        [expand_placeholders(volume, values) for volume in location.volumes for values in (for_slot, on_node)]
     )
 
 
@@ -228,7 +228,7 @@ def nodes_with_data(volume: ManagedVolume) -> frozenset[str]:
     return frozenset(filter(None, node_ids))
 
 
-def _nodes_at_work(operation: VolumeOperation) -> frozenset[str]:
+def _active_node_ids(operation: VolumeOperation) -> frozenset[str]:
     if operation.is_finished:
         return _NO_KEYS
     return frozenset(filter(None, [operation.source_node_id, operation.destination_node_id]))
@@ -238,7 +238,7 @@ def _volumes_in_progress(operation: VolumeOperation) -> frozenset[str]:
     return _NO_KEYS if operation.is_finished else frozenset([volume.name for volume in operation.volumes])
 
 
-def _volume_read(operation: VolumeOperation) -> str:
+def _source_volume_id(operation: VolumeOperation) -> str:
     return "" if operation.is_finished or not operation.volumes else operation.volumes[0].source_volume_id
 
 
@@ -251,7 +251,7 @@ _RUNNING: Final = TaskState.RUNNING
 """Python 3.11 takes 50 ns to look up an enum member, and this one is used twice in each task write."""
 
 
-def _running_for(task: Task) -> str:
+def _running_service_id(task: Task) -> str:
     """Return the task's service id if it is running and is meant to be; otherwise ""."""
     if task.status.state is _RUNNING and _RUNNING <= task.desired_state <= TaskState.COMPLETE:
         return task.service_id
@@ -277,7 +277,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             Index("encrypted", lambda network: YES if network.spec.is_encrypted else ""),
             Index("base", lambda network: name_key(network.spec.config_from)),
         ),
-        claims=Claims(attrgetter("subnets"), lambda network: tuple([each.subnet for each in network.subnets])),
+        claims=Claims(attrgetter("subnets"), lambda network: tuple([pool.subnet for pool in network.subnets])),
         since=2,
     ),
     StoredKind(
@@ -286,21 +286,21 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         name_of=_spec_name,
         indexes=(Index("routed", lambda service: YES if service.spec.endpoint_spec.routes else ""),),
         many_indexes=(
-            ManyIndex("port", _published),
-            ManyIndex("payload", _payloads_named),
-            ManyIndex("network", _networks_named),
+            ManyIndex("port", _published_port_keys),
+            ManyIndex("payload", _payload_ids),
+            ManyIndex("network", _network_ids),
             ManyIndex("volume", _storage_written),
         ),
         sharing=lambda service, _: intern_spec(service),
         claims=Claims(
-            attrgetter("virtual_addresses"), lambda service: tuple([each.address for each in service.virtual_addresses])
+            attrgetter("virtual_addresses"), lambda service: tuple([vip.address for vip in service.virtual_addresses])
         ),
     ),
     StoredKind(
         "revision",
         Revision,
         indexes=(Index("service", attrgetter("service_id")),),
-        many_indexes=(ManyIndex("network", _networks_named), ManyIndex("volume", _volumes_mounted)),
+        many_indexes=(ManyIndex("network", _network_ids), ManyIndex("volume", _volumes_mounted)),
         sharing=lambda revision, find: intern_template(revision, find("service", revision.service_id)),
     ),
     StoredKind(
@@ -309,13 +309,13 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         indexes=(
             Index("service", attrgetter("service_id")),
             Index("node", attrgetter("node_id")),
-            Index("running", _running_for, is_count=True),
+            Index("running", _running_service_id, is_count=True),
         ),
         ordered_by=attrgetter("slot", "created_at"),
         claims=Claims(attrgetter("addresses"), addresses_held),
     ),
-    StoredKind("secret", Secret, name_of=_spec_name, indexes=(Index("base", _base),)),
-    StoredKind("config", Config, name_of=_spec_name, indexes=(Index("base", _base),)),
+    StoredKind("secret", Secret, name_of=_spec_name, indexes=(Index("base", _base_name_key),)),
+    StoredKind("config", Config, name_of=_spec_name, indexes=(Index("base", _base_name_key),)),
     StoredKind("stack", Stack),
     StoredKind(
         "home",
@@ -353,9 +353,9 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         VolumeOperation,
         indexes=(
             Index("running", lambda operation: "" if operation.is_finished else YES),
-            Index("base", _volume_read),
+            Index("base", _source_volume_id),
         ),
-        many_indexes=(ManyIndex("node", _nodes_at_work), ManyIndex("volume", _volumes_in_progress)),
+        many_indexes=(ManyIndex("node", _active_node_ids), ManyIndex("volume", _volumes_in_progress)),
         since=3,
     ),
     StoredKind("proxy", Proxy, is_single=True, since=3),

@@ -1,4 +1,4 @@
-"""Decide what of a state's reason is stored beside its sentence (pure)."""
+"""Decide whether a structured state reason can be stored next to its message (pure)."""
 
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot

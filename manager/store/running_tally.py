@@ -16,7 +16,7 @@ from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.objects import Object
 
 BEHIND_MAX: Final = 131_072
-"""Changed objects that may wait to be hashed: about 50 MiB."""
+"""The maximum number of changed objects that wait to be hashed: about 50 MiB."""
 
 
 class _Interval:
@@ -42,13 +42,13 @@ class RunningTally:
         self._open = _Interval()
 
     def record(self, events: tuple[Event, ...], state: State, *, is_wanted: bool = False) -> None:
-        """Note an entry's events and the resulting state. `is_wanted`: `count` shall return the tally of that state."""
+        """Record an entry's events and the resulting state. With `is_wanted`, `count` will return that state's tally."""
         interval = self._open
         before = interval.before
-        known = sum(map(len, before.values()))
+        old_count = sum(map(len, before.values()))
         for event in events:
             before[event.kind].setdefault(event.object.id, event.old)
-        self.behind += sum(map(len, before.values())) - known
+        self.behind += sum(map(len, before.values())) - old_count
         interval.state = state
         if is_wanted:
             interval.is_wanted = True
@@ -58,13 +58,13 @@ class RunningTally:
     def count(self, objects_max: int) -> list[tuple[State, int]]:
         """Hash up to `objects_max` changed objects; return the wanted states that were reached, with their tallies."""
         results: list[tuple[State, int]] = []
-        until = max(0, self.behind - objects_max)
-        while self._closed or self.behind > until:
+        target = max(0, self.behind - objects_max)
+        while self._closed or self.behind > target:
             if not self._closed:
                 self._close()
             interval = self._closed[0]
             for kind, before in interval.before.items():
-                self._hash(kind, before, interval.state, min(len(before), self.behind - until))
+                self._hash(kind, before, interval.state, min(len(before), self.behind - target))
             if any(interval.before.values()):
                 break
             self._closed.popleft()
