@@ -46,7 +46,7 @@ class RuntimeService(rpc.RuntimeServicer):
         self,
         parts: RuntimeComponents,
         execs: ExecLauncher,
-        adjustments: ContainerUpdater,
+        updater: ContainerUpdater,
         statistics: StatsCollector,
         files: FileCopier,
         volumes: NodeVolumes,
@@ -56,7 +56,7 @@ class RuntimeService(rpc.RuntimeServicer):
         self._inventory = parts.inventory
         self._containers = parts.containers
         self._stopping = parts.stopping
-        self._adjustments = adjustments
+        self._updater = updater
         self._statistics = statistics
         self._execs = execs
         self._files = files
@@ -112,8 +112,8 @@ class RuntimeService(rpc.RuntimeServicer):
             )
             self._emit_reference_event("push", request.reference)
             return [
-                pb.PushProgress(tag=each.tag, digest=each.digest, size_bytes=each.size, former_digest=each.former)
-                for each in pushed
+                pb.PushProgress(tag=item.tag, digest=item.digest, size_bytes=item.size, former_digest=item.former)
+                for item in pushed
             ]
 
         async with aclosing(stream_progress(push, self._tasks)) as steps:
@@ -169,16 +169,16 @@ class RuntimeService(rpc.RuntimeServicer):
         return pb.TagImageResponse()
 
     async def RemoveImage(self, request: pb.RemoveImageRequest, context: Any) -> pb.RemoveImageResponse:
-        listed = await self._images.detailed(request.reference, with_sizes=False) if request.reference else []
+        images = await self._images.detailed(request.reference, with_sizes=False) if request.reference else []
         try:
             untagged, deleted = await self._images.remove(
                 request.reference, force=request.force, in_use=self._inventory.uses_image
             )
         except ImageInUse as error:
-            records = [entry.record for entry in self._inventory if entry.record.created.image_id == listed[0].id]
+            records = [entry.record for entry in self._inventory if entry.record.created.image_id == images[0].id]
             raise used_by(request.reference, {record.id: record.config for record in records}) from error
         for action in ["untag"] * len(untagged) + ["delete"] * len(deleted):
-            self._emit_image_event(action, listed[0].id, listed[0].id)
+            self._emit_image_event(action, images[0].id, images[0].id)
         return pb.RemoveImageResponse(untagged=untagged, deleted=deleted)
 
     def _emit_reference_event(self, action: str, name: str) -> None:
@@ -265,19 +265,19 @@ class RuntimeService(rpc.RuntimeServicer):
         return pb.WriteFilesResponse()
 
     async def PauseContainer(self, request: pb.ContainerId, context: Any) -> pb.Container:
-        return await self._adjustments.pause(request.id)
+        return await self._updater.pause(request.id)
 
     async def UnpauseContainer(self, request: pb.ContainerId, context: Any) -> pb.Container:
-        return await self._adjustments.unpause(request.id)
+        return await self._updater.unpause(request.id)
 
     async def UpdateContainer(self, request: pb.UpdateContainerRequest, context: Any) -> pb.Container:
-        return await self._adjustments.update(request)
+        return await self._updater.update(request)
 
     async def UpdateContainerNetwork(self, request: pb.UpdateContainerNetworkRequest, context: Any) -> pb.Container:
-        return await self._adjustments.update_network(request)
+        return await self._updater.update_network(request)
 
     async def ReportHealth(self, request: pb.ReportHealthRequest, context: Any) -> pb.Container:
-        return self._adjustments.report_health(request.id, request.health)
+        return self._updater.report_health(request.id, request.health)
 
     async def GetStats(self, request: pb.GetStatsRequest, context: Any) -> pb.GetStatsResponse:
         return await self._statistics.usage(request.ids, pressure=request.pressure, details=request.details)
@@ -300,7 +300,7 @@ class RuntimeService(rpc.RuntimeServicer):
         streams = ExecStreams(tty=config.tty, stdin=config.stdin and not config.detach)
         try:
             streams.resize(config.size.rows, config.size.columns)
-            running = await self._execs.start(config, streams)
+            exec_process = await self._execs.start(config, streams)
         except CannotExecute as error:
             streams.close()
             yield pb.ExecOutput(end=pb.ExecEnd(exit_code=error.exit_code, error=error.reason))
@@ -308,21 +308,21 @@ class RuntimeService(rpc.RuntimeServicer):
         except BaseException:
             streams.close()
             raise
-        self._emit_exec_events(config, record, running)
-        session = ExecSession(running, streams, self._tasks, timeout_seconds=config.timeout_seconds or None)
+        self._emit_exec_events(config, record, exec_process)
+        session = ExecSession(exec_process, streams, self._tasks, timeout_seconds=config.timeout_seconds or None)
         self._sessions.add(session.task)
         session.task.add_done_callback(self._sessions.discard)
-        feeding = self._tasks.create_task(_feed(session, inputs))
+        feed_task = self._tasks.create_task(_feed(session, inputs))
         try:
-            yield pb.ExecOutput(pid=running.process.pid)
+            yield pb.ExecOutput(pid=exec_process.process.pid)
             if not config.detach:
                 async for output in session.outputs():
                     yield output
         finally:
-            feeding.cancel()
+            feed_task.cancel()
             session.abandon()
 
-    def _emit_exec_events(self, config: pb.ExecConfig, record: ContainerRecord, running: ExecProcess) -> None:
+    def _emit_exec_events(self, config: pb.ExecConfig, record: ContainerRecord, exec_process: ExecProcess) -> None:
         events = self._inventory.events
         attributes = {"command": " ".join(config.args)} | ({"execID": config.id} if config.id else {})
         events.emit("exec_start", record, **attributes)
@@ -333,7 +333,7 @@ class RuntimeService(rpc.RuntimeServicer):
                 code = LOST_EXIT_CODE if status is None else exit_code(status)
                 events.emit("exec_die", record, **attributes, exitCode=code)
 
-        running.ended.add_done_callback(report_exit)
+        exec_process.ended.add_done_callback(report_exit)
 
     async def WatchEvents(self, request: pb.WatchEventsRequest, context: Any) -> AsyncIterator[pb.ContainerEvent]:
         async for event in self._inventory.events.listen(request.since, request.until, all_kinds=request.all_kinds):
@@ -352,14 +352,14 @@ class RuntimeService(rpc.RuntimeServicer):
         inputs = aiter(request_iterator)
         config = (await anext(inputs, pb.ExecInput())).attach
         entry = self._inventory.entry(config.container)
-        attach = RestartableAttachment if entry.record.config.restartable else Attachment
-        attachment = attach(entry, config, self._stopping.kill, self._inventory.events)
-        feeding = self._tasks.create_task(_feed(attachment, inputs))
+        attachment_class = RestartableAttachment if entry.record.config.restartable else Attachment
+        attachment = attachment_class(entry, config, self._stopping.kill, self._inventory.events)
+        feed_task = self._tasks.create_task(_feed(attachment, inputs))
         try:
             async for output in attachment.outputs():
                 yield output
         finally:
-            feeding.cancel()
+            feed_task.cancel()
             attachment.close()
 
     def close(self) -> None:

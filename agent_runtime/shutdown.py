@@ -1,7 +1,7 @@
 """Stop a node's containers gracefully when the host shuts down.
 
 Containers outlive the daemons, so stopping the daemons does not stop them. systemd would send SIGTERM to all remaining
-processes and wait 90 seconds for those that ignore it, as a container's PID 1 mostly does. The unit
+processes and wait 90 seconds for those that ignore it, as a container's PID 1 usually does. The unit
 `pyswarm-containers` therefore runs this before it stops the daemons.
 
 The worker knows how to stop each task and whom to notify, so it is asked first, through pyswarmd, which then stops all
@@ -25,7 +25,7 @@ log = get_logger(__name__)
 
 SHUTDOWN_REASON = "the machine was shut down while it was running"
 
-_DAEMONS_SECONDS = 15.0
+_DAEMON_STOP_SECONDS = 15.0
 """How long pyswarmd may take to stop its daemons after the tasks."""
 
 _MIN_GRACE_SECONDS = 1.0
@@ -37,15 +37,15 @@ async def stop_all_containers(
 ) -> None:
     """Stop every container; takes little more than `seconds`. Raises the same errors as `assemble`."""
     now = asyncio.get_running_loop().time
-    ends_at = now() + seconds
+    deadline = now() + seconds
     await notify_supervisor(
-        paths.supervisor_socket, {"op": "end-tasks", "seconds": seconds}, seconds=seconds + _DAEMONS_SECONDS
+        paths.supervisor_socket, {"op": "end-tasks", "seconds": seconds}, seconds=seconds + _DAEMON_STOP_SECONDS
     )
     if _uses_docker_engine(paths):
         return  # Docker Engine stops any containers that the agent has not
     async with asyncio.TaskGroup() as tasks:
         parts = await assemble(paths, config, open_images, tasks)
-        await _stop_running(parts, seconds=max(_MIN_GRACE_SECONDS, ends_at - now()))
+        await _stop_running(parts, seconds=max(_MIN_GRACE_SECONDS, deadline - now()))
         parts.close()
         if parts.pool_mounts.has_pool():
             pool = parts.pool_mounts.pool

@@ -23,10 +23,10 @@ async def run_to_completion(work: Callable[[], T], *, takes_long: bool = False) 
 
 
 async def run_in(threads: ThreadPoolExecutor | None, work: Callable[[], T]) -> T:
-    """As `run_to_completion`, in the given threads."""
-    done = asyncio.get_running_loop().run_in_executor(threads, work)
+    """Like `run_to_completion`, but in the given thread pool."""
+    future = asyncio.get_running_loop().run_in_executor(threads, work)
     try:
-        return await asyncio.shield(done)
+        return await asyncio.shield(future)
     except asyncio.CancelledError:
-        await asyncio.wait([done])
+        await asyncio.wait([future])
         raise

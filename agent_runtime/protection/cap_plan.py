@@ -22,7 +22,7 @@ class CgroupUsage:
 
 
 def plan_limits(cap: int, cgroups: Sequence[CgroupUsage]) -> list[int]:
-    """Return each cgroup's limit. A limit is never lowered to the current usage or below, which would kill processes."""
+    """Return each cgroup's limit. No limit is lowered to the current usage or below, which would kill processes."""
     total_used = sum(cgroup.used for cgroup in cgroups)
     return [_limit(cap, cgroup, used_by_others=total_used - cgroup.used) for cgroup in cgroups]
 

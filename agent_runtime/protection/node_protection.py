@@ -1,4 +1,4 @@
-"""Set up the containers' caps and the daemons' priority from the node's settings, and keep them in force."""
+"""Set up the containers' caps and the daemons' priority from the node's settings, and keep them applied."""
 
 import asyncio
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.proto.paths import NodePaths
 
 CHECK_SECONDS = 5
-"""While several cgroups share the caps, those are adjusted every second."""
+"""How often the settings are reapplied. While several cgroups share the caps, the caps are adjusted every second."""
 
 _CGROUPS_READ_PER_SECOND = 50
 

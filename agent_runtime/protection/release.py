@@ -2,7 +2,7 @@
 
     python -m pyswarm.agent_runtime.protection.release --root ROOT
 
-A one-shot that pyswarmd runs for `pyswarm join --runtime docker`, after it has stopped the runtime.
+A one-shot program that pyswarmd runs for `pyswarm join --runtime docker`, after it has stopped the runtime.
 """
 
 from contextlib import suppress

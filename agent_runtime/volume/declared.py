@@ -22,13 +22,13 @@ def mounts_of(config: pb.ContainerConfig, image: Mapping[str, Any]) -> list[type
     declared = image.get("Volumes")
     if not declared:
         return requested
-    taken = {_normalized(mount.target) for mount in requested}
-    targets = {_normalized(path) for path in declared if path and "\0" not in path} - taken - {"/"}
-    # An anonymous volume there would hide files from the cluster volume's snapshots.
-    covered = tuple(f"{_normalized(mount.target)}/" for mount in requested if has_cluster_driver(mount))
-    targets = {target for target in targets if not target.startswith(covered)}
-    free = sorted(target for target in targets if not is_reserved_target(target, is_bind=False))
-    return [*requested, *(types.Mount(type=types.VOLUME, target=target) for target in free)]
+    mounted_targets = {_normalized(mount.target) for mount in requested}
+    targets = {_normalized(path) for path in declared if path and "\0" not in path} - mounted_targets - {"/"}
+    # An anonymous volume inside a cluster volume would hide files from the cluster volume's snapshots.
+    cluster_prefixes = tuple(f"{_normalized(mount.target)}/" for mount in requested if has_cluster_driver(mount))
+    targets = {target for target in targets if not target.startswith(cluster_prefixes)}
+    allowed = sorted(target for target in targets if not is_reserved_target(target, is_bind=False))
+    return [*requested, *(types.Mount(type=types.VOLUME, target=target) for target in allowed)]
 
 
 def _normalized(path: str) -> str:

@@ -18,7 +18,7 @@ class ContainerExclusion:
 
     @asynccontextmanager
     async def without_containers(self, names: Collection[str], *, in_pool: bool = False) -> AsyncIterator[None]:
-        """Ensure that no process has the volumes mounted, or gets them, during the block. Raises Unavailable.
+        """Ensure that no process has the volumes mounted, or mounts them, during the block. Raises Unavailable.
 
         A start checks `switching` under its container's lock. So it either sees the names, or has finished by the time
         that lock is taken here. `in_pool` selects the cluster volumes of these names rather than the `local` ones.

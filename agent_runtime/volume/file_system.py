@@ -1,8 +1,7 @@
-"""Translate a volume's options into a file system to mount, and mount errors into remedies. Pure except for
-`address_of`.
+"""Translate a volume's options into a file system to mount, and mount errors into remedies. Pure.
 
-As in Docker, the kernel mounts it without a helper program. This module adds what mount.nfs and mount.cifs would: the
-server's address, the NFS version, and a guest's user name.
+As in Docker, the kernel mounts the file system without a helper program. This module adds what mount.nfs and mount.cifs
+would: the server's address, the NFS version, and a guest's user name.
 """
 
 import errno
@@ -16,18 +15,19 @@ from pyswarm.common.specs.volume_options import binds
 
 _NFS: Final = frozenset({"nfs", "nfs4"})
 _CIFS: Final = frozenset({"cifs", "smb3"})
-_FOR_FSTAB: Final = frozenset({"auto", "noauto", "nofail", "_netdev", "user", "nouser", "users", "owner", "group"})
+_FSTAB_ONLY_OPTIONS: Final = frozenset(
+    {"auto", "noauto", "nofail", "_netdev", "user", "nouser", "users", "owner", "group"}
+)
 """Options that mount(8) does not pass to the kernel."""
 
-_VERSIONS: Final = {"nfs": "vers=3", "nfs4": "vers=4"}
+_DEFAULT_VERSIONS: Final = {"nfs": "vers=3", "nfs4": "vers=4"}
 """The defaults of mount(2) when the options name no version. fsconfig(2) has no default and would mount nothing."""
-_NAMES_VERSION: Final = frozenset({"vers", "nfsvers", "v2", "v3", "v4", "v4.0", "v4.1", "v4.2"})
-_NAMES_USER: Final = frozenset({"user", "username"})
+_VERSION_OPTIONS: Final = frozenset({"vers", "nfsvers", "v2", "v3", "v4", "v4.0", "v4.1", "v4.2"})
+_USER_OPTIONS: Final = frozenset({"user", "username"})
 _PASSWORD: Final = re.compile(r"(?:^|(?<=,))pass(?:word)?=(?:,,|[^,])*")
 """A comma in the password of an SMB share is written twice."""
 
-_CLIENTS: Final = {**dict.fromkeys(_NFS, "nfs-common"), **dict.fromkeys(_CIFS, "cifs-utils")}
-"""Debian's packages."""
+_DEBIAN_PACKAGES: Final = {**dict.fromkeys(_NFS, "nfs-common"), **dict.fromkeys(_CIFS, "cifs-utils")}
 
 
 class FileSystem(NamedTuple):
@@ -52,9 +52,15 @@ def file_system_of(options: Mapping[str, str], address_of: Callable[[str], str])
     attributes = parsed.attributes.set
     if binds(options):
         return FileSystem("", source, attributes=attributes, recursive="rbind" in parsed.own)
-    data = [option for option in parsed.data if option not in _FOR_FSTAB and not option.startswith(("x-", "comment="))]
+    data = [
+        option
+        for option in parsed.data
+        if option not in _FSTAB_ONLY_OPTIONS and not option.startswith(("x-", "comment="))
+    ]
     if kind in _NFS | _CIFS:
-        data = _with_address([*_implied(kind, data), *data], _server_of(source, is_nfs=kind in _NFS), address_of)
+        data = _with_address(
+            [*_implied_options(kind, data), *data], _server_of(source, is_nfs=kind in _NFS), address_of
+        )
     if attributes & n.MOUNT_ATTR_RDONLY:
         data.append("ro")  # applies to the superblock, not just this mount; a read-only disk needs it
     return FileSystem(kind, source, tuple(data), attributes)
@@ -67,20 +73,20 @@ def _split(text: str, *, is_cifs: bool) -> list[str]:
     return [*(option for option in _PASSWORD.sub("", text).split(",") if option), *passwords]
 
 
-def _implied(kind: str, data: Iterable[str]) -> list[str]:
+def _implied_options(kind: str, data: Iterable[str]) -> list[str]:
     """Return the options that are implied by the given ones but must be passed to the kernel explicitly."""
     keys = {option.partition("=")[0] for option in data}
     if kind in _NFS:
-        return [] if keys & _NAMES_VERSION else [_VERSIONS[kind]]
-    return ["username="] if "guest" in keys and not keys & _NAMES_USER else []
+        return [] if keys & _VERSION_OPTIONS else [_DEFAULT_VERSIONS[kind]]
+    return ["username="] if "guest" in keys and not keys & _USER_OPTIONS else []
 
 
 def _with_address(data: list[str], server: str, address_of: Callable[[str], str]) -> list[str]:
     """Return the options with the server's IP address, since the kernel does not resolve names."""
-    named = {"addr": server} if server else {}
-    named |= {key: value for key, _, value in (option.partition("=") for option in data) if key in ("addr", "ip")}
+    addresses = {"addr": server} if server else {}
+    addresses |= {key: value for key, _, value in (option.partition("=") for option in data) if key in ("addr", "ip")}
     others = [option for option in data if option.partition("=")[0] not in ("addr", "ip")]
-    return [*others, *(f"{key}={address_of(name)}" for key, name in list(named.items())[-1:])]
+    return [*others, *(f"{key}={address_of(name)}" for key, name in list(addresses.items())[-1:])]
 
 
 def _server_of(source: str, *, is_nfs: bool) -> str:
@@ -92,31 +98,31 @@ def _server_of(source: str, *, is_nfs: bool) -> str:
     return source.partition(":")[0] if ":" in source else ""
 
 
-def remedy_for(wanted: FileSystem, number: int) -> str:
+def remedy_for(file_system: FileSystem, error_number: int) -> str:
     """Return the remedy for a mount that failed with this errno."""
-    kind = wanted.kind
+    kind = file_system.kind
     if not kind:
         return "Create the directory on this node first, or constrain the service to nodes that have it."
-    if number == errno.ENODEV:
-        package = _CLIENTS.get(kind)
+    if error_number == errno.ENODEV:
+        package = _DEBIAN_PACKAGES.get(kind)
         module = "nfs" if kind in _NFS else "cifs" if kind in _CIFS else kind
-        first = f"Install {package} on this node, then load" if package else "Load"
-        return f"{first} the kernel's module there: `modprobe {module}`."
+        prefix = f"Install {package} on this node, then load" if package else "Load"
+        return f"{prefix} the kernel's module there: `modprobe {module}`."
     if kind not in _NFS | _CIFS:
         return "Correct the volume's options; mount(8) lists those of each file system."
-    if kind in _CIFS and _NAMES_USER.isdisjoint(option.partition("=")[0] for option in wanted.options):
+    if kind in _CIFS and _USER_OPTIONS.isdisjoint(option.partition("=")[0] for option in file_system.options):
         return "Write o=username=USER,password=PASSWORD, or o=guest: credentials files are not supported."
-    if number in (errno.EACCES, errno.EPERM) and kind in _CIFS:
+    if error_number in (errno.EACCES, errno.EPERM) and kind in _CIFS:
         return "Allow this node on the server, and correct the user and password, if there are any."
-    if number in (errno.EACCES, errno.EPERM):
+    if error_number in (errno.EACCES, errno.EPERM):
         return "Allow this node on the server, and correct the volume's device: it must be a path that is exported."
-    if number == errno.ENOENT:
+    if error_number == errno.ENOENT:
         return "Correct the volume's device: the server has no such path."
-    if number in (errno.EINVAL, errno.EPROTONOSUPPORT, errno.EOPNOTSUPP):
-        package = _CLIENTS[kind]
+    if error_number in (errno.EINVAL, errno.EPROTONOSUPPORT, errno.EOPNOTSUPP):
+        package = _DEBIAN_PACKAGES[kind]
         version = "nfsvers=4" if kind in _NFS else "vers=3.0"
         return f"Correct the volume's options: o={version} chooses a version. Some need {package} on this node."
-    if _VERSIONS["nfs"] in wanted.options:
+    if _DEFAULT_VERSIONS["nfs"] in file_system.options:
         return (
             "Check that the server is running and reachable from this node. A server without NFS 3 needs o=nfsvers=4."
         )

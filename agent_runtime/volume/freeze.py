@@ -78,7 +78,7 @@ class VolumeFreezer:
                         yield freeze
                 finally:
                     resumed = await self._locks.run_shielded(self._thaw_all(entries, paused))
-                    freeze.pause_seconds = now() - began_at if any(each.is_ours for each in paused.values()) else 0.0
+                    freeze.pause_seconds = now() - began_at if any(p.is_ours for p in paused.values()) else 0.0
         if resumed:
             raise _broken(resumed[0])
 
@@ -114,7 +114,7 @@ class VolumeFreezer:
     def _containers_to_freeze(self, names: frozenset[str]) -> list[Entry]:
         """Return the writers and the other containers of their tasks, whose health checks may depend on a writer.
 
-        Those that do not run are included, because a start may be in progress.
+        Containers that are not running are included, because a start may be in progress.
         """
         task_ids = {_task_id(entry) for entry in self._inventory if entry.record.writes_to(names)}
         return [entry for entry in self._inventory if _task_id(entry) in task_ids]

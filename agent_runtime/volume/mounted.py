@@ -37,7 +37,7 @@ class MountedVolumes:
     def __init__(
         self,
         volumes: Volumes,
-        mounting: Mounter,
+        mounter: Mounter,
         plugins: Plugins,
         tasks: asyncio.TaskGroup,
         *,
@@ -45,20 +45,20 @@ class MountedVolumes:
         seconds: float = MOUNT_SECONDS,
     ) -> None:
         self._volumes = volumes
-        self._mounting = mounting
+        self._mounter = mounter
         self._plugins = plugins
         self._tasks = tasks
         self._resolve = look_up
         self._seconds = seconds
         self._holders: defaultdict[str, set[str]] = defaultdict(set)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._work: set[asyncio.Task[SwarmError | None]] = set()
+        self._operations: set[asyncio.Task[SwarmError | None]] = set()
 
     def volumes_to_mount(self, mounts: Iterable[types.Mount]) -> dict[str, VolumeOrigin]:
         """Return the origins of the volumes that must be mounted first, by name."""
         mounts = filterfalse(self._volumes.is_in_pool, mounts)
         requested = {m.source: origin_of(m.volume) for m in mounts if m.type == types.VOLUME and m.source}
-        origins = {name: each if each.is_mounted else self._volumes.origin_of(name) for name, each in requested.items()}
+        origins = {name: new if new.is_mounted else self._volumes.origin_of(name) for name, new in requested.items()}
         return {name: origin for name, origin in origins.items() if origin.is_mounted}
 
     def adopt(self, running: Mapping[str, Iterable[types.Mount]]) -> None:
@@ -66,11 +66,11 @@ class MountedVolumes:
         for container_id, mounts in running.items():
             for name in self.volumes_to_mount(mounts):
                 self._holders[name].add(container_id)
-        mounted = self._mounting.mounted(self._volumes.root)
+        mounted = self._mounter.mounted(self._volumes.root)
         for name, point in self._volumes.mount_points().items():
             if point in mounted and name not in self._holders:
                 log.info("unmounting a volume that no container uses", volume=name)
-                self._begin(name, partial(self._unmount, name))
+                self._start_operation(name, partial(self._unmount, name))
 
     async def hold(self, container_id: str, mounts: Iterable[types.Mount]) -> None:
         """Create and mount a container's volumes until `release`. Raises SwarmError, and holds none in that case."""
@@ -82,7 +82,7 @@ class MountedVolumes:
                     await asyncio.to_thread(self._volumes.create, mount.source, mount.volume.labels)
             for name, origin in self.volumes_to_mount(mounts).items():
                 self._holders[name].add(container_id)
-                work = self._begin(name, partial(self._mount, name, origin, container_id))
+                work = self._start_operation(name, partial(self._mount, name, origin, container_id))
                 await asyncio.wait({work}, timeout=self._seconds)
                 if not work.done():
                     raise FailedPrecondition(
@@ -107,29 +107,29 @@ class MountedVolumes:
 
     def close(self) -> None:
         """Leave all mounts in place for the next daemon to adopt."""
-        for work in self._work:
+        for work in self._operations:
             work.cancel()
 
     def _drop_holder(self, container_id: str) -> list[asyncio.Task[SwarmError | None]]:
-        left = [name for name, holders in self._holders.items() if container_id in holders]
-        for name in left:
+        released = [name for name, holders in self._holders.items() if container_id in holders]
+        for name in released:
             self._holders[name].discard(container_id)
-        unused = [name for name in left if not self._holders[name]]
+        unused = [name for name in released if not self._holders[name]]
         for name in unused:
             del self._holders[name]
-        return [self._begin(name, partial(self._unmount, name)) for name in unused]
+        return [self._start_operation(name, partial(self._unmount, name)) for name in unused]
 
-    def _begin(self, name: str, do: Callable[[], None]) -> asyncio.Task[SwarmError | None]:
-        work = self._tasks.create_task(self._run_locked(name, do))
-        self._work.add(work)
-        work.add_done_callback(self._work.discard)
+    def _start_operation(self, name: str, operation: Callable[[], None]) -> asyncio.Task[SwarmError | None]:
+        work = self._tasks.create_task(self._run_locked(name, operation))
+        self._operations.add(work)
+        work.add_done_callback(self._operations.discard)
         return work
 
-    async def _run_locked(self, name: str, do: Callable[[], None]) -> SwarmError | None:
-        """Run `do` under the volume's lock. Errors are returned, not raised, since the caller may have timed out."""
+    async def _run_locked(self, name: str, operation: Callable[[], None]) -> SwarmError | None:
+        """Run `operation` under the volume's lock. Errors are returned, not raised, since the caller may have timed out."""
         async with self._locks.setdefault(name, asyncio.Lock()):
             try:
-                await run_in_dedicated_thread(do, name=f"volume {name}")
+                await run_in_dedicated_thread(operation, name=f"volume {name}")
             except SwarmError as error:
                 return error
             except OSError as error:
@@ -144,10 +144,10 @@ class MountedVolumes:
         if container_id not in holders:
             return  # the caller has timed out
         others = sorted(holders - {container_id})
-        is_other = self._volumes.origin_of(name) != origin
+        origin_changed = self._volumes.origin_of(name) != origin
         point = self._mounted_at(name)
         if point is not None and others:
-            if is_other:
+            if origin_changed:
                 raise FailedPrecondition(
                     f"volume {name} is mounted with other options for {', '.join(others)}",
                     remedy="Stop those containers first, or give the volume another name.",
@@ -159,7 +159,7 @@ class MountedVolumes:
             self._detach(name, point)
         self._volumes.set_origin(name, origin)
         try:
-            self._mounting.mount(self._file_system(name, origin), self._volumes.directory(name))
+            self._mounter.mount(self._file_system(name, origin), self._volumes.directory(name))
         except FailedPrecondition as error:
             raise FailedPrecondition(f"volume {name}: {error.message}", remedy=error.remedy) from error
 
@@ -174,10 +174,10 @@ class MountedVolumes:
             self._detach(name, point)
 
     def _detach(self, name: str, point: Path) -> None:
-        self._mounting.unmount(point)
+        self._mounter.unmount(point)
         if driver := self._volumes.origin_of(name).driver:
             self._plugins.unmount(name, driver)
 
     def _mounted_at(self, name: str) -> Path | None:
         point = self._volumes.mount_points().get(name)
-        return point if point in self._mounting.mounted(self._volumes.root) else None
+        return point if point in self._mounter.mounted(self._volumes.root) else None

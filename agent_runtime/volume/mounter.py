@@ -20,52 +20,52 @@ _MESSAGE_BYTES = 4096
 class Mounter(Protocol):
     """Interface to the kernel's mount calls."""
 
-    def mount(self, wanted: FileSystem, at: Path) -> None:
+    def mount(self, file_system: FileSystem, target: Path) -> None:
         """Mount a file system at a directory. Raises FailedPrecondition with the kernel's reason."""
 
-    def unmount(self, at: Path) -> None:
+    def unmount(self, target: Path) -> None:
         """Unmount lazily, even if the file system is still in use."""
 
     def mounted(self, root: Path) -> list[Path]:
-        """Return where something is mounted below a directory, deepest first."""
+        """Return the mount points below a directory, deepest first."""
 
 
 class KernelMounter:
-    def mount(self, wanted: FileSystem, at: Path) -> None:
+    def mount(self, file_system: FileSystem, target: Path) -> None:
         try:
-            tree = _new(wanted) if wanted.kind else _directory(wanted)
+            tree = _new_mount(file_system) if file_system.kind else _bind_mount(file_system)
         except OSError as error:
             reason = os.strerror(error.errno or 0)
             details = "".join(f" ({message})" for message in getattr(error, "__notes__", ()))
-            remedy = remedy_for(wanted, error.errno or 0)
-            raise FailedPrecondition(f"cannot mount {wanted}: {reason}{details}", remedy=remedy) from error
+            remedy = remedy_for(file_system, error.errno or 0)
+            raise FailedPrecondition(f"cannot mount {file_system}: {reason}{details}", remedy=remedy) from error
         try:
-            syscall("move_mount", tree, b"", n.AT_FDCWD, os.fsencode(at), n.MOVE_MOUNT_F_EMPTY_PATH)
+            syscall("move_mount", tree, b"", n.AT_FDCWD, os.fsencode(target), n.MOVE_MOUNT_F_EMPTY_PATH)
         finally:
             os.close(tree)
 
-    def unmount(self, at: Path) -> None:
-        unmount(at)
+    def unmount(self, target: Path) -> None:
+        unmount(target)
 
     def mounted(self, root: Path) -> list[Path]:
         return mounts.mounts_below(root)
 
 
-def _directory(wanted: FileSystem) -> int:
+def _bind_mount(file_system: FileSystem) -> int:
     """Return a detached copy of a directory of the node."""
-    if not is_directory(Path(wanted.source)):
-        os.stat(wanted.source)
+    if not is_directory(Path(file_system.source)):
+        os.stat(file_system.source)
         raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR))
-    tree = mounts.clone_tree(Path(wanted.source), recursive=wanted.recursive)
-    mounts.change(tree, add=wanted.attributes, propagation=n.MS_PRIVATE, recursive=wanted.recursive)
+    tree = mounts.clone_tree(Path(file_system.source), recursive=file_system.recursive)
+    mounts.change(tree, add=file_system.attributes, propagation=n.MS_PRIVATE, recursive=file_system.recursive)
     return tree
 
 
-def _new(wanted: FileSystem) -> int:
+def _new_mount(file_system: FileSystem) -> int:
     """Return a detached mount of a file system. An OSError carries the kernel's messages as notes."""
-    context = syscall("fsopen", wanted.kind.encode(), n.FSOPEN_CLOEXEC)
+    context = syscall("fsopen", file_system.kind.encode(), n.FSOPEN_CLOEXEC)
     try:
-        return _created(context, wanted)
+        return _configure_and_mount(context, file_system)
     except OSError as error:
         with suppress(OSError):  # ENODATA: no more messages
             while message := os.read(context, _MESSAGE_BYTES).decode(errors="replace"):
@@ -75,16 +75,16 @@ def _new(wanted: FileSystem) -> int:
         os.close(context)
 
 
-def _created(context: int, wanted: FileSystem) -> int:
-    syscall("fsconfig", context, n.FSCONFIG_SET_STRING, b"source", os.fsencode(wanted.source), 0)
-    for option in wanted.options:
+def _configure_and_mount(context: int, file_system: FileSystem) -> int:
+    syscall("fsconfig", context, n.FSCONFIG_SET_STRING, b"source", os.fsencode(file_system.source), 0)
+    for option in file_system.options:
         key, equals, value = option.partition("=")
         if equals:
             syscall("fsconfig", context, n.FSCONFIG_SET_STRING, os.fsencode(key), os.fsencode(value), 0)
         else:
             syscall("fsconfig", context, n.FSCONFIG_SET_FLAG, os.fsencode(key), None, 0)
     syscall("fsconfig", context, n.FSCONFIG_CMD_CREATE, None, None, 0)
-    return syscall("fsmount", context, n.FSMOUNT_CLOEXEC, wanted.attributes)
+    return syscall("fsmount", context, n.FSMOUNT_CLOEXEC, file_system.attributes)
 
 
 def address_of(server: str) -> str:

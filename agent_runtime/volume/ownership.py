@@ -1,7 +1,7 @@
 """`fs_group`: give a group write access to everything in a volume, as Kubernetes does. Blocking.
 
-Containers may change the volume meanwhile. Every file is therefore opened beneath the volume's root, through no
-symbolic link and no mount, and changed through its descriptor.
+Containers may change the volume meanwhile. Every file is therefore opened beneath the volume's root, without
+following symbolic links or crossing mounts, and changed through its descriptor.
 """
 
 import errno
@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 
 _BENEATH = n.RESOLVE_BENEATH | n.RESOLVE_NO_SYMLINKS | n.RESOLVE_NO_XDEV
-_SKIPPED = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EXDEV})
+_IGNORED_ERRORS = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EXDEV})
 """The file was removed or replaced meanwhile, or it is a symbolic link or a mount point."""
 _FILE_BITS, _DIRECTORY_BITS = 0o660, 0o770 | stat.S_ISGID
 
@@ -25,7 +25,7 @@ _locks_lock = threading.Lock()
 
 
 def apply_group(directory: str, group: int) -> None:
-    """Make a volume group-owned, group-writable and setgid, unless its root is already. Raises OSError.
+    """Make a volume group-owned, group-writable and setgid, unless its root already is. Raises OSError.
 
     The root loses its setgid bit first and is changed last, so that an interrupted walk is repeated for any group.
     """
@@ -33,7 +33,7 @@ def apply_group(directory: str, group: int) -> None:
         lock = _locks.setdefault(directory, threading.Lock())
     with lock, _closing(os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
         status = os.fstat(root)
-        if _is_done(status, group):
+        if _is_up_to_date(status, group):
             return
         if status.st_mode & stat.S_ISGID:
             os.chmod(_path_of(root), stat.S_IMODE(status.st_mode) & ~stat.S_ISGID)
@@ -61,17 +61,17 @@ def _change_entries(root: int, path: str, group: int) -> list[str]:
 def _change(file: int, group: int) -> int:
     """Change one file, unless it is a device. Return its former mode."""
     status = os.fstat(file)
-    if not _is_done(status, group) and not stat.S_ISCHR(status.st_mode) and not stat.S_ISBLK(status.st_mode):
+    if not _is_up_to_date(status, group) and not stat.S_ISCHR(status.st_mode) and not stat.S_ISBLK(status.st_mode):
         os.chown(_path_of(file), -1, group)
-        os.chmod(_path_of(file), _wanted_mode(status))
+        os.chmod(_path_of(file), _desired_mode(status))
     return status.st_mode
 
 
-def _is_done(status: os.stat_result, group: int) -> bool:
-    return status.st_gid == group and stat.S_IMODE(status.st_mode) == _wanted_mode(status)
+def _is_up_to_date(status: os.stat_result, group: int) -> bool:
+    return status.st_gid == group and stat.S_IMODE(status.st_mode) == _desired_mode(status)
 
 
-def _wanted_mode(status: os.stat_result) -> int:
+def _desired_mode(status: os.stat_result) -> int:
     if stat.S_ISDIR(status.st_mode):
         return stat.S_IMODE(status.st_mode) | _DIRECTORY_BITS
     # A program that the group may rewrite must not run as its owner.
@@ -82,13 +82,13 @@ def _open(directory: int, path: str, flags: int) -> int | None:
     try:
         return openat2(directory, path, flags | os.O_CLOEXEC, resolve=_BENEATH)
     except OSError as error:
-        if error.errno in _SKIPPED:
+        if error.errno in _IGNORED_ERRORS:
             return None
         raise
 
 
 def _path_of(descriptor: int) -> str:
-    """fchmod and fchown reject an O_PATH descriptor, and really opening a FIFO or socket would block or fail."""
+    """fchmod and fchown reject an O_PATH descriptor, and a normal open of a FIFO or socket would block or fail."""
     return f"/proc/self/fd/{descriptor}"
 
 

@@ -64,18 +64,18 @@ class Plugins:
         """Remove a volume and its data from the driver's storage."""
         self._checked_call(driver, "VolumeDriver.Remove", {"Name": name})
 
-    def _checked_call(self, driver: str, what: str, body: Mapping[str, Any]) -> dict[str, Any]:
-        response = self._call(driver, what, body)
+    def _checked_call(self, driver: str, endpoint: str, body: Mapping[str, Any]) -> dict[str, Any]:
+        response = self._call(driver, endpoint, body)
         if error := response.get("Err"):
             raise _failure(driver, f"returned an error: {error}")
         return response
 
-    def _call(self, driver: str, what: str, body: Mapping[str, Any]) -> dict[str, Any]:
+    def _call(self, driver: str, endpoint: str, body: Mapping[str, Any]) -> dict[str, Any]:
         path = self._sockets / f"{driver}.sock"
         connection = _Connection(path)
         try:
             headers = {"Accept": "application/vnd.docker.plugins.v1.2+json", "Content-Type": "application/json"}
-            connection.request("POST", f"/{what}", msgspec.json.encode(body), headers)
+            connection.request("POST", f"/{endpoint}", msgspec.json.encode(body), headers)
             response = msgspec.json.decode(connection.getresponse().read(_RESPONSE_BYTES_MAX), type=dict[str, Any])
         except FileNotFoundError:
             raise FailedPrecondition(
@@ -83,7 +83,7 @@ class Plugins:
                 remedy="Install and start it on this node, or constrain the service to nodes that run it.",
             ) from None
         except (OSError, http.client.HTTPException, msgspec.MsgspecError) as error:
-            raise _failure(driver, f"did not respond to {what}: {error or type(error).__name__}") from error
+            raise _failure(driver, f"did not respond to {endpoint}: {error or type(error).__name__}") from error
         finally:
             connection.close()
         return response
@@ -93,7 +93,7 @@ def is_plugin_installed(driver: str) -> bool:
     return path_exists(SOCKETS / f"{driver}.sock")
 
 
-def _failure(driver: str, what: str) -> FailedPrecondition:
+def _failure(driver: str, problem: str) -> FailedPrecondition:
     return FailedPrecondition(
-        f"the volume plugin {driver} {what}", remedy="See the plugin's log on this node for details."
+        f"the volume plugin {driver} {problem}", remedy="See the plugin's log on this node for details."
     )

@@ -23,9 +23,9 @@ from pyswarm.proto.errors import FailedPrecondition
 DEFAULT_MARK: Final = "pyswarm-image"
 """For volumes to which only one node writes."""
 
-_OPEN = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
+_OPEN_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
-_REFUSALS = frozenset({errno.EPERM, errno.EACCES, errno.EROFS, errno.EOPNOTSUPP, errno.EINVAL})
+_NOT_PERMITTED_ERRORS = frozenset({errno.EPERM, errno.EACCES, errno.EROFS, errno.EOPNOTSUPP, errno.EINVAL})
 
 
 class _Descriptor:
@@ -57,7 +57,7 @@ def populate_mounted(directory: Path, rootfs: int, target: str, *, mark: str) ->
     if _is_real_directory(staging):
         shutil.rmtree(staging)  # unlike `remove_tree`, it is safe while a container changes the tree
     try:
-        source = openat2(rootfs, target.lstrip("/") or ".", _OPEN, resolve=_IN_ROOT)
+        source = openat2(rootfs, target.lstrip("/") or ".", _OPEN_FLAGS, resolve=_IN_ROOT)
     except FileNotFoundError:
         return
     with closing(_Descriptor(source)):
@@ -77,7 +77,7 @@ def finish_move(directory: Path, mark: str) -> bool:
     complete = _complete_copy(directory, mark)
     if not _is_real_directory(complete):
         return False
-    with closing(_Descriptor(os.open(complete, _OPEN | os.O_NOFOLLOW))) as source:
+    with closing(_Descriptor(os.open(complete, _OPEN_FLAGS | os.O_NOFOLLOW))) as source:
         for name in os.listdir(source.number):
             try:
                 _move_without_replacing(source.number, directory / name)
@@ -112,7 +112,7 @@ def _copy_root_attributes(source: int, directory: Path) -> None:
         try:
             copy_attributes(source, destination)
         except OSError as error:
-            if error.errno not in _REFUSALS:  # the server decides on ownership
+            if error.errno not in _NOT_PERMITTED_ERRORS:  # the server decides on ownership
                 raise
 
 
@@ -120,7 +120,7 @@ def _copy(source: int, staging: Path, target: str, mark: str) -> None:
     """Copy to a temporary directory, then move into place, so that a failed copy leaves nothing."""
     try:
         staging.mkdir(mode=0o700)
-        with closing(_Descriptor(os.open(staging, _OPEN | os.O_NOFOLLOW))) as tree:
+        with closing(_Descriptor(os.open(staging, _OPEN_FLAGS | os.O_NOFOLLOW))) as tree:
             copy_directory(source, ".", tree.number, keep_own=True)
             _copy_root_attributes(source, staging.parent)
             syncfs(tree.number)

@@ -2,7 +2,7 @@
 
    <volumes>/<name>/volume.json   creation time, labels, and the file system to mount, if any
                     _data/        what containers mount; created for the first container
-                    sealed        while the volume is moved to another node: which operation does so
+                    sealed        the operation that is moving the volume to another node, if any
                     converted     the id of the cluster volume into which its files were copied
 
 As in Docker, an empty volume is populated with what its next container's image has at the mount target, so that
@@ -91,7 +91,7 @@ class Volumes:
         self._origins = {volume.name: volume.origin for volume in self.all() if volume.origin.is_mounted}
 
     def create_root(self) -> None:
-        """Create the directory, which can also vanish under a running daemon. `check_not_lost` guards its names."""
+        """Create the volumes' directory, which may vanish while the daemon runs. `check_not_lost` detects the loss."""
         self.root.mkdir(parents=True, exist_ok=True, mode=0o711)
 
     def leftovers(self) -> list[str]:
@@ -121,7 +121,7 @@ class Volumes:
         return self._origins.get(name, DIRECTORY)
 
     def is_in_pool(self, mount: types.Mount) -> bool:
-        """Return whether a mount is of a cluster volume, rather than of one that a plugin named `cluster` made."""
+        """Return whether a mount refers to a cluster volume, rather than to a volume of a plugin named `cluster`."""
         return has_cluster_driver(mount) and self.origin_of(mount.source).driver != CLUSTER
 
     def check_unsealed(self, name: str) -> None:
@@ -247,7 +247,7 @@ class Volumes:
         remove_tree(str(temporary))
 
     def populate(self, directory: Path, rootfs: int, target: str, *, copy: bool, sync: bool = False) -> None:
-        """Create `directory`, a named or private volume's, which will be mounted at `target` of a rootfs.
+        """Create the `directory` of a named or private volume, which will be mounted at `target` of a rootfs.
 
         With `copy`, an empty directory is populated with the rootfs's files at that path. With `sync`, a power failure
         cannot leave those files without content. Raises FailedPrecondition if the image has a file there, and OSError
@@ -292,16 +292,16 @@ class Volumes:
             return
         # Other containers may have it mounted, so it must remain the same directory.
         if has_target:
-            with directory_descriptor(temporary) as like, directory_descriptor(directory) as own:
-                copy_attributes(like, own)
+            with directory_descriptor(temporary) as source, directory_descriptor(directory) as destination:
+                copy_attributes(source, destination)
         if has_files:
             move_into_volume(temporary, directory, DEFAULT_MARK)
         else:
             temporary.rmdir()
 
     def _create(self, name: str, labels: Mapping[str, str], origin: VolumeOrigin) -> Volume:
-        if (present := self.find(name)) is not None:
-            return present
+        if (existing := self.find(name)) is not None:
+            return existing
         volume = Volume(name, self._now(), dict(labels), dict(origin.options), origin.driver)
         temporary = self.root / f".new-{self._mark}"
         self.create_root()

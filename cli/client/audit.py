@@ -24,7 +24,7 @@ async def list_audit_records(
                     request = pb.ListAuditRecordsRequest(filter=wanted, follow=follow, cursor=response.cursor)
                     yield response
             return
-        except Unavailable as failure:
+        except Unavailable as error:
             if not follow:
                 raise
-            await retry.wait_or_raise(failure)
+            await retry.wait_or_raise(error)

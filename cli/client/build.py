@@ -37,8 +37,8 @@ class Directory:
 class Offered:
     """The inputs that a build may request.
 
-    `archive`: the first bytes of the main context's tar, and the stream with the rest. `network`: the network for its
-    steps, "" for the bridge.
+    `archive` holds the first bytes of the main context's tar and a stream with the rest. `network` is the network for
+    the build steps, or "" for the bridge.
     """
 
     directories: Mapping[str, Directory] = field(default_factory=dict)

@@ -39,10 +39,11 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 _PROCESSES_MAX: Final = 2
-"""Per job. Each restic process spends half a second on its key, and holds its repository's index in memory."""
+"""The limit per job. Each restic process spends half a second on its key, and holds its repository's index in memory.
+"""
 
 WRITE_SECONDS_MAX: Final = 60.0
-"""How long before a snapshot a write may have begun and still be incomplete in it."""
+"""The longest that a write is assumed to take. One that began earlier than this before a snapshot is complete in it."""
 
 
 class _Source(NamedTuple):
@@ -117,7 +118,7 @@ class VolumeBackups:
     async def fetch(self, job: pb.VolumeJob) -> pb.VolumeJobResult:
         """Restore each backup into a new copy. Nothing is written to the target.
 
-        One volume after the other, so that each check for free space sees the previous copies.
+        The volumes are restored sequentially, so that each check for free space accounts for the previous copies.
         """
         return pb.VolumeJobResult(job_id=job.id, volumes=[await self._fetch(job, volume) for volume in job.volumes])
 
@@ -137,7 +138,7 @@ class VolumeBackups:
         snapshots = {source.pool_directory: source.directory / DATA for source in sources if source.pool_directory}
         local = [] if is_live else [source for source in sources if source.pool_directory is None]
         await _map_concurrently(_Source.warm_up, local)
-        # The pool's locks come before the freeze, as in every other job.
+        # Take the pool's locks before freezing, as every other job does.
         async with self._pool.locked([directory.volume_id for directory in snapshots]):
             if not local:
                 return {}, await self._snapshotter.take(snapshots) if snapshots else 0.0
@@ -156,7 +157,7 @@ class VolumeBackups:
         stage = partial(self._pool.staging, volume) if is_in_pool else partial(self._copies.staging, volume.copy_id)
         async with stage(required_bytes=await restic.restored_bytes(backup), backup_id=backup.short_id) as staging:
             if is_in_pool:
-                # Files cannot be renamed into a subvolume, so it goes where restic will write them.
+                # Files cannot be renamed into a subvolume, so move the subvolume to where restic will write them.
                 await run_to_completion(partial(staging.data.rename, staging.scratch / DATA))
             await restic.restore(backup.id, staging.scratch)
             await run_to_completion(partial(layout.move_restored_data, staging.scratch, staging.data, backup.short_id))
@@ -199,7 +200,7 @@ async def _complete(
 
 
 async def _map_concurrently(function: Callable[[T], Awaitable[R]], items: Iterable[T]) -> list[R]:
-    """The first failure cancels the other calls, and is raised."""
+    """Call `function` on all items concurrently. The first failure cancels the other calls and is raised."""
     slots = asyncio.Semaphore(_PROCESSES_MAX)
 
     async def call(item: T) -> R:
@@ -223,11 +224,11 @@ def _volume_result(
     size_bytes: int = 0,
 ) -> pb.JobVolumeResult:
     """`protected` is None if the job has not read the markers."""
-    listed = [
-        listed_backup(each, target=job.target_name, is_protected=each.id in (protected or ())) for each in backups
+    entries = [
+        listed_backup(item, target=job.target_name, is_protected=item.id in (protected or ())) for item in backups
     ]
     return pb.JobVolumeResult(
-        name=name, backup_id=backup_id, size_bytes=size_bytes, backups=listed, reports_protection=protected is not None
+        name=name, backup_id=backup_id, size_bytes=size_bytes, backups=entries, reports_protection=protected is not None
     )
 
 
@@ -246,10 +247,10 @@ def mark_recent_files(snapshot: Path, taken_after: float) -> None:
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(entry.path)
                 elif entry.is_file(follow_symlinks=False) and entry.stat().st_ctime > taken_after - WRITE_SECONDS_MAX:
-                    _renew_change_time(entry.path, entry.stat())
+                    _update_ctime(entry.path, entry.stat())
 
 
-def _renew_change_time(path: str, status: os.stat_result) -> None:
+def _update_ctime(path: str, status: os.stat_result) -> None:
     # Only immutable and append-only files refuse this. Their content cannot change unless their size does.
     with suppress(PermissionError):
         while os.lstat(path).st_ctime_ns == status.st_ctime_ns:

@@ -1,7 +1,7 @@
 """The files of a volume's backup: `/_data` and `/volume.json`, for both drivers and any data root. Blocking.
 
-So the owner and mode of the volume's root directory are restored too, and a backup from before a conversion can be
-restored into a pool.
+With this layout, the owner and mode of the volume's root directory are restored too, and a backup from before a
+conversion can be restored into a pool.
 """
 
 import os
@@ -46,7 +46,7 @@ def local_directory(volumes: Volumes, name: str) -> Path:
 
 
 def write_cluster_record(directory: Path, name: str) -> None:
-    """A cluster volume's labels and age are in the managers' store, and so in the cluster's backup."""
+    """Write a minimal record: a cluster volume's labels and age are backed up with the managers' store."""
     write_volume(directory, Volume(name, 0.0, {}))
 
 

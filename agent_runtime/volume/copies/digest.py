@@ -16,7 +16,7 @@ from pathlib import Path
 
 _BLOCK_BYTES = 128 * 1024
 _ZEROS = bytes(_BLOCK_BYTES)
-_SET_BY_HOST = "security.selinux"
+_SELINUX_XATTR = "security.selinux"
 """A node with SELinux labels every new file, whether or not the original had a label."""
 
 
@@ -78,7 +78,7 @@ def _describe(path: bytes, status: os.stat_result, cancelled: threading.Event) -
 
 def _attribute_names(path: bytes) -> list[bytes]:
     try:
-        return sorted(os.fsencode(name) for name in os.listxattr(path, follow_symlinks=False) if name != _SET_BY_HOST)
+        return sorted(os.fsencode(name) for name in os.listxattr(path, follow_symlinks=False) if name != _SELINUX_XATTR)
     except OSError as error:
         if error.errno != errno.EOPNOTSUPP:
             raise

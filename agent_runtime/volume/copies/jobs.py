@@ -143,15 +143,15 @@ class CopyJobs:
 
 def _validate(job: pb.VolumeJob) -> None:
     """Raise InvalidArgument before any name or id becomes a path."""
-    is_about_seal = job.action in (pb.VolumeJob.SEAL, pb.VolumeJob.UNSEAL)
-    if is_about_seal:
+    is_seal_job = job.action in (pb.VolumeJob.SEAL, pb.VolumeJob.UNSEAL)
+    if is_seal_job:
         check_id(job.operation_id, "operation")
     names, copy_ids = [], []
     for volume in job.volumes:
         if job.action != pb.VolumeJob.DISCARD:
             check_volume_name(volume.name)
             names.append(volume.name)
-        if volume.copy_id or not is_about_seal:
+        if volume.copy_id or not is_seal_job:
             copy_ids.append(volume.copy_id)
         copy_ids += filter(None, (volume.replaced_copy_id, volume.source_copy_id))
     for copy_id in copy_ids:

@@ -5,7 +5,7 @@
                  backup        the id of the backup that it was restored from, if any
             .<random>/         a copy that is being built or erased; the next daemon erases it
 
-A copy has its id only once it is complete and synced, and loses it only through `discard` or `switch.py`.
+A copy appears under its id only once it is complete and synced. Only `discard` and `switch.py` remove it from there.
 """
 
 import asyncio
@@ -92,7 +92,7 @@ class VolumeCopies:
                 try:
                     directory, scratch = temporary / "copy", temporary / "scratch"
                     volume = Volume("", self._now(), dict(labels or {}))
-                    await run_to_completion(partial(_lay_out, directory, scratch, volume, backup_id))
+                    await run_to_completion(partial(_create_staging, directory, scratch, volume, backup_id))
                     yield Staging(directory / DATA, scratch)
                     await run_to_completion(partial(_publish, directory, path), takes_long=True)
                 finally:
@@ -170,7 +170,7 @@ def _describe(directory: Path) -> StoredCopy | None:
     return StoredCopy(tree_bytes(str(directory / DATA)), backup.read_text() if path_exists(backup) else "")
 
 
-def _lay_out(directory: Path, scratch: Path, volume: Volume, backup_id: str) -> None:
+def _create_staging(directory: Path, scratch: Path, volume: Volume, backup_id: str) -> None:
     # The copy's files must not inherit an ACL or a group from the data root.
     for name in set(_ACLS).intersection(os.listxattr(directory.parent)):
         os.removexattr(directory.parent, name)

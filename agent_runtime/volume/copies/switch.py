@@ -51,7 +51,7 @@ class VolumeSwitch:
         """Replace any earlier seal: a volume has only one operation at a time, so the earlier one has ended."""
         self.check_sealable(name)
         directory = self._volumes.root / name
-        with suppress(FileExistsError):  # it only exists once a container has mounted the volume
+        with suppress(FileExistsError):  # the directory exists only once a container has mounted the volume
             (directory / DATA).mkdir()
             (directory / DATA).chmod(0o755)
         atomic_write(directory / SEAL, " ".join(seal), sync=Sync.FULL)
@@ -75,8 +75,8 @@ class VolumeSwitch:
                 return None
             else:
                 raise missing_copy(copy_id)
-        has_no_place = replaced is None or (replaced != source and path_exists(replaced))
-        if self._local_volume(name) is not None and has_no_place:
+        cannot_keep_old = replaced is None or (replaced != source and path_exists(replaced))
+        if self._local_volume(name) is not None and cannot_keep_old:
             raise AlreadyExists(
                 f"volume {name} already exists on the destination node",
                 remedy=f"Choose another name, or remove it there: `pyswarm volume rm {name}`.",
@@ -130,7 +130,7 @@ class VolumeSwitch:
         return volume
 
     def _was_activated(self, name: str, copy_id: str) -> bool:
-        """The volume may have been replaced or retired since."""
+        """Whether the copy was ever activated. The volume may have been replaced or retired since."""
         directories = (self._volumes.root / name, *list_matching(self._copies.root, "[!._]*"))
         return any(_read(directory / _ACTIVATED) == copy_id for directory in directories)
 

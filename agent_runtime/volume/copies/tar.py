@@ -50,7 +50,7 @@ async def archive(directory: Path) -> AsyncGenerator[bytes, None]:
 
 
 async def extract(directory: Path, chunks: AsyncIterator[bytes]) -> None:
-    """Extract an archive that may be damaged or hostile. Raises as `archive` does."""
+    """Extract an archive that may be damaged or hostile. Raises the same errors as `archive`."""
 
     def spawn(pipe: int, stderr: int) -> int:
         return in_private_mount_namespace(partial(_spawn_confined, directory, pipe, stderr))
@@ -68,23 +68,23 @@ async def extract(directory: Path, chunks: AsyncIterator[bytes]) -> None:
 async def _running(spawn: Callable[[int, int], int], *, is_input: bool) -> AsyncIterator[int]:
     """Yield our end of tar's pipe, then close it and wait for tar. If the block fails, tar is killed."""
     with open(os.memfd_create("stderr", os.MFD_CLOEXEC), "rb") as stderr:  # noqa: ASYNC230 - in memory
-        reading, writing = os.pipe()
-        ours, theirs = (writing, reading) if is_input else (reading, writing)
+        read_end, write_end = os.pipe()
+        parent_end, child_end = (write_end, read_end) if is_input else (read_end, write_end)
         try:
-            os.set_blocking(ours, False)
+            os.set_blocking(parent_end, False)
             with suppress(PermissionError):  # the host's limit is lower
-                fcntl.fcntl(ours, fcntl.F_SETPIPE_SZ, _CHUNK_BYTES)
-            pid = spawn(theirs, stderr.fileno())
+                fcntl.fcntl(parent_end, fcntl.F_SETPIPE_SZ, _CHUNK_BYTES)
+            pid = spawn(child_end, stderr.fileno())
         except BaseException:
-            os.close(ours)
+            os.close(parent_end)
             raise
         finally:
-            os.close(theirs)
+            os.close(child_end)
         try:
             try:
-                yield ours
+                yield parent_end
             finally:
-                os.close(ours)
+                os.close(parent_end)
             with open(os.pidfd_open(pid), "rb", buffering=0) as pidfd:  # noqa: ASYNC230
                 await wait_until_ready(pidfd.fileno(), to_write=False)
         finally:
