@@ -38,7 +38,7 @@ The delay is needed because a machine that has just booted may not know the time
 
 
 def renewal_time(certificate: x509.Certificate, fraction: float) -> float:
-    """Return the time (seconds since the epoch) at which the fraction `fraction` of a certificate's validity is over."""
+    """Return the time (seconds since the epoch) at which `fraction` of a certificate's validity has elapsed."""
     begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
     return begin + (end - begin) * fraction
 

@@ -18,7 +18,7 @@ Before = Callable[[Any], Awaitable[tuple[Check, bool]]]
 Failed = Callable[[Any, Any, Exception], Awaitable[None]]
 
 RECHECK_SECONDS: Final = 0.25
-"""How often a user's waiting call is checked. A poll, because expiry and the loss of the leader are not writes."""
+"""How often a user's pending call is reauthorized. It is polled because expiry and leader loss are not writes."""
 
 _END: Final = object()
 
@@ -56,7 +56,7 @@ def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed:
                 check, is_polled = await before(context)
                 async with aclosing(behaviour(request, context)) as responses:
                     if is_polled:
-                        while (response := await _polled(anext(responses, _END), check)) is not _END:
+                        while (response := await _await_with_checks(anext(responses, _END), check)) is not _END:
                             check()
                             yield response
                     else:
@@ -72,13 +72,13 @@ def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed:
         )
         return make(streaming, **serializers)
 
-    single = handler.stream_unary if handler.request_streaming else handler.unary_unary
+    unary_method = handler.stream_unary if handler.request_streaming else handler.unary_unary
 
     async def unary(request: Any, context: Any) -> Any:
         try:
             check, is_polled = await before(context)
-            work = single(request, context)
-            response = await (_polled(work, check) if is_polled else work)
+            pending = unary_method(request, context)
+            response = await (_await_with_checks(pending, check) if is_polled else pending)
             succeeded()
             return response
         except Exception as error:  # noqa: BLE001 - handed on, never swallowed
@@ -88,7 +88,7 @@ def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed:
     return make(unary, **serializers)
 
 
-async def _polled(work: Awaitable[T], check: Check) -> T:
+async def _await_with_checks(work: Awaitable[T], check: Check) -> T:
     """Await `work`. If `check` fails meanwhile, cancel it and raise that error."""
     loop = asyncio.get_running_loop()
     refusal: SwarmError | None = None

@@ -43,15 +43,15 @@ class Caller(Struct, frozen=True):
 
 
 Check = Callable[[], None]
-"""Raises PermissionDenied if the call's caller is no longer authorized."""
+"""Raises PermissionDenied if the caller is no longer authorized."""
 
 
-def _no_gate() -> None:
-    """The default check: no gate admitted the caller, so there is nothing to recheck."""
+def _no_check() -> None:
+    """The default check, for calls that no `AuthInterceptor` admitted: there is nothing to recheck."""
 
 
 _caller: ContextVar[Caller] = ContextVar("caller")
-_check: ContextVar[Check] = ContextVar("check", default=_no_gate)
+_check: ContextVar[Check] = ContextVar("check", default=_no_check)
 _find_user: ContextVar[Callable[[], User] | None] = ContextVar("find_user", default=None)
 
 
@@ -79,7 +79,7 @@ def check_caller() -> None:
     _check.get()()
 
 
-def set_caller(caller: Caller, check: Check = _no_gate, find_user: Callable[[], User] | None = None) -> None:
+def set_caller(caller: Caller, check: Check = _no_check, find_user: Callable[[], User] | None = None) -> None:
     assert bool(caller.user_id) == (find_user is not None), "a user without a record would be taken for root"
     _caller.set(caller)
     _check.set(check)
@@ -95,7 +95,7 @@ def host_of(peer: str) -> str:
 
 
 def user_metadata(certificate_der: bytes, peer: str) -> tuple[tuple[str, str | bytes], ...]:
-    """Return the metadata that makes a call on the manager's unix socket a call of this certificate's user.
+    """Return the metadata with which a call on the manager's unix socket impersonates this certificate's user.
 
     The sender must have verified the certificate in a TLS handshake with `peer`. Other daemons refuse such calls.
     """

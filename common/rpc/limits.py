@@ -8,7 +8,7 @@ MESSAGE_MAX_BYTES: Final = 16 * 1024 * 1024
 NO_LIMIT: Final = -1
 
 CALL_SECONDS: Final = 15.0
-"""Deadline of a unary call that names none."""
+"""The default timeout of a unary call."""
 
 FLOW: Final[tuple[tuple[str, Any], ...]] = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 1 << 20))
 """A fixed flow control window for all streams. gRPC's BDP probing would send a ping for every message received, which

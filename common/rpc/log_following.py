@@ -17,29 +17,29 @@ OVERLAP_SECONDS = 10.0
 Ask = Callable[[LogOptions], AsyncIterator[LogMessage]]
 
 
-async def follow_logs(ask: Ask, options: LogOptions) -> AsyncIterator[LogMessage]:
+async def follow_logs(open_stream: Ask, options: LogOptions) -> AsyncIterator[LogMessage]:
     """Yield lines and notes until the service is removed. Raises Unavailable after a long outage of the managers."""
     deduplicator, retry = LogDeduplicator(), ReconnectPolicy(may_be_silent=True)
-    wanted, has_begun, began_at = options, False, SYSTEM_CLOCK.now()
+    request, has_started, started_at = options, False, SYSTEM_CLOCK.now()
     while True:
         try:
-            async for message in ask(wanted):
+            async for message in open_stream(request):
                 retry.reset()
-                has_begun = True
-                fresh = message if message.note else deduplicator.filter_new(message)
-                if fresh is not None:
-                    yield fresh
+                has_started = True
+                new_lines = message if message.note else deduplicator.filter_new(message)
+                if new_lines is not None:
+                    yield new_lines
             return
         except NotFound:
-            if not has_begun:
+            if not has_started:
                 raise
-            return  # it was removed meanwhile
-        except Unavailable as failure:
-            await retry.wait_or_raise(failure)
+            return  # the service was removed meanwhile
+        except Unavailable as error:
+            await retry.wait_or_raise(error)
         # With tail=0 and no line received yet, the client still wants the lines written during the outage.
         if deduplicator.latest or options.tail == 0:
             deduplicator.restart()
-            wanted = LogOptions()
-            wanted.CopyFrom(options)
-            again = deduplicator.latest - OVERLAP_SECONDS if deduplicator.latest else began_at
-            wanted.tail, wanted.since = -1, max(options.since, again)
+            request = LogOptions()
+            request.CopyFrom(options)
+            resume_at = deduplicator.latest - OVERLAP_SECONDS if deduplicator.latest else started_at
+            request.tail, request.since = -1, max(options.since, resume_at)

@@ -21,24 +21,24 @@ async def in_timestamp_order(
 ) -> AsyncIterator[LogMessage]:
     """Yield a finite stream in timestamp order. Above `held_max` buffered bytes, yield the earliest lines so far.
 
-    The lines of one container keep their order, whatever its node's clock did. Notes about missing logs come last.
+    The lines of one container keep their order, even if its node's clock was set back. Notes about missing logs come last.
     """
-    held: list[tuple[float, int, LogMessage]] = []
+    heap: list[tuple[float, int, LogMessage]] = []
     latest: dict[tuple[str, str], float] = {}
-    numbers, size = count(), 0
+    sequence, size = count(), 0
     async for batch in messages:
         for message in _split_by_timestamp(batch):
             source = message.task_id, message.container
             timestamp = inf if message.note else max(_timestamp(message), latest.get(source, 0.0))
             latest[source] = timestamp
-            heapq.heappush(held, (timestamp, next(numbers), message))
+            heapq.heappush(heap, (timestamp, next(sequence), message))
             size += _cost(message)
         while size > held_max:
-            message = heapq.heappop(held)[2]
+            message = heapq.heappop(heap)[2]
             size -= _cost(message)
             yield message
-    while held:
-        yield heapq.heappop(held)[2]
+    while heap:
+        yield heapq.heappop(heap)[2]
 
 
 def _split_by_timestamp(message: LogMessage) -> Iterator[LogMessage]:

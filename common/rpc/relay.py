@@ -1,4 +1,4 @@
-"""What managers and agents agree on for relayed streams (relay.proto): sizes, the id's metadata and the end marker."""
+"""The conventions of relayed streams (relay.proto): size limits, the stream id metadata and the end marker."""
 
 from typing import Final
 

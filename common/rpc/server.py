@@ -1,4 +1,4 @@
-"""Build a daemon's gRPC servers, with one interceptor (`AuthInterceptor`) that authorizes every call.
+"""Build a daemon's gRPC servers, with one interceptor (`AuthInterceptor`, the gate) that authorizes every call.
 
 There are three kinds of listener (`ListenerKind`): MUTUAL (requires a client certificate of this cluster), BOOTSTRAP
 (anonymous, over TLS that authenticates the server) and LOCAL (a unix socket that only the administrator can open). The
@@ -62,7 +62,7 @@ OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.max_receive_message_length", MESSAGE_MAX_BYTES),
     ("grpc.max_send_message_length", NO_LIMIT),
     *FLOW,
-    # Only for streams of clients that have vanished: sessions of nodes have heartbeats, and there are thousands.
+    # Keepalives only detect vanished clients. Node sessions have their own heartbeats, and there are thousands.
     ("grpc.keepalive_time_ms", 60_000),
     ("grpc.keepalive_timeout_ms", 10_000),
     ("grpc.keepalive_permit_without_calls", 1),
@@ -140,14 +140,14 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         handler = await continuation(details)
         if handler is None:
             # Not cached: a client may call any number of method names.
-            return self._behind_gate(method, _UNKNOWN_METHOD)
-        known, wrapped = self._wrapped.get(method, (None, None))
-        if known is not handler:
-            wrapped = self._behind_gate(method, handler)
+            return self._with_auth(method, _UNKNOWN_METHOD)
+        cached, wrapped = self._wrapped.get(method, (None, None))
+        if cached is not handler:
+            wrapped = self._with_auth(method, handler)
             self._wrapped[method] = (handler, wrapped)
         return wrapped
 
-    def _behind_gate(self, method: str, handler: Any) -> Any:
+    def _with_auth(self, method: str, handler: Any) -> Any:
         async def failed(request: Any, context: Any, error: Exception) -> None:
             if isinstance(error, _NotAdmitted):
                 await self._report_not_admitted(error, method, request)
@@ -166,19 +166,19 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         return wrap(handler, before=partial(self._admit, method), succeeded=succeeded, failed=failed)
 
     async def _admit(self, method: str, context: Any) -> tuple[Check, bool]:
-        """Authorize the call and set its caller. Return a function that rechecks it, and whether to poll that."""
+        """Authorize the call and set its caller. Return a function that rechecks access, and whether to poll it."""
         peer = unquote(str(context.peer()))
         caller = find_user = None
         try:
             direct_caller, certificate_pem = self._peer_identity(context, peer)
-            caller = direct_caller  # to whom a refusal of the next step is attributed
-            caller = self._original(direct_caller, context)
+            caller = direct_caller  # if the next step is refused, blame the direct caller
+            caller = self._original_caller(direct_caller, context)
             self._check_certificates(caller, direct_caller, certificate_pem)
             rule = rule_of(method)
             if caller is not None and caller.user_id and self._users is not None and rule != CLOSED:
                 find_user = await admit_user(caller, method, rule, self._users, self._clock)
             elif not rule.admits(caller):
-                raise _not_open_to(caller, method, rule)
+                raise _access_denied(caller, method, rule)
         except PermissionDenied as error:
             log.warning("call refused", method=method, peer=peer, listener=self._listener.value, reason=error.message)
             raise _NotAdmitted(caller or Caller(peer=peer), error) from error
@@ -205,7 +205,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
                     async with asyncio.timeout(FIRST_MESSAGE_SECONDS):
                         first = await anext(aiter(request), None)
         finally:
-            # Also if the caller cancels the call meanwhile.
+            # Report the refusal even if the caller cancels the call meanwhile.
             self._on_refused(refusal.caller, method, refusal.error, first)
 
     def _peer_identity(self, context: Any, peer: str) -> tuple[Caller | None, bytes]:
@@ -220,7 +220,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         certificates = context.auth_context().get("x509_pem_cert")
         if not certificates:
             raise PermissionDenied("the caller presented no certificate")
-        # Not with the other imports: the runtime sees no certificate, and the library takes 3 MB.
+        # Imported lazily: the runtime never sees a certificate, and the library takes 3 MB.
         from pyswarm.common.rpc.certificate_callers import caller_of
 
         return caller_of(certificates[0], peer), certificates[0]
@@ -235,7 +235,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
         return user_caller_of(metadata.get(USER_CERTIFICATE_KEY, b""), metadata.get(USER_PEER_KEY, ""))
 
-    def _original(self, direct_caller: Caller | None, context: Any) -> Caller | None:
+    def _original_caller(self, direct_caller: Caller | None, context: Any) -> Caller | None:
         """Return the original caller, to whom the rule applies if a manager has forwarded the call."""
         if direct_caller is None or direct_caller.role is not Role.MANAGER:
             return direct_caller
@@ -284,7 +284,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             raise PermissionDenied(f"node {caller.node_id} was removed from the cluster", remedy=NodeRemoved.remedy)
 
 
-def _not_open_to(caller: Caller | None, method: str, rule: Rule) -> PermissionDenied:
+def _access_denied(caller: Caller | None, method: str, rule: Rule) -> PermissionDenied:
     return PermissionDenied(
         f"{method} is not for {_describe_caller(caller)}: it is open to {rule}",
         remedy="Run the command on a manager." if caller and caller.role is Role.WORKER else "",
@@ -358,13 +358,13 @@ class _GenericHandlersOnly:
         self._server.add_generic_rpc_handlers(handlers)
 
     def add_registered_method_handlers(self, service_name: str, handlers: Mapping[str, Any]) -> None:
-        """The generic handlers know them too."""
+        """Do nothing: the generic handlers already cover these methods."""
 
 
 def add_secure_port(server: grpc.aio.Server, address: str, credentials: grpc.ServerCredentials) -> int:
     """Listen on `address`; return the port. Raises SwarmError naming the address if binding fails."""
     try:
-        with _ipv4_means_ipv4(address):
+        with _block_dual_stack(address):
             return server.add_secure_port(address, credentials)
     except RuntimeError as error:
         raise FailedPrecondition(
@@ -373,18 +373,18 @@ def add_secure_port(server: grpc.aio.Server, address: str, credentials: grpc.Ser
 
 
 @contextmanager
-def _ipv4_means_ipv4(address: str) -> Iterator[None]:
+def _block_dual_stack(address: str) -> Iterator[None]:
     """Keep gRPC from also listening on IPv6 when given 0.0.0.0, which would bypass an IPv4-only firewall.
 
     gRPC treats every wildcard as "any address of any family". It tries the dual-stack `::` first, and falls back to
     0.0.0.0 if that fails: `ListenerContainerAddWildcardAddresses` in posix_engine_listener_utils.cc.
     """
     host, _, port = address.rpartition(":")
-    with ExitStack() as held:
+    with ExitStack() as stack:
         if host == "0.0.0.0":
             # Fails if IPv6 is off or another program has the IPv6 port. gRPC then cannot bind it either.
             with suppress(OSError):
-                holder = held.enter_context(socket.socket(socket.AF_INET6, socket.SOCK_STREAM))
+                holder = stack.enter_context(socket.socket(socket.AF_INET6, socket.SOCK_STREAM))
                 holder.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
                 # gRPC sets this too. Without it, connections in TIME_WAIT would block this socket but not gRPC's.
                 holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -412,7 +412,7 @@ async def serve_unix(
     server = build_server(gate, add_servicers, interceptors=interceptors)
     temporary = path.with_suffix(".starting")
     temporary.unlink(missing_ok=True)
-    before = os.umask(0o177)
+    old_umask = os.umask(0o177)
     try:
         server.add_insecure_port(f"unix:{temporary}")
     except RuntimeError as error:
@@ -421,7 +421,7 @@ async def serve_unix(
             remedy="The directory must be writable, and the whole path shorter than 100 characters.",
         ) from error
     finally:
-        os.umask(before)
+        os.umask(old_umask)
     await server.start()
     os.chmod(temporary, 0o600)
     os.rename(temporary, path)

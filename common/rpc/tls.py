@@ -50,7 +50,7 @@ def read_certificates(directory: Path) -> Certificates:
     failure: OSError | None = None
     for name in (directory, directory.with_name(directory.name + ".old")) * EXCHANGES_SURVIVED:
         try:
-            if (certificates := _read_unless_exchanged(name)) is not None:
+            if (certificates := _read_unless_replaced(name)) is not None:
                 return certificates
         except (FileNotFoundError, PermissionError) as error:  # Windows denies access to a file that is being deleted
             failure = failure or error
@@ -62,7 +62,7 @@ def read_certificates(directory: Path) -> Certificates:
     ) from failure
 
 
-def _read_unless_exchanged(directory: Path) -> Certificates | None:
+def _read_unless_replaced(directory: Path) -> Certificates | None:
     """Return None if the directory was replaced while its files were opened, which moves the first file."""
     with (
         (directory / ROOT_CA).open("rb", buffering=0) as root,
@@ -117,10 +117,10 @@ def _reloading_credentials(source: Source, *, require_client: bool) -> grpc.Serv
     def fetch() -> grpc.ServerCertificateConfiguration | None:
         # Called at every handshake; None keeps the current certificates.
         nonlocal in_use
-        now = certificates_of(source)
-        if now == in_use:
+        latest = certificates_of(source)
+        if latest == in_use:
             return None
-        in_use = now
+        in_use = latest
         return configuration()
 
     return grpc.dynamic_ssl_server_credentials(
@@ -137,17 +137,19 @@ def raft_ssl_contexts(source: Source) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     expired certificates itself.
     """
     certificates = certificates_of(source)
-    return _mutual(ssl.PROTOCOL_TLS_SERVER, *certificates), _mutual(ssl.PROTOCOL_TLS_CLIENT, *certificates)
+    return _mutual_tls_context(ssl.PROTOCOL_TLS_SERVER, *certificates), _mutual_tls_context(
+        ssl.PROTOCOL_TLS_CLIENT, *certificates
+    )
 
 
-def _mutual(side: int, root: bytes, certificate: bytes, key: bytes) -> ssl.SSLContext:
+def _mutual_tls_context(side: int, root: bytes, certificate: bytes, key: bytes) -> ssl.SSLContext:
     if sys.platform != "linux":
         raise AssertionError("managers run on Linux")
     context = ssl.SSLContext(side)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
-    context.verify_flags |= _NO_CHECK_TIME  # Python has no name for it
+    context.verify_flags |= _NO_CHECK_TIME  # Python has no constant for this flag
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an imported root may be an intermediate CA
     context.load_verify_locations(cadata=root.decode())
     # Python loads keys only from files. Use an in-memory file, so that the key matches this certificate.

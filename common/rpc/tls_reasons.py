@@ -55,8 +55,8 @@ _REASONS: Final[tuple[tuple[str, Reason], ...]] = (
 
 
 def tls_reason(report: str) -> Reason | None:
-    """Return the reason in a report of the core, or None when it is not about a handshake or not a known one."""
-    about_tls = ("handshake", "ssl", "peer", "verification check")
-    if not any(word in report.lower() for word in about_tls):
+    """Return the reason in a gRPC core error, or None if it is not a known handshake failure."""
+    tls_keywords = ("handshake", "ssl", "peer", "verification check")
+    if not any(word in report.lower() for word in tls_keywords):
         return None
-    return next((reason for mark, reason in _REASONS if mark in report), None)
+    return next((reason for phrase, reason in _REASONS if phrase in report), None)

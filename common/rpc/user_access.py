@@ -15,7 +15,7 @@ _ASK_FOR_INVITATION: Final = "Ask an admin for an invitation (`pyswarm user invi
 
 
 def valid_user(user: User | None, *, key_id: str, now: float) -> User:
-    """Return the user if this key is a valid credential of it. Raises PermissionDenied."""
+    """Return the user if it exists, has this key and has not expired. Raises PermissionDenied."""
     if user is None:
         raise PermissionDenied(
             "the user of this key was removed from the cluster",
@@ -44,13 +44,13 @@ def check_may_call(user: User, method: str, rule: Rule) -> None:
     if rule.user is None:
         raise PermissionDenied(f"{method} is not for users: it is open to {rule}", remedy="Run it as root on the node.")
     if user.spec.role < rule.user:
-        needed = rule.user.name.lower()
+        role = rule.user.name.lower()
         # Admins cannot be limited to stacks, so the obvious command would fail for a scoped user.
         remedy = "Ask an admin to do it"
         if rule.user is not UserRole.ADMIN or not user.spec.is_scoped:
-            remedy += f", or to run `pyswarm user update {name} --role {needed}`"
+            remedy += f", or to run `pyswarm user update {name} --role {role}`"
         raise PermissionDenied(
-            f"{action} needs the role {needed}, and user {name} has the role {user.spec.role.name.lower()}",
+            f"{action} needs the role {role}, and user {name} has the role {user.spec.role.name.lower()}",
             remedy=f"{remedy}.",
         )
     if user.spec.is_scoped and not rule.scoped:

@@ -18,7 +18,7 @@ class UserDirectory(Protocol):
         """Raises NoLeader if the copy may be too old to trust."""
 
     async def catch_up(self) -> None:
-        """Wait until the copy has all that was committed before now. Gives up silently after a few seconds."""
+        """Wait until the copy includes everything committed so far. Gives up silently after a few seconds."""
 
 
 async def admit_user(caller: Caller, method: str, rule: Rule, users: UserDirectory, clock: Clock) -> Callable[[], User]:

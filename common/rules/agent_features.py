@@ -48,7 +48,7 @@ WINDOWS_FEATURES: Final = frozenset({"credential-spec", "isolation", WINDOWS_PAT
 
 _FEATURE_OF: Final = {name: field.agent for name, field in spec_fields().items() if field.agent}
 _fields_with_features: Final = name_finder(TaskSpec, frozenset(_FEATURE_OF))
-_OF_VALUES: Final = (
+_VALUE_FEATURES: Final = (
     EXTENDED_PROBES,
     FREE_HOST_PORTS,
     ROUTES,
@@ -58,8 +58,8 @@ _OF_VALUES: Final = (
     TASK_VOLUMES,
 )
 
-TASK_FEATURES: Final = tuple(sorted({*_FEATURE_OF.values(), *_OF_VALUES} - WINDOWS_FEATURES))
-"""What `required_features` may return, except WINDOWS_FEATURES and CLUSTER_VOLUMES. Native agents announce these."""
+TASK_FEATURES: Final = tuple(sorted({*_FEATURE_OF.values(), *_VALUE_FEATURES} - WINDOWS_FEATURES))
+"""The features that native agents announce: all that tasks can require but WINDOWS_FEATURES and CLUSTER_VOLUMES."""
 
 ROOT_ROTATION: Final = "root-rotation"
 """The agent follows a rotation of the root CA. No task needs this; a rotation needs it of every node."""
@@ -91,7 +91,7 @@ def older_agents(nodes: Sequence[Node]) -> tuple[str, ...]:
 
 
 def predates(node: Node, feature: str) -> bool:
-    """Whether a node has described itself without a feature that an upgrade gives it. Engine nodes never get these."""
+    """Whether a node lacks a feature that an upgrade would add. False for Engine nodes, which never get these."""
     description = node.description
     return bool(description.engine_version) and not description.runtime and feature not in description.features
 

@@ -17,15 +17,15 @@ def matches(node: Node, constraint: Constraint) -> bool:
 
 
 def _equals(node: Node, constraint: Constraint) -> bool:
-    key, wanted = constraint.key, constraint.value
+    key, expected = constraint.key, constraint.value
     if key == "node.ip":
-        return _address_in(node.status.addr, wanted)
+        return _address_in(node.status.addr, expected)
     if key.startswith("node.labels."):
         value = node.spec.labels.get(constraint.label or "", "")
     elif key.startswith("engine.labels."):
         value = node.description.engine_labels.get(constraint.label or "", "")
     elif key == "node.platform.arch":
-        return normal_architecture(node.description.platform.architecture) == normal_architecture(wanted)
+        return normal_architecture(node.description.platform.architecture) == normal_architecture(expected)
     else:
         value = {
             "node.id": node.id,
@@ -33,7 +33,7 @@ def _equals(node: Node, constraint: Constraint) -> bool:
             "node.role": node.role.name,
             "node.platform.os": node.description.platform.os,
         }[key]
-    return value.casefold() == wanted.casefold()
+    return value.casefold() == expected.casefold()
 
 
 def _address_in(address: str, network: str) -> bool:

@@ -7,8 +7,8 @@ from pyswarm.proto.model.spec import TaskSpec, container_names
 
 
 def check_container_name(name: str, templates: Iterable[TaskSpec], subject: str) -> None:
-    """Raise InvalidArgument unless one of the templates has such a container. `subject` is such as "task web.1"."""
-    names = dict.fromkeys(each for template in templates for each in container_names(template))
+    """Raise InvalidArgument unless a template has this container. `subject` is, for example, "task web.1"."""
+    names = dict.fromkeys(container for template in templates for container in container_names(template))
     if name not in names:
         raise InvalidArgument(
             f"{subject} has no container {name}", remedy=f"Give --container one of: {', '.join(names) or 'none'}."

@@ -41,14 +41,14 @@ def volume_totals(containers_of: Mapping[str, Collection[str]], sizes: Mapping[s
 
 
 def cache_totals(records: Sequence[build_pb2.BuildCacheRecord]) -> Totals:
-    unused = [each for each in records if not each.is_in_use]
-    size_bytes = sum(each.size_bytes for each in records)
+    unused = [record for record in records if not record.is_in_use]
+    size_bytes = sum(record.size_bytes for record in records)
     return Totals(BUILD_CACHE, len(records), len(records) - len(unused), size_bytes, unshared_bytes(unused))
 
 
 def unshared_bytes(records: Iterable[build_pb2.BuildCacheRecord]) -> int:
     """Return the bytes that removing these records frees, which excludes layers shared with images."""
-    return sum(each.size_bytes for each in records if not each.is_shared)
+    return sum(record.size_bytes for record in records if not record.is_shared)
 
 
 def _size_and_reclaimable(sizes: Mapping[str, int], used: Collection[str]) -> tuple[int, int]:

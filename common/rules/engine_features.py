@@ -1,4 +1,4 @@
-"""What a task needs of a node that runs containers on Docker Engine, and what such a node has (pure).
+"""The features that a task requires of a Docker Engine node, and the features that such a node has (pure).
 
 A native node has all the basic features below without announcing them. An Engine node has only those in its
 `NodeDescription.features`, so a later agent can announce more. The features that older native agents lack as well are
@@ -69,12 +69,12 @@ _DEFAULT_FILE: Final = FileTarget()
 
 def engine_features(os: str) -> tuple[str, ...]:
     """Return `NodeDescription.features` for an Engine whose `OSType` is `os`."""
-    own = WINDOWS_FEATURES if os == WINDOWS else _ON_LINUX if os == LINUX else ()
-    return tuple(sorted((*_ON_BOTH_SYSTEMS, *own)))
+    os_features = WINDOWS_FEATURES if os == WINDOWS else _ON_LINUX if os == LINUX else ()
+    return tuple(sorted((*_ON_BOTH_SYSTEMS, *os_features)))
 
 
 def basic_features(revision: Revision) -> tuple[str, ...]:
-    """Return the features that a task needs, of those that every native node has."""
+    """Return the features that a task needs from among those that every native node has."""
     template = revision.task_template
     features = {feature for container in containers_of(template) for feature in _container_features(container)}
     features.update(_limit_features(template.resources.limits))
@@ -124,7 +124,7 @@ def _mount_features(mount: Mount) -> Iterator[str]:
     driver, options = (mount.volume.driver, mount.volume.options) if mount.volume else ("", {})
     has_colon = ":" in mount.source + mount.target and not is_windows_path(mount.target)
     uses = {
-        # Before Engine API 1.42, only the form SOURCE:TARGET:MODE creates a source, and it can express neither.
+        # Before Engine API 1.42, only SOURCE:TARGET:MODE creates a source, and that form cannot express these cases.
         "bind-create-options": mount.create_source and (mount.non_recursive or has_colon),
         "bind-options": mount.rslave or mount.propagation or mount.non_recursive,
         "linux-paths": mount.target.startswith("/"),
@@ -137,14 +137,14 @@ def _mount_features(mount: Mount) -> Iterator[str]:
     return (feature for feature, is_used in uses.items() if is_used)
 
 
-def _confinement_features(wanted: Confinement) -> Iterator[str]:
+def _confinement_features(spec: Confinement) -> Iterator[str]:
     uses = {
-        "device-requests": wanted.device_requests,
-        "devices": wanted.devices or wanted.device_rules,
-        "namespaces": wanted.pid_namespace or wanted.ipc_namespace or wanted.uts_namespace or wanted.cgroup_namespace,
-        "privileged": wanted.privileged,
-        "security-profiles": wanted.seccomp or wanted.apparmor or wanted.own_paths,
-        "shm-size": wanted.shm_size_bytes,
+        "device-requests": spec.device_requests,
+        "devices": spec.devices or spec.device_rules,
+        "namespaces": spec.pid_namespace or spec.ipc_namespace or spec.uts_namespace or spec.cgroup_namespace,
+        "privileged": spec.privileged,
+        "security-profiles": spec.seccomp or spec.apparmor or spec.own_paths,
+        "shm-size": spec.shm_size_bytes,
     }
     return (feature for feature, is_used in uses.items() if is_used)
 

@@ -26,7 +26,7 @@ _SYSTEM_PATHS: Final = frozenset(
     | {"/etc/os-release", "/etc/resolv.conf", "/etc/ssl/certs"}
 )
 _NAMED_PIPES: Final = "/\\\\.\\pipe\\"
-_OF_ONE_TASK: Final = (".Task.ID", ".Task.Name")
+_PER_TASK_FIELDS: Final = (".Task.ID", ".Task.Name")
 
 
 def host_data_paths(task: TaskSpec) -> frozenset[str]:
@@ -38,17 +38,17 @@ def host_data_paths(task: TaskSpec) -> frozenset[str]:
 
 
 def preferred_host_paths(spec: ServiceSpec) -> frozenset[str]:
-    """Return the host paths to whose node a replica returns. Jobs and global services have no replicas."""
+    """Return the host paths that make a replica prefer its previous node. Jobs and global services have none."""
     if spec.mode.is_per_node or spec.mode.is_job or spec.volume_policy is VolumePolicy.EMPTY:
         return frozenset()
     return host_data_paths(spec.task_template)
 
 
 def movable_host_paths(spec: ServiceSpec) -> frozenset[str]:
-    """Return the host paths that a replica leaves behind if its node does not take it. With a volume it would wait."""
+    """Return the host paths that a replica abandons if its node rejects it. A replica with a local volume waits."""
     return frozenset() if any(map(is_node_local_volume, mounts_of(spec.task_template))) else preferred_host_paths(spec)
 
 
 def _may_hold_data(path: str) -> bool:
-    is_of_system = path in _SYSTEM_PATHS or posixpath.join(path, "").startswith((*_SYSTEM_DIRECTORIES, _NAMED_PIPES))
-    return not is_of_system and not path.endswith(".sock") and not any(each in path for each in _OF_ONE_TASK)
+    is_system = path in _SYSTEM_PATHS or posixpath.join(path, "").startswith((*_SYSTEM_DIRECTORIES, _NAMED_PIPES))
+    return not is_system and not path.endswith(".sock") and not any(field in path for field in _PER_TASK_FIELDS)

@@ -23,4 +23,4 @@ def retention_key(reference: str) -> str:
 def image_retention_reason(digest: str, references: Iterable[str], kept: Mapping[str, str]) -> str:
     """Return the strongest reason to retain an image with this manifest and these names, or "" if there is none."""
     reasons = {kept.get(key) for key in (digest, *(name.rpartition("@")[2] for name in references))}
-    return next((why for why in (FOR_THE_CLUSTER, FOR_A_TASK, FOR_A_ROLLBACK) if why in reasons), "")
+    return next((reason for reason in (FOR_THE_CLUSTER, FOR_A_TASK, FOR_A_ROLLBACK) if reason in reasons), "")

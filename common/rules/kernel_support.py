@@ -36,7 +36,7 @@ def warnings_of(tuning: Tuning | None, limits: Resources, lacks: Collection[str]
          "out of resources."),
         (supported.blkio_weight != tuning.blkio_weight,
          f"Your kernel does not support Block I/O weight {_UNMOUNTED}. Weight discarded."),
-        (BLKIO_WEIGHT in lacks and any(each.weight for each in tuning.device_limits),
+        (BLKIO_WEIGHT in lacks and any(limit.weight for limit in tuning.device_limits),
          f"Your kernel does not support Block I/O weight_device {_UNMOUNTED}. Weight-device discarded."),
         (BLKIO_RATES in lacks and tuning.device_limits,
          f"Your kernel does not support Block I/O limits {_UNMOUNTED}. Block I/O limits discarded."),
@@ -45,7 +45,7 @@ def warnings_of(tuning: Tuning | None, limits: Resources, lacks: Collection[str]
 
 
 def without_unsupported(tuning: Tuning, lacks: Collection[str]) -> Tuning:
-    """Return what is left of `tuning` on such a kernel."""
+    """Return `tuning` without the settings that the kernel lacks."""
     has_weights = BLKIO_WEIGHT not in lacks
     devices = () if BLKIO_RATES in lacks else tuning.device_limits
     return replace(
@@ -53,5 +53,5 @@ def without_unsupported(tuning: Tuning, lacks: Collection[str]) -> Tuning:
         swappiness="" if SWAPPINESS in lacks else tuning.swappiness,
         oom_kill_disable=tuning.oom_kill_disable and OOM_KILL_DISABLE not in lacks,
         blkio_weight=tuning.blkio_weight if has_weights else 0,
-        device_limits=tuple(each if has_weights else replace(each, weight=0) for each in devices),
+        device_limits=tuple(limit if has_weights else replace(limit, weight=0) for limit in devices),
     )

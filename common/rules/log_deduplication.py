@@ -38,8 +38,8 @@ class LogDeduplicator:
             for chunk in chunks:
                 self._record((task_id, container, chunk.stream), chunk.timestamp, chunk.data.count(b"\n") + 1)
             return message
-        left = [filtered for chunk in chunks if (filtered := self._filter_chunk(message, chunk)) is not None]
-        if not left:
+        remaining = [filtered for chunk in chunks if (filtered := self._filter_chunk(message, chunk)) is not None]
+        if not remaining:
             return None
         if not message.pieces:
             return message
@@ -48,7 +48,7 @@ class LogDeduplicator:
             container=message.container,
             node_id=message.node_id,
             details=message.details,
-            pieces=left,
+            pieces=remaining,
         )
 
     def _filter_chunk(self, message: LogMessage, chunk: LogLines) -> LogLines | None:

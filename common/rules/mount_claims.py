@@ -47,7 +47,7 @@ class Claim(NamedTuple):
 class Writer(NamedTuple):
     """A task or container that writes storage. `service` is a name, so that it outlives `service rm`.
 
-    `is_stopping`: it was asked to stop. `is_removed`: in addition, its slot or its whole service is gone.
+    `is_stopping` means that it was asked to stop, and `is_removed` that its slot or service is also gone.
     """
 
     id: str
@@ -64,7 +64,7 @@ class Writer(NamedTuple):
 
 
 def claims_of(mounts: Iterable[Mount], values: Mapping[str, str]) -> tuple[Claim, ...]:
-    """Return what the mounts write. Placeholders that `values` lacks stay in the keys."""
+    """Return the storage that the mounts write. Placeholders that are not in `values` stay in the keys."""
     return tuple(claim for mount in mounts if writes_data(mount) for claim in _mount_claims(mount, values))
 
 
@@ -84,7 +84,7 @@ def blocking_claim(waiter: Writer, holder: Writer) -> Claim | None:
 def writes_data(mount: Mount) -> bool:
     """Whether another task could write the same files. Sockets and the kernel's file systems hold no data."""
     if is_cluster_mount(mount):
-        return True  # one task at a time uses it, even to read
+        return True  # only one task at a time can use it, even for reading
     if mount.read_only or not mount.source or mount.type is MountType.TASK:
         return False
     if mount.type is MountType.BIND and not mount.exclusive:
@@ -142,7 +142,7 @@ def _backing_storage(mount: Mount, name: str, values: Mapping[str, str]) -> tupl
     elif device.startswith("/dev/"):
         return f"disk {device}", Scope.NODE
     else:
-        addresses = [each[5:] for each in options.get("o", "").split(",") if each.startswith("addr=")]
+        addresses = [opt[5:] for opt in options.get("o", "").split(",") if opt.startswith("addr=")]
         key = f"server {addresses[0] if addresses and device.startswith(':') else ''}{device.rstrip('/')}"
     return key, Scope.NODE if ".Node.ID" in key or ".Node.Hostname" in key else Scope.CLUSTER
 

@@ -20,13 +20,13 @@ _RESOURCE_ERRORS: Final[Mapping[int | None, str]] = {
 }
 
 _NODE_DIRECTORIES: Final = ("/var/lib/pyswarm/", "/run/pyswarm/")
-"""Below any root directory (paths.py)."""
+"""Matched as substrings, because the node's root directory is configurable (paths.py)."""
 
 
 def node_condition_of(error: BaseException | None) -> str:
     """Return the type of node condition behind an error or one of its causes, "" if the node was not at fault.
 
-    An error whose cause is no OSError can declare the type in an attribute `node_condition`.
+    An error whose cause is not an OSError can declare the type in an attribute `node_condition`.
     """
     visited: set[int] = set()  # `raise member from group` makes a cycle
     while error is not None and id(error) not in visited:
@@ -37,8 +37,8 @@ def node_condition_of(error: BaseException | None) -> str:
             if error.errno in _RESOURCE_ERRORS:
                 return _RESOURCE_ERRORS[error.errno]
             # EIO without a file name may come from a terminal, or be a TLS error with the same number.
-            is_of_disk = error.errno in _DISK_ERRORS and (error.errno != errno.EIO or error.filename)
-            if is_of_disk and not _names_foreign_path(error):
+            is_disk_error = error.errno in _DISK_ERRORS and (error.errno != errno.EIO or error.filename)
+            if is_disk_error and not _names_foreign_path(error):
                 return _DISK_ERRORS[error.errno]
         error = error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error.__cause__
     return ""

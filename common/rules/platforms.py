@@ -1,4 +1,4 @@
-"""The platforms of a service: which its images have in common, and which nodes they admit (pure).
+"""Find the platforms that a service's images have in common, and the nodes that can run them (pure).
 
 `Placement.platforms` describes the pinned images, and so changes only with them. Without platforms, a service runs on
 Linux, unless a constraint asks for Windows. common/clients/image_pinning.py queries the registries.
@@ -28,19 +28,19 @@ def parse_platforms(texts: Iterable[str]) -> Platforms:
     Attestation manifests and entries that do not name both parts are left out.
     """
     entries = (text.lower().split("/")[:2] for text in texts)
-    named = {
+    pairs = {
         (parts[0], oci_architecture(parts[1]))
         for parts in entries
         if len(parts) == 2 and _ATTESTATION not in parts and all(map(_NAME.fullmatch, parts))
     }
-    return tuple(Platform(architecture, os) for os, architecture in sorted(named))
+    return tuple(Platform(architecture, os) for os, architecture in sorted(pairs))
 
 
 def admits_platform(placement: Placement, node: Platform) -> bool:
     """Return whether a service's tasks may start on a node of this platform. An empty part matches anything.
 
     A 64-bit Linux node also takes an image that exists only for its 32-bit mode: it needs no emulation, and the runtime
-    runs a plain manifest of any architecture. From an index, the runtime takes only the node's own.
+    runs a plain manifest of any architecture. From an index, the runtime picks only the node's own.
     """
     if not placement.platforms:
         return node.os != WINDOWS or asks_for_windows(placement)
@@ -48,16 +48,16 @@ def admits_platform(placement: Placement, node: Platform) -> bool:
     if node.os == LINUX and placement.platforms == (Platform(_RUNS_32_BIT.get(architecture, ""), LINUX),):
         return True
     return any(
-        each.os in ("", node.os) and (not each.architecture or oci_architecture(each.architecture) == architecture)
-        for each in placement.platforms
+        p.os in ("", node.os) and (not p.architecture or oci_architecture(p.architecture) == architecture)
+        for p in placement.platforms
     )
 
 
 def asks_for_windows(placement: Placement) -> bool:
     """Return whether a constraint is `node.platform.os==windows`. The constraints must be valid."""
     return any(
-        each.key == "node.platform.os" and each.is_equal and each.value.casefold() == WINDOWS
-        for each in map(parse_constraint, placement.constraints)
+        rule.key == "node.platform.os" and rule.is_equal and rule.value.casefold() == WINDOWS
+        for rule in map(parse_constraint, placement.constraints)
     )
 
 
@@ -66,10 +66,10 @@ def has_same_images(spec: ServiceSpec, deployed: ServiceSpec) -> bool:
 
 
 def kept_platforms(spec: ServiceSpec, deployed: ServiceSpec | None, *, adds_missing: bool = True) -> Platforms | None:
-    """Return the deployed platforms if they stay, or None if they are to be looked up.
+    """Return the deployed platforms if they still apply, or None if they must be looked up.
 
-    With `adds_missing`, a service that has none gets them for the images that it already has. A job never does, because
-    any change runs it again.
+    With `adds_missing`, a service without platforms has them looked up for its current images. A job never does,
+    because any change runs it again.
     """
     if deployed is None or not has_same_images(spec, deployed):
         return None
@@ -82,12 +82,12 @@ def common_platforms(spec: ServiceSpec, by_image: Mapping[str, Platforms]) -> Pl
 
     Raises InvalidArgument if they have none in common.
     """
-    known = {image: by_image[image] for image in images_of(spec.task_template) if by_image.get(image)}
-    shared = tuple(each for each in next(iter(known.values()), ()) if all(each in other for other in known.values()))
-    if known and not shared:
+    resolved = {image: by_image[image] for image in images_of(spec.task_template) if by_image.get(image)}
+    shared = tuple(p for p in next(iter(resolved.values()), ()) if all(p in other for other in resolved.values()))
+    if resolved and not shared:
         details = "; ".join(
             f"{image.partition('@')[0]} is for {', '.join(map(platform_text, platforms))}"
-            for image, platforms in known.items()
+            for image, platforms in resolved.items()
         )
         raise InvalidArgument(
             f"the images of service {spec.name} have no platform in common: {details}",
@@ -97,7 +97,7 @@ def common_platforms(spec: ServiceSpec, by_image: Mapping[str, Platforms]) -> Pl
 
 
 def without_stale_platforms(spec: ServiceSpec, deployed: ServiceSpec) -> ServiceSpec:
-    """Return an update without the platforms that it carries over from a pinned image which it replaces by a tag."""
+    """Drop the platforms carried over from the deployed spec if the update replaces a pinned image with a tag."""
     image, old_image = images_of(spec.task_template)[0], images_of(deployed.task_template)[0]
     is_carried_over = spec.task_template.placement.platforms == deployed.task_template.placement.platforms
     return with_platforms(spec, ()) if is_carried_over and "@" in old_image and "@" not in image else spec

@@ -23,7 +23,7 @@ class PoolUsage(NamedTuple):
         return self.used_bytes * 100 // self.capacity_bytes if self.capacity_bytes else 0
 
     def shortage(self, low_percent: int = LOW_PERCENT) -> str:
-        """Return how the pool is low on space, as the rest of a sentence about it; "" if it is not."""
+        """Describe the shortage as the end of a sentence about the pool, or return "" if there is none."""
         if self.percent >= low_percent:
             return f"is {self.percent}% full, with {binary_size(self.capacity_bytes - self.used_bytes)} left"
         if self.capacity_bytes and not self.available_bytes:

@@ -6,7 +6,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 class PullTotals:
-    """`sizes` are those of the layers in the manifest, in its order; negative where it names none."""
+    """`sizes` are the layer sizes in manifest order, negative where the manifest gives none."""
 
     def __init__(self, sizes: Sequence[int]) -> None:
         self._sizes = [max(0, size) for size in sizes]

@@ -69,7 +69,7 @@ def is_slot_reference(reference: str, candidate: Candidate) -> bool:
 
 
 def any_refers_to(references: Iterable[str], candidate: Candidate) -> bool:
-    """For filters, which test one object at a time: a slot matches each of its tasks, and `@NODE` is ignored."""
+    """Whether any reference matches, for filters: a slot matches all of its tasks, and `@NODE` is ignored."""
     return any(resolve(reference.partition("@")[0], [candidate]) for reference in references)
 
 
@@ -85,7 +85,7 @@ def id_in(reference: str) -> str:
 
 
 def may_be_shown_id(reference: str) -> bool:
-    """Whether it could be a prefix of an id that Docker's API shows."""
+    """Whether a reference could be a prefix of a container id as Docker's API shows it."""
     return _HEXADECIMAL.fullmatch(reference) is not None
 
 
@@ -124,7 +124,7 @@ def container_candidate(container: runtime_pb2.Container, *, hostname: str = "")
 
 
 def named_candidate(id: str, name: str, *, service_id: str = "", nodes: Iterable[str] = ()) -> Candidate:
-    """Return a candidate of which little more than the name is known. A task's is `SERVICE.SLOT.ID`."""
+    """Build a candidate from just its id and name. A task's name is `SERVICE.SLOT.ID`."""
     if not name.endswith(f".{id}"):
         return Candidate(id, name)
     service_name, _, slot = name.removesuffix(f".{id}").partition(".")
@@ -136,35 +136,33 @@ def named_candidate(id: str, name: str, *, service_id: str = "", nodes: Iterable
 def _matches_by_precedence(reference: str, candidates: Sequence[Candidate]) -> Iterator[list[Candidate]]:
     is_hexadecimal = may_be_shown_id(reference)
     is_long_id = is_hexadecimal and len(reference) == _LONG_ID_LENGTH
-    yield [each for each in candidates if each.id == reference or (is_long_id and shown_id(each.id) == reference)]
-    yield [each for each in candidates if each.name == reference]
-    by_rank = sorted(_in_slot(reference, candidates), key=lambda each: (each.rank, each.id))
-    yield list({each.slot_name: each for each in by_rank}.values())
+    yield [c for c in candidates if c.id == reference or (is_long_id and shown_id(c.id) == reference)]
+    yield [c for c in candidates if c.name == reference]
+    by_rank = sorted(_in_slot(reference, candidates), key=lambda c: (c.rank, c.id))
+    yield list({c.slot_name: c for c in by_rank}.values())
     yield _with_task_prefix(reference, candidates) or [
-        each
-        for each in candidates
-        if each.id.startswith(reference) or (is_hexadecimal and shown_id(each.id).startswith(reference))
+        c for c in candidates if c.id.startswith(reference) or (is_hexadecimal and shown_id(c.id).startswith(reference))
     ]
 
 
 def _in_slot(reference: str, candidates: Sequence[Candidate]) -> list[Candidate]:
     service, slot, node = _split(reference)
-    tasks = list(_of_service(service, node, candidates))
-    return [each for each in tasks if slot in each.slots] or [each for each in tasks if slot in each.other_slots]
+    tasks = list(_service_tasks(service, node, candidates))
+    return [c for c in tasks if slot in c.slots] or [c for c in tasks if slot in c.other_slots]
 
 
 def _with_task_prefix(reference: str, candidates: Sequence[Candidate]) -> list[Candidate]:
     service, rest, node = _split(reference)
     slot, _, prefix = rest.rpartition(".")
     return [
-        each
-        for each in _of_service(service, node, candidates)
-        if prefix and each.id.startswith(prefix) and (slot in each.slots or slot in each.other_slots)
+        c
+        for c in _service_tasks(service, node, candidates)
+        if prefix and c.id.startswith(prefix) and (slot in c.slots or slot in c.other_slots)
     ]
 
 
-def _of_service(service: str, node: str, candidates: Sequence[Candidate]) -> Iterator[Candidate]:
-    return (each for each in candidates if service in each.services and (not node or node in each.nodes))
+def _service_tasks(service: str, node: str, candidates: Sequence[Candidate]) -> Iterator[Candidate]:
+    return (c for c in candidates if service in c.services and (not node or node in c.nodes))
 
 
 def _split(reference: str) -> tuple[str, str, str]:
@@ -179,7 +177,7 @@ def _slot_spellings(slot: int, nodes: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _ambiguous(reference: str, matches: Sequence[Candidate]) -> InvalidArgument:
-    labels = sorted(each.name if each.name.endswith(each.id) else f"{each.name} ({each.id[:12]})" for each in matches)
+    labels = sorted(c.name if c.name.endswith(c.id) else f"{c.name} ({c.id[:12]})" for c in matches)
     more = f" and {len(labels) - _LISTED_MAX} more" if len(labels) > _LISTED_MAX else ""
     # Clients of Docker's API look for these words.
     cause = f"{reference} is ambiguous" if "." in reference else f"Multiple IDs found with provided prefix: {reference}"

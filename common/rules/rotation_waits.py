@@ -14,7 +14,7 @@ _DOWN: Final = (NodeState.DOWN, NodeState.DISCONNECTED)
 
 
 class Wait(Enum):
-    """Why a node holds up the current phase, and what to do if that lasts."""
+    """Why a node blocks the current phase, and the remedy if it keeps doing so."""
 
     BUNDLE = "installing the new root", ""
     CERTIFICATE = "renewing its certificate", ""
@@ -45,7 +45,7 @@ def rotation_waits(root_ca: RootCA, nodes: Iterable[Node]) -> Iterator[tuple[Nod
 
 
 def can_skip(node: Node) -> bool:
-    """Whether a rotation may continue without this node. Never without a manager, which the quorum counts on."""
+    """Whether a rotation may continue without this node. A manager is never skipped: the quorum needs it."""
     return node.status.state is not NodeState.READY and not _runs_manager(node)
 
 

@@ -1,4 +1,4 @@
-"""Keep a container away from a runtime that is too old for it (pure).
+"""Refuse to create a container on a runtime that is too old for it (pure).
 
 Released runtimes ignore the fields of a config that they do not know, and one may still run after its node was
 upgraded. A runtime therefore lists its features, and the agent asks before it creates a container that needs one.
@@ -12,12 +12,12 @@ from pyswarm.proto.model.spec import spec_fields
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 RUNTIME_FEATURES: Final = tuple(field.runtime for field in spec_fields().values() if field.runtime)
-"""What this version's runtime can do, each named after the field that asks for it."""
+"""The features of this version's runtime, each named after the field that requires it."""
 
 
 def required_runtime_features(config: pb.ContainerConfig) -> list[str]:
     messages = (config, *config.mounts)
-    return [feature for feature in RUNTIME_FEATURES if any(getattr(each, feature, None) for each in messages)]
+    return [feature for feature in RUNTIME_FEATURES if any(getattr(msg, feature, None) for msg in messages)]
 
 
 def check_runtime_features(required: Sequence[str], runtime: pb.RuntimeVersion) -> None:

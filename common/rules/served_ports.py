@@ -1,4 +1,4 @@
-"""Decide whether a task serves its ports (pure): the one answer that updates, routes, `why` and the dashboard use.
+"""Decide whether a task serves its ports (pure). Shared by updates, routes, `why` and the dashboard.
 
 An agent reports only what a task listens on. That is compared here with the targets of the service's routes and
 published TCP ports. A task without a report counts as serving. How long an update waits for a port, and when it fails,
@@ -93,7 +93,7 @@ def lost_ports(service: Service, task: Task) -> frozenset[int]:
 
 
 def lost_port_problem(service: Service, task: Task) -> PortProblem | None:
-    """Describe `lost_ports`, also of a task that is held or was stopped."""
+    """Describe `lost_ports`, even for a task that is held or was stopped."""
     lost, listeners = lost_ports(service, task), task.status.listeners
     if not lost or listeners is None:
         return None
@@ -125,8 +125,8 @@ def describe_unserved(unserved: Collection[int], listeners: Listeners) -> str:
     """Return a text such as `nothing listens on 8000; the task listens on 80`."""
     on_loopback = set(unserved).intersection(listeners.loopback_ports)
     parts = [f"the task listens on {_port_list(on_loopback)} only on loopback"] if on_loopback else []
-    if silent := set(unserved) - on_loopback:
-        parts.append(f"nothing listens on {_port_list(silent)}")
+    if closed := set(unserved) - on_loopback:
+        parts.append(f"nothing listens on {_port_list(closed)}")
         if listeners.ports:
             parts.append(f"the task listens on {_port_list(listeners.ports)}")
         elif not listeners.loopback_ports:
@@ -149,5 +149,5 @@ def _remedy(unserved: Collection[int], listeners: Listeners) -> str:
 
 
 def _port_list(ports: Collection[int]) -> str:
-    shown = ", ".join(map(str, sorted(ports)[:_PORTS_SHOWN_MAX]))
-    return shown if len(ports) <= _PORTS_SHOWN_MAX else f"{shown} and {len(ports) - _PORTS_SHOWN_MAX} more"
+    text = ", ".join(map(str, sorted(ports)[:_PORTS_SHOWN_MAX]))
+    return text if len(ports) <= _PORTS_SHOWN_MAX else f"{text} and {len(ports) - _PORTS_SHOWN_MAX} more"

@@ -1,4 +1,4 @@
-"""Read the reason of a state (pure). This is the only module that looks at the text of one.
+"""Read the reason of a state (pure). This is the only module that parses a state's message text.
 
 A state has only text if an older manager or agent wrote it, or if it was written before all managers were upgraded. Its
 reason is then derived from the sentences of the releases up to stored format 3. Those patterns are frozen: they do not
@@ -40,7 +40,7 @@ def node_reason(status: NodeStatus) -> StateReason:
 
 
 def copy_origin(copy: VolumeCopy) -> StateReason:
-    """Return what replaced a copy that once was the volume. The code is "" for other copies."""
+    """Return the operation that replaced this copy as the volume. The code is "" if it never was the volume."""
     return _reason(copy.origin, copy.reason, _copies)
 
 

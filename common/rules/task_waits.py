@@ -19,7 +19,7 @@ PHASES: Final = {TaskState.PREPARING: "preparing", TaskState.STARTING: "starting
 """The word before the reason, by the state in which an agent reports a wait."""
 
 DETAIL: Final = str(ReasonCode.WAITING_FOR_CHECK.of(what="", output=""))
-"""What separates a wait from the output of its check, which would look like an alarm in a table or a progress bar."""
+"""The separator before a check's output, which is hidden in tables and progress bars, where it would look alarming."""
 
 UNPACK_SECONDS_MAX: Final = 300.0
 """Unpacking reports no bytes, so it counts as progress for this long whatever the progress deadline is."""
@@ -106,8 +106,8 @@ def update_wait_reason(service: Service, tasks: Sequence[Task]) -> str:
 
 def current_update_config(service: Service) -> UpdateConfig:
     """Return the rollback settings during a rollback, otherwise the update settings."""
-    rolls_back = service.update_status.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED)
-    return service.spec.rollback_config if rolls_back else service.spec.update_config
+    is_rollback = service.update_status.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED)
+    return service.spec.rollback_config if is_rollback else service.spec.update_config
 
 
 def pulling_reason(image: str, current_bytes: int, total_bytes: int, *, peer: str) -> StateReason:
@@ -133,9 +133,9 @@ def report_interval_seconds(waited_seconds: float) -> float:
 
 
 def progress_due_at(task: Task, deadline_seconds: float, *, since: float) -> float:
-    """Return when a task that does not run yet has made no progress for the deadline, by the managers' clock.
+    """Return when a task that is not running yet exceeds its progress deadline, by the managers' clock.
 
-    Without an error, a preparing task's message changes only when it gets further, so its last change is progress.
+    Without an error, a preparing task's message changes only when it advances, so each change counts as progress.
     """
     status = task.status
     if (task.state is TaskState.PREPARING and not status.err) or _is_held_for_ports(status):

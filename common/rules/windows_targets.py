@@ -39,8 +39,8 @@ def windows_targets(spec: ContainerSpec) -> tuple[dict[str, SecretReference], di
     Raises FailedPrecondition.
     """
     secrets = {_file_name(secret.file.name or secret.secret_name): secret for secret in spec.secrets}
-    mount_points = {_comparable(mount.target) for mount in spec.mounts} | {_comparable(SECRETS_TARGET)}
-    configs = {_config_path(each.file.name or each.config_name, mount_points): each for each in spec.configs}
+    mount_points = {_normalize(mount.target) for mount in spec.mounts} | {_normalize(SECRETS_TARGET)}
+    configs = {_config_path(ref.file.name or ref.config_name, mount_points): ref for ref in spec.configs}
     for files, references in ((secrets, spec.secrets), (configs, spec.configs)):
         if len({name.lower() for name in files}) < len(references):
             raise unsupported_on_windows("two secrets or configs whose targets differ only in case or spelling")
@@ -59,7 +59,7 @@ def _config_path(target: str, mount_points: set[str]) -> str:
     return "/".join(names)
 
 
-def _comparable(path: str) -> str:
+def _normalize(path: str) -> str:
     return ntpath.normcase(ntpath.normpath(ntpath.join("C:\\", path)))
 
 

@@ -53,7 +53,7 @@ def parse_affinity(text: str) -> Affinity:
 
 
 def with_stack_name(text: str, *, stack: str, services: Collection[str]) -> str:
-    """Return the affinity with a service of the same stack file called by its full name: `db` is `shop_db`."""
+    """Prefix the affinity's service with the stack's name if it is in the same stack file: `db` becomes `shop_db`."""
     affinity = parse_affinity(text)
     if affinity.label or affinity.value not in services:
         return text

@@ -93,7 +93,7 @@ def _percent(text: str) -> float:
 
 
 def format_autoscale(autoscale: Autoscale) -> str:
-    """Return the settings as `--autoscale` takes them."""
+    """Format the settings as a value for `--autoscale`."""
     settings = {
         "min": str(autoscale.min_replicas),
         "max": str(autoscale.max_replicas),
@@ -112,22 +112,20 @@ def _percent_text(percent: float) -> str:
 
 
 def replica_resources(task: TaskSpec) -> ResourceRequirements:
-    """Return what percentages refer to: the resources of the main container and its sidecars, whose usage is summed.
+    """Return the base for percentage targets: the summed resources of the main container and its sidecars.
 
     A container without a reservation counts with its limit. The task has a limit only if each container has one.
     """
-    sidecars = [each.resources for each in task.companions if each.kind is CompanionKind.SIDECAR]
+    sidecars = [r.resources for r in task.companions if r.kind is CompanionKind.SIDECAR]
     if not sidecars:
         return task.resources
     running = [task.resources, *sidecars]
-    cpu_limits, memory_limits = zip(
-        *((each.limits.nano_cpus, each.limits.memory_bytes) for each in running), strict=True
-    )
+    cpu_limits, memory_limits = zip(*((r.limits.nano_cpus, r.limits.memory_bytes) for r in running), strict=True)
     return ResourceRequirements(
         limits=Resources(sum(cpu_limits) * all(cpu_limits), sum(memory_limits) * all(memory_limits)),
         reservations=Resources(
-            sum(each.reservations.nano_cpus or each.limits.nano_cpus for each in running),
-            sum(each.reservations.memory_bytes or each.limits.memory_bytes for each in running),
+            sum(r.reservations.nano_cpus or r.limits.nano_cpus for r in running),
+            sum(r.reservations.memory_bytes or r.limits.memory_bytes for r in running),
         ),
     )
 
@@ -145,7 +143,7 @@ def target_memory_bytes(autoscale: Autoscale, resources: ResourceRequirements) -
 
 
 def manual_scaling_error(spec: ServiceSpec) -> FailedPrecondition:
-    """Return the refusal of a request to set the replica count of an autoscaled service."""
+    """Return the error for a request to set the replica count of an autoscaled service."""
     return FailedPrecondition(
         f"service {spec.name} is autoscaled, so its number of replicas cannot be set",
         remedy=f"Change its bounds with `pyswarm service update --autoscale min=N,max=N {spec.name}`, or turn "
@@ -169,15 +167,17 @@ def autoscale_problems(spec: ServiceSpec, *, replicas_max: int) -> Iterator[Prob
 
 
 def _bound_problems(autoscale: Autoscale, replicas_max: int) -> Iterator[Problem]:
-    least, most = autoscale.min_replicas, autoscale.max_replicas
-    if least < 1:
-        yield Problem(f"autoscale min is {least}", "Give at least 1: a service without tasks has no usage to scale by.")
-    if not most:
+    minimum, maximum = autoscale.min_replicas, autoscale.max_replicas
+    if minimum < 1:
+        yield Problem(
+            f"autoscale min is {minimum}", "Give at least 1: a service without tasks has no usage to scale by."
+        )
+    if not maximum:
         yield Problem("autoscale has no max", f"Give the maximum number of replicas, as in {_EXAMPLE}.")
-    elif most < least:
-        yield Problem(f"autoscale max {most} is less than min {least}", "Raise max, or lower min.")
-    elif most > replicas_max:
-        yield Problem(f"autoscale max {most} is too large", f"Use at most {replicas_max} replicas.")
+    elif maximum < minimum:
+        yield Problem(f"autoscale max {maximum} is less than min {minimum}", "Raise max, or lower min.")
+    elif maximum > replicas_max:
+        yield Problem(f"autoscale max {maximum} is too large", f"Use at most {replicas_max} replicas.")
 
 
 def _target_problems(autoscale: Autoscale, resources: ResourceRequirements) -> Iterator[Problem]:
@@ -187,7 +187,7 @@ def _target_problems(autoscale: Autoscale, resources: ResourceRequirements) -> I
     if not 0 <= autoscale.cpu_pressure_percent < 100:
         yield Problem(f"autoscale cpu_pressure is {autoscale.cpu_pressure_percent:g}%", "Give less than 100%.")
     limits = resources.limits
-    for key, (absolute, percent), target, least, limit, example in (
+    for key, (absolute, percent), target, minimum, limit, example in (
         ("cpu", cpu, target_nano_cpus(autoscale, resources), _NANO_CPUS_MIN, limits.nano_cpus, "0.5"),
         ("memory", memory, target_memory_bytes(autoscale, resources), _MEMORY_BYTES_MIN, limits.memory_bytes, "512M"),
     ):
@@ -200,7 +200,7 @@ def _target_problems(autoscale: Autoscale, resources: ResourceRequirements) -> I
                 f"autoscale {key} is {percent:g}%, but the service has neither a {key} reservation nor a limit",
                 f"Set one (deploy.resources, or --reserve-{key}), or give an absolute target such as {example}.",
             )
-        elif target and target < least:
+        elif target and target < minimum:
             yield Problem(f"the autoscale {key} target is too small", f"Give a percentage, or an amount: {example}.")
         elif limit and target * (1 + TOLERANCE) >= limit:
             yield Problem(

@@ -47,9 +47,9 @@ def backup_label_problems(mount: Mount) -> Iterator[Problem]:
         yield Problem("its labels name no backup target", f"Add the label {TARGET_LABEL}=TARGET.")
     if labels.get(LIVE_LABEL, "").lower() not in ("", "true", "false"):
         yield Problem(f"the label {LIVE_LABEL} is {labels[LIVE_LABEL]!r}", f"Set {LIVE_LABEL} to true or false.")
-    has_lasting_name = not any(placeholder in mount.source for placeholder in _PER_TASK_PLACEHOLDERS)
+    has_stable_name = not any(placeholder in mount.source for placeholder in _PER_TASK_PLACEHOLDERS)
     is_directory = is_node_local_volume(mount) and not (mount.volume and mount.volume.options)
-    if labels.get(TARGET_LABEL) and not (is_directory and has_lasting_name):
+    if labels.get(TARGET_LABEL) and not (is_directory and has_stable_name):
         yield Problem(
             "only named `local` volumes without options, which outlive their tasks, can be backed up",
             f"Remove the label {TARGET_LABEL}, and back the volume up with the tools of its storage.",

@@ -17,11 +17,11 @@ def canary_problems(what: str, steps: Sequence[str]) -> Iterator[Problem]:
     """Yield what is wrong with the steps of an update."""
     sizes: dict[bool, list[int]] = {True: [], False: []}
     for step in steps:
-        is_share = step.endswith("%")
-        number = whole_number(step.removesuffix("%"), most=100 if is_share else 1_000_000)
+        is_percent = step.endswith("%")
+        number = whole_number(step.removesuffix("%"), most=100 if is_percent else 1_000_000)
         if not number:
             yield Problem(f"invalid {what} canary step {step!r}", REMEDY)
             return
-        sizes[is_share].append(number)
+        sizes[is_percent].append(number)
     if any(numbers != sorted(set(numbers)) for numbers in sizes.values()):
         yield Problem(f"the {what} canary steps {', '.join(steps)} do not increase", REMEDY)

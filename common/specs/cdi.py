@@ -17,7 +17,7 @@ _NVIDIA: Final = f"nvidia.com/{GPU}"
 _ALL: Final = "all"
 """The name that vendors give to the device that stands for all of their devices."""
 _GPU_CAPABILITIES: Final = frozenset({GPU, "nvidia", "compute", "compat32", "graphics", "utility", "video", "display"})
-_INSTALL: Final = (
+_INSTALL_REMEDY: Final = (
     "Install the driver on this node and describe its devices: `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`."
 )
 
@@ -49,7 +49,7 @@ class Hook(Struct, frozen=True, rename="camel"):
 
 
 class ContainerEdits(Struct, frozen=True, rename="camel"):
-    """What a container gets for a device. Go writes null for an empty list."""
+    """The changes that a device makes to a container. Go writes null for an empty list."""
 
     env: tuple[str, ...] | None = None
     device_nodes: tuple[DeviceNode, ...] | None = None
@@ -86,7 +86,7 @@ class CdiDevice(Struct, frozen=True):
 def cdi_devices_in(document: Any) -> list[CdiDevice]:
     """Return the devices of a specification that was read as JSON or YAML. Raises ValueError."""
     spec = msgspec.convert(document, _Specification)
-    return [CdiDevice(spec.kind, str(each.name), each.container_edits, spec.container_edits) for each in spec.devices]
+    return [CdiDevice(spec.kind, str(dev.name), dev.container_edits, spec.container_edits) for dev in spec.devices]
 
 
 def nvidia_devices(directory: str, files: Iterable[str], uuids: Mapping[int, str]) -> list[CdiDevice]:
@@ -116,35 +116,35 @@ def distinct_gpus(offered: Iterable[CdiDevice]) -> dict[str, CdiDevice]:
             identity = device.kind, frozenset(node.path for node in device.edits.device_nodes or ()) or device.name
             if identity not in gpus or not gpus[identity].name[:1].isalpha():
                 gpus[identity] = device
-    return {each.name if each.name.startswith(("GPU-", "MIG-")) else each.full_name: each for each in gpus.values()}
+    return {dev.name if dev.name.startswith(("GPU-", "MIG-")) else dev.full_name: dev for dev in gpus.values()}
 
 
 def select_devices(request: DeviceRequest, offered: Sequence[CdiDevice]) -> list[CdiDevice]:
     """Return the devices that match a request. Raises FailedPrecondition with Docker's message."""
     if request.driver == CDI:
-        return _by_names(request.ids, {each.full_name: each for each in offered})
-    wanted = set(request.capabilities)
-    of_gpus = [each for each in offered if each.kind.endswith(f"/{GPU}") and each.kind.startswith(request.driver)]
-    if not of_gpus or not wanted <= _GPU_CAPABILITIES or not (wanted or request.driver):
+        return _by_names(request.ids, {dev.full_name: dev for dev in offered})
+    requested = set(request.capabilities)
+    gpu_devices = [dev for dev in offered if dev.kind.endswith(f"/{GPU}") and dev.kind.startswith(request.driver)]
+    if not gpu_devices or not requested <= _GPU_CAPABILITIES or not (requested or request.driver):
         raise FailedPrecondition(
             f'could not select device driver "{request.driver}" with capabilities: '
             f"[[{' '.join(request.capabilities)}]]",
-            remedy=_INSTALL,
+            remedy=_INSTALL_REMEDY,
         )
     if request.ids:
-        return _by_names(request.ids, {name: each for each in of_gpus for name in (each.name, each.full_name)})
-    gpus = list(distinct_gpus(of_gpus).values())
+        return _by_names(request.ids, {name: dev for dev in gpu_devices for name in (dev.name, dev.full_name)})
+    gpus = list(distinct_gpus(gpu_devices).values())
     if request.count > len(gpus):
         raise FailedPrecondition(
             f"{request.count} GPUs requested, but this node has {len(gpus)}", remedy="Request fewer, or all."
         )
-    return (gpus or of_gpus) if request.count == ALL_DEVICES else gpus[: request.count]
+    return (gpus or gpu_devices) if request.count == ALL_DEVICES else gpus[: request.count]
 
 
-def _by_names(names: Sequence[str], known: Mapping[str, CdiDevice]) -> list[CdiDevice]:
-    if unknown := [name for name in names if name not in known]:
+def _by_names(names: Sequence[str], devices: Mapping[str, CdiDevice]) -> list[CdiDevice]:
+    if unknown := [name for name in names if name not in devices]:
         raise FailedPrecondition(
             f"CDI device injection failed: unresolvable CDI devices {', '.join(unknown)}",
-            remedy=f"This node has {', '.join(sorted(known)[:20]) or 'none: describe them in /etc/cdi'}.",
+            remedy=f"This node has {', '.join(sorted(devices)[:20]) or 'none: describe them in /etc/cdi'}.",
         )
-    return [known[name] for name in names]
+    return [devices[name] for name in names]

@@ -29,7 +29,7 @@ INSTALL_REMEDY: Final = (
 )
 
 SLOTS_MAX: Final = 500
-"""Slots of one service that have their own volumes. Their records are written together with the service."""
+"""The maximum number of a service's slots with their own volumes. Their records are written with the service."""
 
 STANDBY_MIN_SECONDS: Final = 10.0
 LIMIT_MIN_BYTES: Final = 1024 * 1024
@@ -42,7 +42,7 @@ SCHEDULED_SNAPSHOTS_MAX: Final = 32
 SNAPSHOT_OPTIONS: Final = ("snapshot-schedule", "snapshot-keep")
 
 SET_OPTIONS: Final = ("standby", "standby-spread", "backup", "backup-schedule", "backup-keep", *SNAPSHOT_OPTIONS)
-"""The options in which volumes that a task mounts together must agree."""
+"""The options that must be equal for all volumes that one task mounts."""
 
 OPTIONS: Final = (*SET_OPTIONS, "required-bytes", "limit-bytes", "availability", "failover", "sharing")
 
@@ -87,7 +87,7 @@ def cluster_mounts(task: TaskSpec, service_name: str, slot: int) -> dict[str, Mo
 
 
 def slot_count(spec: ServiceSpec) -> int:
-    """Return how many slots a service may have without a change of spec. One that is scaled to 0 keeps its first."""
+    """Return how many slots a service may have without a change of spec. The minimum is 1, even when scaled to 0."""
     job = spec.mode.replicated_job
     return (spec.replicas_max if job is None else job.total_completions) or 1
 
@@ -96,9 +96,7 @@ def without_cluster_options(task: TaskSpec) -> TaskSpec:
     """Return the task without its cluster volumes' options and labels, which can change while it runs."""
 
     def stripped(container: ContainerSpec) -> ContainerSpec:
-        mounts = (
-            replace(each, volume=EXISTING_VOLUME) if is_cluster_mount(each) else each for each in container.mounts
-        )
+        mounts = (replace(m, volume=EXISTING_VOLUME) if is_cluster_mount(m) else m for m in container.mounts)
         return replace(container, mounts=tuple(mounts))
 
     return map_containers(task, stripped) if has_cluster_mount(task) else task
@@ -121,11 +119,11 @@ def differing_set_options(first: Mapping[str, str], second: Mapping[str, str]) -
     """Return the `SET_OPTIONS` whose meaning differs between two volumes with valid options."""
     first_values, second_values = (
         (
-            *(each.standby_seconds, each.standby_spread),
-            *(each.backup.target, each.backup.schedule, each.backup.keep),
-            *(each.snapshot_schedule, each.snapshot_keep),
+            *(opts.standby_seconds, opts.standby_spread),
+            *(opts.backup.target, opts.backup.schedule, opts.backup.keep),
+            *(opts.snapshot_schedule, opts.snapshot_keep),
         )
-        for each in map(_parsed, (first, second))
+        for opts in map(_parsed, (first, second))
     )
     return [key for key, a, b in zip(SET_OPTIONS, first_values, second_values, strict=True) if a != b]
 
