@@ -104,8 +104,8 @@ async def assemble(
     # A container that runs as the same user must not be able to read this process through /proc.
     syscalls.prctl(n.PR_SET_DUMPABLE, 0)
     layout = cgroup_layout.detect()
-    place = find_parent(config.cgroup_parent, layout, paths.delegated_cgroup_file)
-    cgroups = Cgroups(layout, place.parent, place.given, CgroupPaths(paths.run / "runtime/places"))
+    placement = find_parent(config.cgroup_parent, layout, paths.delegated_cgroup_file)
+    cgroups = Cgroups(layout, placement.parent, placement.given, CgroupPaths(paths.run / "runtime/places"))
     cgroups.prepare()
     state = StateDirectory(paths.containers)
     state.prepare()
@@ -115,15 +115,15 @@ async def assemble(
     inventory = Inventory(SYSTEM_CLOCK)
     volumes = Volumes(paths.volumes, SYSTEM_CLOCK.now, _volume_event_emitter(inventory.events), RequiredVolumes(paths))
     volumes.prepare()
-    removals = BackgroundEraser(tasks)
+    eraser = BackgroundEraser(tasks)
 
     exits = ExitWatch()
-    ooms = OomWatch(cgroups, lambda container_id, kills: endings.on_oom_kill(container_id, kills))
+    ooms = OomWatch(cgroups, lambda container_id, kills: exit_handler.on_oom_kill(container_id, kills))
     spawner = SpawnerClient(
         paths.run / "runtime",
         paths.logs / "spawner.log",
         native=config.native_executor,
-        on_exit=lambda container_id, ended: endings.on_exit(container_id, ended),
+        on_exit=lambda container_id, ended: exit_handler.on_exit(container_id, ended),
         on_lost=lambda: adoption.on_spawner_lost(),
     )
     view = make_view(cgroups.layout, cgroups.parent, paths.run / "runtime/cgroup")
@@ -146,7 +146,7 @@ async def assemble(
     locks = ContainerLocks(inventory, tasks)
     mounted = MountedVolumes(volumes, KernelMounter(), Plugins(str(paths.volumes)), tasks)
     launcher = Launcher(preparer, mounted, spawner, SYSTEM_CLOCK)
-    endings = ExitHandler(
+    exit_handler = ExitHandler(
         inventory=inventory,
         state=state,
         cgroups=cgroups,
@@ -159,7 +159,7 @@ async def assemble(
     )
     adoption = Adoption(
         inventory=inventory,
-        endings=endings,
+        endings=exit_handler,
         state=state,
         cgroups=cgroups,
         launcher=launcher,
@@ -168,16 +168,16 @@ async def assemble(
         clock=SYSTEM_CLOCK,
         tasks=tasks,
     )
-    stopping = ContainerStopper(inventory, locks, cgroups)
+    stopper = ContainerStopper(inventory, locks, cgroups)
     containers = Containers(
         inventory=inventory,
         locks=locks,
-        stopping=stopping,
-        endings=endings,
+        stopping=stopper,
+        endings=exit_handler,
         launcher=launcher,
         preparer=preparer,
         images=images,
-        removals=removals,
+        removals=eraser,
         persistent_volumes=persistent_volumes,
         clock=SYSTEM_CLOCK,
         tasks=tasks,
@@ -187,7 +187,7 @@ async def assemble(
     stored = state.load_all()
     adoption.adopt(discover(stored, owned=spawner.owned, machine=machine_identity()))
     mounted.adopt({record.id: record.config.mounts for record in inventory.running()})
-    removals.add_nowait([*state.leftovers(), *volumes.leftovers()])
+    eraser.add_nowait([*state.leftovers(), *volumes.leftovers()])
     pool_mounts.delete_unfinished_pool()
     images.protect_layers(inventory.layers)
     return RuntimeComponents(
@@ -204,7 +204,7 @@ async def assemble(
         launcher,
         inventory,
         locks,
-        stopping,
+        stopper,
         containers,
         protection,
     )

@@ -54,9 +54,7 @@ class LayerWriter:
             await run_to_completion(staged.erase, takes_long=True)
 
     async def rebase(self, layer: Stack, parent: Stack) -> Stack:
-        """Return `parent` plus `layer`, which has no parent so far and no whiteouts. Its files are hard-linked, not
-        copied.
-        """
+        """Stack `layer`, which has no parent and no whiteouts, on `parent`. Its files are hard-linked, not copied."""
         stack = (*parent, *layer)
         if await self._hold(stack):
             return stack

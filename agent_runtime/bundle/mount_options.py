@@ -46,7 +46,7 @@ class Propagation:
 
 @dataclass(frozen=True)
 class MountOptions:
-    """`data` is passed to the file system; `recursive` attributes also apply to submounts."""
+    """`data` goes to the file system and `own` to the runtime; `recursive` attributes also apply to submounts."""
 
     attributes: Attributes
     recursive: Attributes
@@ -72,24 +72,24 @@ def parse(options: Sequence[str]) -> MountOptions:
 @lru_cache(maxsize=256)
 def _parse(options: tuple[str, ...]) -> MountOptions:
     """Cached, because every start parses the same few default mounts."""
-    plain, recursive = Attributes(), Attributes()
+    attributes, recursive = Attributes(), Attributes()
     propagation: Propagation | None = None
-    own, data = set(), []
+    runtime_options, data = set(), []
     for option in options:
-        without_r = option[1:]
+        unprefixed = option[1:]
         if option in _SET or option in _CLEAR:
-            plain = _with(plain, option)
+            attributes = _with_option(attributes, option)
         elif option in _PROPAGATION:
             propagation = Propagation(_PROPAGATION[option], recursive=False)
         elif option in _RUNTIME_OPTIONS:
-            own.add(option)
-        elif option.startswith("r") and (without_r in _SET or without_r in _CLEAR):
-            recursive = _with(recursive, without_r)
-        elif option.startswith("r") and without_r in _PROPAGATION:
-            propagation = Propagation(_PROPAGATION[without_r], recursive=True)
+            runtime_options.add(option)
+        elif option.startswith("r") and (unprefixed in _SET or unprefixed in _CLEAR):
+            recursive = _with_option(recursive, unprefixed)
+        elif option.startswith("r") and unprefixed in _PROPAGATION:
+            propagation = Propagation(_PROPAGATION[unprefixed], recursive=True)
         else:
             data.append(option)
-    return MountOptions(plain, recursive, propagation, frozenset(own), tuple(data))
+    return MountOptions(attributes, recursive, propagation, frozenset(runtime_options), tuple(data))
 
 
 def known() -> set[str]:
@@ -105,11 +105,11 @@ def propagation_named(name: str) -> Propagation:
     return Propagation(_PROPAGATION[name.removeprefix("r")], recursive=True)
 
 
-def _with(attributes: Attributes, option: str) -> Attributes:
+def _with_option(attributes: Attributes, option: str) -> Attributes:
     if option in _ATIMES:
         # The three are mutually exclusive, so the previous one must be cleared.
-        kept = attributes.set & ~n.MOUNT_ATTR_ATIME
-        return Attributes(kept | _SET[option], attributes.clear | n.MOUNT_ATTR_ATIME)
+        other_flags = attributes.set & ~n.MOUNT_ATTR_ATIME
+        return Attributes(other_flags | _SET[option], attributes.clear | n.MOUNT_ATTR_ATIME)
     if option in _SET:
         return Attributes(attributes.set | _SET[option], attributes.clear & ~_SET[option])
     bit = _CLEAR[option]

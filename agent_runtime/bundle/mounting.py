@@ -41,9 +41,9 @@ class MountWriter:
         elif "remount" in mount_options.parse(mount.options).own:
             self._rootfs.remount(mount)
         else:
-            is_late = _becomes_read_only_late(mount)
-            attached = self._initial_mounts.mount(self._rootfs, _writable(mount) if is_late else mount)
-            if is_late:
+            is_deferred = _defers_read_only(mount)
+            attached = self._initial_mounts.mount(self._rootfs, _writable(mount) if is_deferred else mount)
+            if is_deferred:
                 self._read_only.append((name, attached, mount.destination))
             if mount.type == "proc" and target == "/proc":
                 self._rootfs.proc = attached
@@ -59,7 +59,7 @@ class MountWriter:
             self._rootfs.make_read_only(mount, target)
 
 
-def _becomes_read_only_late(mount: Mount) -> bool:
+def _defers_read_only(mount: Mount) -> bool:
     """Read-only is deferred so that mount points can be created; sysfs and cgroup2 never need that."""
     return mount.type not in ("sysfs", "cgroup2") and bool({"ro", "rro"} & set(mount.options))
 

@@ -1,4 +1,4 @@
-"""List the system calls with which a container joins its cgroups and namespaces and sets its host name (pure).
+"""List the system calls with which a container joins its cgroups and namespaces and sets its host name. Pure.
 
 They begin its start program: the list of calls that the executor later makes in the new process.
 """
@@ -22,7 +22,7 @@ _SIGKILL = 9
 
 def clone_flags(spec: Spec) -> int:
     """Return the clone flags for new namespaces. The cgroup namespace is created later, after joining the cgroup."""
-    return sum(_CLONE_FLAGS.get(each.type, 0) for each in spec.linux.namespaces if not each.path)
+    return sum(_CLONE_FLAGS.get(ns.type, 0) for ns in spec.linux.namespaces if not ns.path)
 
 
 def enter_namespaces(w: Writer, spec: Spec, handover: Handover) -> None:
@@ -45,7 +45,7 @@ def enter_namespaces(w: Writer, spec: Spec, handover: Handover) -> None:
         w.call("setresgid", 0, 0, 0, label="become root of the user namespace")
         w.call("setresuid", 0, 0, 0, label="become root of the user namespace")
     w.field = "linux.namespaces"
-    if "go" in handover:  # after the last change of user, which would reset it
+    if "go" in handover:  # A change of user resets this signal, so set it afterwards.
         w.call("prctl", n.PR_SET_PDEATHSIG, _SIGKILL, 0, 0, 0, label="set the parent-death signal")
     if "cgroup" in types and not types["cgroup"].path:
         # Do this after joining, so that the container sees its own cgroup as the root.
@@ -56,7 +56,7 @@ def enter_namespaces(w: Writer, spec: Spec, handover: Handover) -> None:
 
 def set_names(w: Writer, spec: Spec) -> None:
     """Set the host and domain names, unless the container shares the host's UTS namespace."""
-    if all(each.type != "uts" for each in spec.linux.namespaces):
+    if all(ns.type != "uts" for ns in spec.linux.namespaces):
         return
     for field, call, value in (
         ("hostname", "sethostname", spec.hostname), ("domainname", "setdomainname", spec.domainname),

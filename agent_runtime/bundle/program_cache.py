@@ -46,7 +46,7 @@ def program_for(
         msgspec.structs.replace(spec.process, env=env),
         spec.root,
         tuple(_without_source(mount) if f"mounts[{at}]" in handover else mount for at, mount in enumerate(spec.mounts)),
-        tuple(Namespace(each.type, each.path and "its namespace") for each in linux.namespaces),
+        tuple(Namespace(ns.type, ns.path and "its namespace") for ns in linux.namespaces),
         tuple(linux.sysctl.items()),
         (linux.masked_paths, linux.readonly_paths),
         linux.devices,
@@ -76,7 +76,7 @@ def _template(
     paths: tuple[tuple[str, ...], tuple[str, ...]],
     devices: tuple[Device, ...],
     domainname: str,
-    given: Handover,
+    handover: Handover,
     seccomp: bytes,
     is_directory: frozenset[str],
     is_held: bool,
@@ -87,13 +87,13 @@ def _template(
     )
     spec = Spec(process=process, root=root, hostname=_PLACEHOLDER, mounts=mounts, linux=linux, domainname=domainname)
     program = compile_container(
-        spec, given, SpawnerMounts(), seccomp=Filter(seccomp), is_directory=is_directory, is_held=is_held
+        spec, handover, SpawnerMounts(), seccomp=Filter(seccomp), is_directory=is_directory, is_held=is_held
     )
     return program, tuple(_placeholder_offsets(program.data))
 
 
 def _placeholder_offsets(data: bytes) -> Iterator[int]:
-    at = data.find(_PLACEHOLDER.encode())
-    while at >= 0:
-        yield at
-        at = data.find(_PLACEHOLDER.encode(), at + _NAME_BYTES)
+    offset = data.find(_PLACEHOLDER.encode())
+    while offset >= 0:
+        yield offset
+        offset = data.find(_PLACEHOLDER.encode(), offset + _NAME_BYTES)

@@ -76,9 +76,9 @@ class RootfsWriter:
         `kernel_mounts` are the mount points of the host's /proc and /sys. If one stayed mounted under the new root, a
         user namespace in the container could mount another one without the masks.
         """
-        here, none = self._w.text("."), ((errno.EINVAL, 0), (errno.ENOENT, 0))
+        here, not_mounted = self._w.text("."), ((errno.EINVAL, 0), (errno.ENOENT, 0))
         for path in kernel_mounts:
-            self._w.call("umount2", self._w.text(path), n.MNT_DETACH, label=f"leave {path}", tolerated=none)
+            self._w.call("umount2", self._w.text(path), n.MNT_DETACH, label=f"leave {path}", tolerated=not_mounted)
         self._w.call("fchdir", self._root, label="enter the rootfs")
         self._w.call("mount", here, self._w.text("/"), 0, n.MS_MOVE, 0, label="move the rootfs over the root")
         self._w.call("chroot", here, label="make the rootfs the root")
@@ -97,18 +97,18 @@ class RootfsWriter:
         self._propagate(attached, mount_options.parse(mount.options).propagation, label)
         return attached
 
-    def _propagate(self, mount: Slot, wanted: Propagation | None, label: str) -> None:
+    def _propagate(self, mount: Slot, propagation: Propagation | None, label: str) -> None:
         """Set the mount's propagation, if one is requested."""
-        if wanted is not None:
-            self._set_attributes(mount, label, propagation=wanted.flag, recursive=wanted.recursive)
-            self._requested_propagation.append((mount, wanted, label))
+        if propagation is not None:
+            self._set_attributes(mount, label, propagation=propagation.flag, recursive=propagation.recursive)
+            self._requested_propagation.append((mount, propagation, label))
 
-    def propagate_all(self, wanted: Propagation, label: str) -> None:
+    def propagate_all(self, propagation: Propagation, label: str) -> None:
         """Set the propagation of the rootfs, once it is the root. Mounts with an explicit propagation retain theirs."""
-        self._set_attributes(self._root, label, propagation=wanted.flag, recursive=wanted.recursive)
-        if wanted.recursive:
-            for mount, own, mount_label in self._requested_propagation:
-                self._set_attributes(mount, mount_label, propagation=own.flag, recursive=own.recursive)
+        self._set_attributes(self._root, label, propagation=propagation.flag, recursive=propagation.recursive)
+        if propagation.recursive:
+            for mount, explicit, mount_label in self._requested_propagation:
+                self._set_attributes(mount, mount_label, propagation=explicit.flag, recursive=explicit.recursive)
 
     def remount(self, mount: Mount) -> None:
         """Change the attributes of an existing mount (the `remount` option)."""
@@ -142,9 +142,7 @@ class RootfsWriter:
         return attached
 
     def bind(self, mount: Mount, source: Slot, is_directory: bool) -> None:
-        """Attach a detached bind mount from the host, creating the target if it is missing. Its options are already
-        applied.
-        """
+        """Attach a detached bind mount, whose options are already applied. Creates the target if it is missing."""
         target = self.directory(mount.destination) if is_directory else self.file(mount.destination)
         label = f"mount {mount.source or 'the requested source'} on {mount.destination}"
         self._w.call("move_mount", source, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
@@ -222,21 +220,21 @@ class RootfsWriter:
     def bind_console(self, terminal: Slot) -> None:
         """Make the container's terminal its /dev/console as well."""
         label, target, clone = "make /dev/console", self.file("/dev/console"), self._w.new_slot()
-        copy = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH
-        self._w.call("open_tree", terminal, self._empty, copy, label=label, save=clone)
+        flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH
+        self._w.call("open_tree", terminal, self._empty, flags, label=label, save=clone)
         self._w.call("move_mount", clone, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
 
     def share(self, directory: Slot, mount: Mount) -> Slot:
         """Bind-mount a subdirectory of a mounted tmpfs, instead of mounting a separate tmpfs."""
         w, name = self._w, self._w.text(os.path.basename(mount.destination))
-        options, label, part = mount_options.parse(mount.options), f"mount {mount.destination}", w.new_slot()
+        options, label, subtree = mount_options.parse(mount.options), f"mount {mount.destination}", w.new_slot()
         mode = next(int(option[5:], 8) for option in options.data if option.startswith("mode="))
         w.call("mkdirat", directory, name, mode, label=label)
-        w.call("open_tree", directory, name, n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC, label=label, save=part)
+        w.call("open_tree", directory, name, n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC, label=label, save=subtree)
         attributes = Attributes(options.attributes.set, n.MOUNT_ATTR_ATIME)  # resets to the default, relatime
-        self._set_attributes(part, label, attributes)
-        w.call("move_mount", part, self._empty, directory, name, n.MOVE_MOUNT_F_EMPTY_PATH, label=label)
-        return part
+        self._set_attributes(subtree, label, attributes)
+        w.call("move_mount", subtree, self._empty, directory, name, n.MOVE_MOUNT_F_EMPTY_PATH, label=label)
+        return subtree
 
     def attach_empty(self, sysfs: Slot, point: str) -> None:
         """Attach an empty directory to `point`: sysfs's fs/cgroup, before cgroups are mounted on it. No process can
@@ -257,12 +255,12 @@ class RootfsWriter:
         null, empty = w.text("null"), w.text(empty_point)
         assert self.dev is not None, "there is no /dev of the container's own"
         for path in paths:
-            label, cover = f"hide {path}", w.new_slot()
+            label, mask = f"hide {path}", w.new_slot()
             target = self._open_mask_target(path, label, file_calls=2)
-            w.call("open_tree", self.dev, null, clone, label=label, save=cover)
-            w.call("move_mount", cover, self._empty, target, self._empty, _BOTH_EMPTY, label=label, skip=2)
-            w.call("open_tree", n.AT_FDCWD, empty, clone, label=label, save=cover)
-            w.call("move_mount", cover, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
+            w.call("open_tree", self.dev, null, clone, label=label, save=mask)
+            w.call("move_mount", mask, self._empty, target, self._empty, _BOTH_EMPTY, label=label, skip=2)
+            w.call("open_tree", n.AT_FDCWD, empty, clone, label=label, save=mask)
+            w.call("move_mount", mask, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
 
     def attach_here(self) -> Slot:
         """Attach an empty file system, and the rootfs over it, to the working directory, which is the rootfs directory
@@ -274,16 +272,16 @@ class RootfsWriter:
         w.call("move_mount", self._root, self._empty, *here, label="attach the rootfs")
         return empty
 
-    def hide_by(self, covers: Mapping[str, Slot], empty: Slot) -> None:
-        """Mask files with the detached mounts in `covers`, and directories with the result of `attach_here`."""
+    def hide_by(self, masks: Mapping[str, Slot], empty: Slot) -> None:
+        """Mask files with the detached mounts in `masks`, and directories with the result of `attach_here`."""
         w = self._w
         flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH
-        for path, null in covers.items():
-            label, cover = f"hide {path}", w.new_slot()
+        for path, null in masks.items():
+            label, mask = f"hide {path}", w.new_slot()
             target = self._open_mask_target(path, label, file_calls=1)
             w.call("move_mount", null, self._empty, target, self._empty, _BOTH_EMPTY, label=label, skip=2)
-            w.call("open_tree", empty, self._empty, flags, label=label, save=cover)
-            w.call("move_mount", cover, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
+            w.call("open_tree", empty, self._empty, flags, label=label, save=mask)
+            w.call("move_mount", mask, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
 
     def _open_mask_target(self, path: str, label: str, *, file_calls: int) -> Slot:
         """Open a path to be masked. `file_calls` calls that mask a file follow, then two that mask a directory. Those

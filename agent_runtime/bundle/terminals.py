@@ -22,8 +22,8 @@ def open_terminal(w: Writer, rootfs: RootfsWriter, process: Process, sync: Slot,
     w.field = "process.terminal"
     master, slave = w.new_slot(), w.new_slot()
     flags = os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC
-    where = terminals if terminals is not None else rootfs.directory("/dev/pts")
-    w.call("openat", where, w.text("ptmx"), flags, 0, label="open a terminal", save=master)
+    devpts = terminals if terminals is not None else rootfs.directory("/dev/pts")
+    w.call("openat", devpts, w.text("ptmx"), flags, 0, label="open a terminal", save=master)
     take_terminal(w, process, master, slave)
     rootfs.bind_console(slave)
     sync_with_parent(w, sync, CONSOLE)
@@ -45,7 +45,7 @@ def take_terminal(w: Writer, process: Process, master: Slot, slave: Slot) -> Non
     w.call("dup3", master, CONSOLE_MASTER, os.O_CLOEXEC, label="hand over the terminal")
 
 
-def sync_with_parent(w: Writer, sync: Slot, word: bytes) -> None:
+def sync_with_parent(w: Writer, sync: Slot, message: bytes) -> None:
     """Wait until the parent has done its part."""
-    w.call("write", sync, w.block(word), 1, label="call the creator")
+    w.call("write", sync, w.block(message), 1, label="call the creator")
     w.call("read", sync, w.block(bytes(8)), 1, label="wait for the parent process")

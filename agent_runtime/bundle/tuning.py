@@ -22,10 +22,10 @@ from pyswarm.proto.model.confinement import Tuning
 
 
 def resources_of(tuning: Tuning, numbers: Mapping[str, tuple[int, int]]) -> Resources:
-    """Return the resources besides the limits. `numbers` are major and minor of the block devices, by their paths."""
+    """Return all resources other than the limits. `numbers` maps each block device's path to (major, minor)."""
 
     def rates(field: str) -> tuple[ThrottleDevice, ...]:
-        limits = ((each.path, getattr(each, field)) for each in tuning.device_limits)
+        limits = ((device.path, getattr(device, field)) for device in tuning.device_limits)
         return tuple(ThrottleDevice(*numbers[path], rate) for path, rate in limits if rate)
 
     return Resources(
@@ -55,7 +55,7 @@ def resources_of(tuning: Tuning, numbers: Mapping[str, tuple[int, int]]) -> Reso
 
 
 def needs_separate_cgroup(tuning: Tuning) -> bool:
-    """Whether it needs cgroup controllers or a parent that the default parent cgroup does not provide."""
+    """Whether the container needs another parent cgroup, or controllers that the default parent does not provide."""
     return bool(
         tuning.cgroup_parent
         or tuning.cpuset_cpus
@@ -66,27 +66,29 @@ def needs_separate_cgroup(tuning: Tuning) -> bool:
     )
 
 
-def updated(old: Tuning, given: Tuning) -> Tuning:
+def updated(old: Tuning, update: Tuning) -> Tuning:
     """Return `old` with the update applied. As in Docker, 0 means unchanged. Raises InvalidArgument."""
-    if given.cgroup_parent not in ("", old.cgroup_parent):
+    if update.cgroup_parent not in ("", old.cgroup_parent):
         raise InvalidArgument("a container's cgroup parent cannot be changed", remedy="Make another container.")
-    return replace(old, **{member: value for member, value in asdict(given).items() if value})
+    return replace(old, **{name: value for name, value in asdict(update).items() if value})
 
 
-def check_kernel(tuning: Tuning, lacks: Collection[str], available: Mapping[str, str]) -> None:
+def check_kernel(tuning: Tuning, missing_features: Collection[str], available: Mapping[str, str]) -> None:
     """Raise InvalidArgument, in Docker's words, for unsupported settings. `available`: this host's cpus and mems."""
-    if (tuning.cpu_realtime_runtime_us or tuning.cpu_realtime_period_us) and kernel_support.REAL_TIME in lacks:
+    if (
+        tuning.cpu_realtime_runtime_us or tuning.cpu_realtime_period_us
+    ) and kernel_support.REAL_TIME in missing_features:
         raise InvalidArgument(
             "Your kernel does not support CPU real-time scheduler",
             remedy="Omit the real-time options: cgroup v2 does not support them.",
         )
-    for what, label, wanted in (("cpus", "CPUs", tuning.cpuset_cpus), ("mems", "memory nodes", tuning.cpuset_mems)):
-        if wanted and what not in available:
+    for key, label, requested in (("cpus", "CPUs", tuning.cpuset_cpus), ("mems", "memory nodes", tuning.cpuset_mems)):
+        if requested and key not in available:
             raise InvalidArgument(
                 "Your kernel does not support cpuset or the cgroup is not mounted", remedy="Omit the cpuset options."
             )
-        if wanted and not (numbers_in(wanted) or set()) <= (numbers_in(available[what]) or set()):
+        if requested and not (numbers_in(requested) or set()) <= (numbers_in(available[key]) or set()):
             raise InvalidArgument(
-                f"Requested {label} are not available - requested {wanted}, available: {available[what]}",
+                f"Requested {label} are not available - requested {requested}, available: {available[key]}",
                 remedy="Choose from the available ones.",
             )

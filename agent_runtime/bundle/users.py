@@ -18,13 +18,13 @@ class ResolvedUser:
     home: str
 
 
-def resolve(wanted: str, passwd: str, group: str, added: Sequence[str] = ()) -> ResolvedUser:
-    """Return the IDs, additional groups and home directory of `wanted`: "", `name`, `uid`, `name:group`, `uid:gid`.
+def resolve(user_spec: str, passwd: str, group: str, added: Sequence[str] = ()) -> ResolvedUser:
+    """Return the IDs, additional groups and home directory of `user_spec`: "", `name`, `uid`, `name:group`, `uid:gid`.
 
     `added` are further groups. A name must exist in the image; a number need not. An empty side of the colon counts as
     not given: `${UID}:${GID}` often expands to `1000:`, since shells do not export GID. Raises InvalidArgument.
     """
-    name, _, group_name = wanted.partition(":")
+    name, _, group_name = user_spec.partition(":")
     entry = _find(_rows(passwd, 4), name or "0")
     if entry is not None:
         uid, gid, home, login = int(entry[2]), int(entry[3]), "".join(entry[5:6]) or "/", entry[0]
@@ -36,12 +36,12 @@ def resolve(wanted: str, passwd: str, group: str, added: Sequence[str] = ()) -> 
             remedy="Specify a user that exists in the image, or a numeric UID.",
         )
     groups = list(_rows(group, 3))
-    more = {_group(name, groups) for name in added}
+    extra_gids = {_group(name, groups) for name in added}
     if group_name:
         gid = _group(group_name, groups)
     else:
-        more |= {int(row[2]) for row in groups if login and login in "".join(row[3:4]).split(",")}
-    return ResolvedUser(User(uid, gid, tuple(sorted(more - {gid}))), home)
+        extra_gids |= {int(row[2]) for row in groups if login and login in "".join(row[3:4]).split(",")}
+    return ResolvedUser(User(uid, gid, tuple(sorted(extra_gids - {gid}))), home)
 
 
 def with_default_environment(process: Process, passwd: str, *, sockets: int = 0) -> Process:
@@ -67,8 +67,8 @@ def with_user_capabilities(process: Process) -> Process:
     programs do, could access files that are denied to the primary group (CVE-2022-36109).
     """
     names = process.capabilities.bounding
-    held = names if process.user.uid == 0 else ()
-    capabilities = Capabilities(bounding=names, effective=held, permitted=held)
+    granted = names if process.user.uid == 0 else ()
+    capabilities = Capabilities(bounding=names, effective=granted, permitted=granted)
     groups = tuple(dict.fromkeys((process.user.gid, *process.user.additional_gids)))
     user = msgspec.structs.replace(process.user, additional_gids=groups)
     return msgspec.structs.replace(process, user=user, capabilities=capabilities)
@@ -101,12 +101,12 @@ def _rows(text: str, columns: int) -> Iterable[list[str]]:
             yield row
 
 
-def _find(rows: Iterable[list[str]], wanted: str) -> list[str] | None:
+def _find(rows: Iterable[list[str]], name_or_id: str) -> list[str] | None:
     by_id = None
     for row in rows:
-        if row[0] == wanted:
+        if row[0] == name_or_id:
             return row
-        if by_id is None and row[2] == wanted:
+        if by_id is None and row[2] == name_or_id:
             by_id = row
     return by_id
 

@@ -20,8 +20,8 @@ from pyswarm.proto.errors import InvalidArgument
 LARGEST_ID = 2**32 - 2
 """(uid_t) -1 means "do not change"."""
 _U64, _I32 = 2**64 - 1, 2**31 - 1
-_LONGEST_NAME = 64
-_LONGEST_TEXT = 131_071
+_MAX_NAME_BYTES = 64
+_MAX_TEXT_BYTES = 131_071
 """The longest argument or variable that execve accepts."""
 
 
@@ -50,8 +50,8 @@ def validate(spec: Spec) -> None:
     kinds = {namespace.type for namespace in spec.linux.namespaces}
     for field, name in (("hostname", spec.hostname), ("domainname", spec.domainname)):
         text(field, name)
-        if len(name.encode()) > _LONGEST_NAME:
-            reject(field, f"is longer than {_LONGEST_NAME} bytes")
+        if len(name.encode()) > _MAX_NAME_BYTES:
+            reject(field, f"is longer than {_MAX_NAME_BYTES} bytes")
         if name and "uts" not in kinds:
             reject(field, "cannot be set without a private uts namespace")
     _mounts(spec)
@@ -84,30 +84,30 @@ def validate_process(process: Process, *, at: str = "process") -> None:
         reject(f"{at}.selinuxLabel", "is not supported: remove it")
 
 
-def grantable(sets: Capabilities, ours: frozenset[str]) -> tuple[Capabilities, list[str]]:
+def grantable(sets: Capabilities, available: frozenset[str]) -> tuple[Capabilities, list[str]]:
     """Return the sets without unknown or unavailable capabilities, and a warning for each of those.
 
     The specification requires a warning, not an error. An ambient capability must be permitted and inheritable.
     """
     names = ("bounding", "effective", "permitted", "inheritable", "ambient")
-    wanted = {name: getattr(sets, name) for name in names}
-    missing = sorted({each for values in wanted.values() for each in values} - (ours & set(capabilities.NAMES)))
-    granted = {name: tuple(each for each in values if each not in missing) for name, values in wanted.items()}
+    requested = {name: getattr(sets, name) for name in names}
+    missing = sorted({cap for values in requested.values() for cap in values} - (available & set(capabilities.NAMES)))
+    granted = {name: tuple(cap for cap in values if cap not in missing) for name, values in requested.items()}
     raisable = set(granted["permitted"]) & set(granted["inheritable"])
-    granted["ambient"] = tuple(each for each in granted["ambient"] if each in raisable)
-    granted["effective"] = tuple(each for each in granted["effective"] if each in granted["permitted"])
-    return Capabilities(**granted), [f"the capability {each} cannot be granted here and is ignored" for each in missing]
+    granted["ambient"] = tuple(cap for cap in granted["ambient"] if cap in raisable)
+    granted["effective"] = tuple(cap for cap in granted["effective"] if cap in granted["permitted"])
+    return Capabilities(**granted), [f"the capability {cap} cannot be granted here and is ignored" for cap in missing]
 
 
 def _rlimits(process: Process, at: str) -> None:
-    seen: set[str] = set()
+    types: set[str] = set()
     for index, limit in enumerate(process.rlimits):
         field = f"{at}.rlimits[{index}]"
         if limit.type not in RLIMIT_NUMBERS:
             reject(f"{field}.type", f"unknown rlimit {limit.type!r}")
-        if limit.type in seen:
+        if limit.type in types:
             reject(f"{field}.type", f"{limit.type} is given twice")
-        seen.add(limit.type)
+        types.add(limit.type)
         number(f"{field}.soft", limit.soft, 0, _U64)
         number(f"{field}.hard", limit.hard, 0, _U64)
         if limit.soft > limit.hard:
@@ -118,15 +118,15 @@ def _priorities(process: Process, at: str) -> None:
     if process.io_priority is not None:
         one_of(f"{at}.ioPriority.class", process.io_priority.level, IO_CLASSES)
         number(f"{at}.ioPriority.priority", process.io_priority.priority, 0, 7)
-    wanted = process.scheduler
-    if wanted is not None:
-        one_of(f"{at}.scheduler.policy", wanted.policy, SCHEDULER_POLICIES)
-        for index, flag in enumerate(wanted.flags):
+    scheduler = process.scheduler
+    if scheduler is not None:
+        one_of(f"{at}.scheduler.policy", scheduler.policy, SCHEDULER_POLICIES)
+        for index, flag in enumerate(scheduler.flags):
             one_of(f"{at}.scheduler.flags[{index}]", flag, SCHEDULER_FLAGS)
-        number(f"{at}.scheduler.nice", wanted.nice, -20, 19)
-        number(f"{at}.scheduler.priority", wanted.priority, 0, 99)
+        number(f"{at}.scheduler.nice", scheduler.nice, -20, 19)
+        number(f"{at}.scheduler.priority", scheduler.priority, 0, 99)
         for field in ("runtime", "deadline", "period"):
-            number(f"{at}.scheduler.{field}", getattr(wanted, field), 0, _U64)
+            number(f"{at}.scheduler.{field}", getattr(scheduler, field), 0, _U64)
 
 
 def _mounts(spec: Spec) -> None:
@@ -176,8 +176,8 @@ def text(field: str, value: str, *, empty: bool = True) -> None:
         length = len(value.encode())
     except UnicodeEncodeError:
         reject(field, "is not valid Unicode")
-    if length > _LONGEST_TEXT:
-        reject(field, f"is longer than {_LONGEST_TEXT} bytes")
+    if length > _MAX_TEXT_BYTES:
+        reject(field, f"is longer than {_MAX_TEXT_BYTES} bytes")
 
 
 def absolute(field: str, path: str) -> None:
@@ -186,14 +186,14 @@ def absolute(field: str, path: str) -> None:
         reject(field, f"{path!r} is not an absolute path")
 
 
-def number(field: str, value: int, least: int, most: int) -> None:
-    if not least <= value <= most:
-        reject(field, f"{value} is not between {least} and {most}")
+def number(field: str, value: int, minimum: int, most: int) -> None:
+    if not minimum <= value <= most:
+        reject(field, f"{value} is not between {minimum} and {most}")
 
 
-def one_of(field: str, value: str, known: Iterable[str]) -> None:
-    if value not in known:
-        reject(field, f"{value!r} is not one of {', '.join(known)}")
+def one_of(field: str, value: str, choices: Iterable[str]) -> None:
+    if value not in choices:
+        reject(field, f"{value!r} is not one of {', '.join(choices)}")
 
 
 def _indexed(name: str, values: Iterable[int]) -> list[tuple[str, int]]:

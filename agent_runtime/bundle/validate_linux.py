@@ -105,13 +105,13 @@ def validate_mappings(field: str, mappings: tuple[IdMapping, ...]) -> None:
 
 
 def _devices(linux: Linux) -> None:
-    seen: set[str] = set()
+    paths: set[str] = set()
     for index, device in enumerate(linux.devices):
         field = f"linux.devices[{index}]"
         absolute(f"{field}.path", device.path)
-        if device.path in seen or device.path.endswith("/"):
+        if device.path in paths or device.path.endswith("/"):
             reject(f"{field}.path", f"{device.path} is given twice, or is a directory")
-        seen.add(device.path)
+        paths.add(device.path)
         one_of(f"{field}.type", device.type, DEVICE_TYPES)
         number(f"{field}.major", device.major, 0, 4095)
         number(f"{field}.minor", device.minor, 0, 1048575)
@@ -209,11 +209,11 @@ def _check_filter_allows_start(seccomp: Seccomp, process: Process) -> None:
     listener = any(rule.action == _NOTIFY for rule in seccomp.syscalls)
     for name in syscalls_required_by_start(process, listener=listener):
         if _denies(seccomp, name):
-            why = "no program can start without it"
+            reason = "no program can start without it"
             if name != "execve":
                 cause = "a rule uses SCMP_ACT_NOTIFY" if listener else "the container may have CAP_SYS_PTRACE"
-                why = f"the filter is installed before the container waits for its start, because {cause}"
-            reject("linux.seccomp", f"does not allow {name}: {why}")
+                reason = f"the filter is installed before the container waits for its start, because {cause}"
+            reject("linux.seccomp", f"does not allow {name}: {reason}")
 
 
 def _denies(seccomp: Seccomp, name: str) -> bool:

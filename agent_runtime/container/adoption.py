@@ -25,7 +25,7 @@ log = get_logger(__name__)
 
 
 class Adoption:
-    """`tasks` owns the background tasks."""
+    """Takes over running containers. Background work runs in `tasks`."""
 
     def __init__(
         self,
@@ -59,13 +59,13 @@ class Adoption:
                 self._tasks,
             )
             self._inventory.adopt(entry)
-            self._end_freeze(entry)
+            self._thaw_after_backup(entry)
             self._take_over(entry, discovery)
         for container_id in self._spawner.owned - {e.record.id for e in self._inventory if not e.cleaned.is_set()}:
             self._exit_handler.release(container_id)
         self._sweep_cgroups()
 
-    def _end_freeze(self, entry: Entry) -> None:
+    def _thaw_after_backup(self, entry: Entry) -> None:
         """Thaw a container that the previous daemon had frozen for a backup."""
         if not entry.freeze_marker.exists():
             return

@@ -28,7 +28,7 @@ class AppArmorProfiles:
         self._host = host
         self._clock = clock
         self.is_enabled = host.is_enabled()
-        """Fixed at boot."""
+        """Whether AppArmor is enabled, which cannot change until the next boot."""
         self._daemon_profile = confining_profile(host.label_of("self")) if self.is_enabled else ""
         self._lock = threading.Lock()
         self._has_loaded = False
@@ -43,23 +43,23 @@ class AppArmorProfiles:
         Call only if AppArmor `is_enabled`. A container that names no profile runs without one if the default cannot be
         loaded. Raises FailedPrecondition if a named profile is missing.
         """
-        wanted = confinement.apparmor or (UNCONFINED if confinement.privileged else "")
-        if wanted == UNCONFINED:
+        requested = confinement.apparmor or (UNCONFINED if confinement.privileged else "")
+        if requested == UNCONFINED:
             return "" if self._daemon_profile else UNCONFINED
-        if wanted in ("", DEFAULT_APPARMOR_PROFILE) and self._ensure_default():
+        if requested in ("", DEFAULT_APPARMOR_PROFILE) and self._ensure_default():
             return DEFAULT_APPARMOR_PROFILE
-        if not wanted:
+        if not requested:
             return ""
         # Stacks and namespaces are not listed under the name that selects them; the kernel checks those.
-        is_plain = "//&" not in wanted and not wanted.startswith((":", "&"))
-        if is_plain and (loaded := self._host.loaded_profiles()) is not None and wanted not in loaded:
+        is_plain = "//&" not in requested and not requested.startswith((":", "&"))
+        if is_plain and (loaded := self._host.loaded_profiles()) is not None and requested not in loaded:
             # A task's status has no field for a remedy, so it goes into the message.
             raise FailedPrecondition(
-                f"the AppArmor profile {wanted} is not loaded on this node. Load it with `{PARSER} -r FILE`, or "
+                f"the AppArmor profile {requested} is not loaded on this node. Load it with `{PARSER} -r FILE`, or "
                 "choose one that `aa-status` lists.",
                 remedy="",
             )
-        return wanted
+        return requested
 
     def status(self) -> pb.AppArmorStatus | None:
         """Return whether new containers get the default profile; None if AppArmor is off."""

@@ -25,7 +25,7 @@ class StateChange(Struct, frozen=True):
 
 
 class Started(StateChange, frozen=True):
-    """Its program was executed."""
+    """The container's program was executed."""
 
     process: ProcessId
     started_at: float
@@ -35,7 +35,7 @@ class Started(StateChange, frozen=True):
 
 
 class HasExited(StateChange, frozen=True):
-    """Its main process has exited; its output and exit status are still to be saved."""
+    """The main process has exited; its output and exit status have not been saved yet."""
 
     exited: Exited
     paused: bool = False
@@ -43,18 +43,18 @@ class HasExited(StateChange, frozen=True):
 
 
 class Ended(StateChange, frozen=True):
-    """Its outcome is final and saved: how it exited, or why it never ran."""
+    """The container's outcome is final and saved: how it exited, or why it never ran."""
 
     outcome: ContainerOutcome
 
     @property
     def attributes(self) -> dict[str, object]:
-        because = {"error": self.outcome.error} if self.outcome.error else {}
-        return {"exitCode": self.outcome.exit_code, **because}
+        error = {"error": self.outcome.error} if self.outcome.error else {}
+        return {"exitCode": self.outcome.exit_code, **error}
 
 
 class ResetForRestart(StateChange, frozen=True):
-    """It is reset for another run on its existing files."""
+    """The container is reset for another run on its existing files."""
 
     config: pb.ContainerConfig
     former: PreviousRun | None
@@ -79,7 +79,7 @@ class StopRequested(StateChange, frozen=True):
 
 
 class Paused(StateChange, frozen=True):
-    """All its processes are frozen."""
+    """All of the container's processes are frozen."""
 
     paused: bool = True
 
@@ -89,7 +89,7 @@ class Unpaused(StateChange, frozen=True):
 
 
 class OomKilled(StateChange, frozen=True):
-    """The kernel has OOM-killed processes in it; `oom_kills` is the total."""
+    """The kernel has OOM-killed processes in the container; `oom_kills` is the total."""
 
     oom_kills: int
 

@@ -42,7 +42,7 @@ _NOT_STARTED = 128
 
 
 class Containers:
-    """`tasks` owns the containers' background work, and must outlive every call."""
+    """Background work runs in `tasks`, which must outlive every call."""
 
     def __init__(
         self,
@@ -62,21 +62,21 @@ class Containers:
     ) -> None:
         self._inventory = inventory
         self._locks = locks
-        self._stopping = stopping
+        self._stopper = stopping
         self._exit_handler = endings
         self._launcher = launcher
         self._spec_of = preparer.spec_of
         self._state = preparer.state
         self._images = images
-        self._removals = removals
+        self._eraser = removals
         self._persistent_volumes = persistent_volumes
         self._clock = clock
         self._tasks = tasks
         self._default_log_driver = default_log_driver or LogDriver()
 
     async def create(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
-        """Create a container and hold it ready to start. An existing one with the same config is returned as it is. A
-        restartable container is only files until it is started.
+        """Create a container and hold it ready to start, or return the existing one if it has the same config. A
+        restartable container gets no process until it is started.
         """
         check_id(container_id)
         if (existing := self._existing(container_id, config)) is not None:
@@ -125,8 +125,8 @@ class Containers:
             await entry.ended.wait()
             return entry.record
         finally:
-            is_there = self._inventory.find(entry.record.id) is entry
-            if entry.remove_on_exit and entry.record.last_run is not None and not entry.record.is_alive and is_there:
+            exists = self._inventory.find(entry.record.id) is entry
+            if entry.remove_on_exit and entry.record.last_run is not None and not entry.record.is_alive and exists:
                 await self._remove_locked(entry, Request.REMOVE, erase_later=True, with_volumes=True)
 
     async def _create(self, container_id: str, config: pb.ContainerConfig) -> Entry:
@@ -287,7 +287,7 @@ class Containers:
         async with entry.lock:
             self._inventory.check_present(entry)
             if action_for(entry.record, request) is Action.KILL:
-                await self._stopping.kill_all(entry)
+                await self._stopper.kill_all(entry)
             await self._launcher.discard_held(entry)
             if entry.record.outcome is not None:
                 await entry.cleaned.wait()
@@ -299,14 +299,12 @@ class Containers:
             self._inventory.drop(entry)
         for discarded in leftovers:
             if erase_later:
-                await self._removals.add(discarded)
+                await self._eraser.add(discarded)
             else:
                 await asyncio.to_thread(remove_tree, discarded)
 
     def close(self) -> None:
-        """Detach from all containers; they keep running. Operations in progress are cancelled; the next daemon cleans
-        up.
-        """
+        """Detach from the containers, which keep running. The next daemon cleans up after any cancelled operations."""
         self._locks.close()
         for entry in self._inventory:
             entry.abandon()

@@ -81,10 +81,10 @@ class FileCopier:
     @asynccontextmanager
     async def _root(self, container_id: str, *, to_write: bool = False) -> AsyncIterator[int]:
         """Yield a container's root directory. A stopped container stays locked meanwhile, which delays its removal."""
-        opened: list[int] = []
+        descriptors: list[int] = []
         try:
             async with self._locks.locked(container_id) as entry:
-                root = await _root_of_running(entry, opened)
+                root = await _root_of_running(entry, descriptors)
                 if root is None:
                     if entry.record.is_alive:
                         await entry.ended.wait()
@@ -93,7 +93,7 @@ class FileCopier:
                     return
             yield root
         finally:
-            await run_to_completion(partial(close_all, opened))
+            await run_to_completion(partial(close_all, descriptors))
 
     @asynccontextmanager
     async def _view_of_files(self, entry: Entry, *, to_write: bool) -> AsyncIterator[int]:
@@ -103,28 +103,30 @@ class FileCopier:
         record = entry.record
         self._preparer.check_volumes(record.config)
         await self._preparer.pool_mounts.link(record.config)
-        opened: list[int] = []
-        holds = record.config.restartable and bool(self._volumes.volumes_to_mount(record.config.mounts))
-        if holds:
+        descriptors: list[int] = []
+        mounts_volumes = record.config.restartable and bool(self._volumes.volumes_to_mount(record.config.mounts))
+        if mounts_volumes:
             if record.outcome is not None:
                 await entry.cleaned.wait()
             await self._volumes.hold(record.id, record.config.mounts)
         try:
-            yield await run_to_completion(partial(view_of_files, self._preparer, record, opened, to_write=to_write))
+            yield await run_to_completion(
+                partial(view_of_files, self._preparer, record, descriptors, to_write=to_write)
+            )
         finally:
-            await run_to_completion(partial(close_all, opened))
-            if holds:
+            await run_to_completion(partial(close_all, descriptors))
+            if mounts_volumes:
                 await self._volumes.release(record.id)
 
 
-async def _root_of_running(entry: Entry, opened: list[int]) -> int | None:
+async def _root_of_running(entry: Entry, descriptors: list[int]) -> int | None:
     """Return the root directory of a running or held container, or None if it has no process."""
     pidfd = entry.pidfd if entry.held is None else entry.held.pidfd
     if pidfd is None:
         return None
-    opened.append(os.dup(pidfd))  # the original is closed when the container exits
+    descriptors.append(os.dup(pidfd))  # the original is closed when the container exits
     try:
-        return await run_to_completion(partial(view_of_process, opened[0], opened))
+        return await run_to_completion(partial(view_of_process, descriptors[0], descriptors))
     except ProcessLookupError:
         return None
 
@@ -135,8 +137,8 @@ def _translate_errors(container_id: str, path: str) -> Iterator[None]:
     try:
         yield
     except BadLayer as error:
-        why = f"cannot copy to {path}: {error.message}"
-        raise InvalidArgument(why, remedy="The entries before it were copied.") from error
+        message = f"cannot copy to {path}: {error.message}"
+        raise InvalidArgument(message, remedy="The entries before it were copied.") from error
     except (FileNotFoundError, NotADirectoryError) as error:
         raise NotFound(
             f"could not find the file {path} in container {container_id}", remedy="Check the path."
@@ -216,18 +218,17 @@ def _in_chunks(parts: Iterator[bytes]) -> Generator[bytes]:
 
 
 def _unpack(root: int, record: ContainerRecord, request: pb.WriteFilesRequest, archive: IO[bytes]) -> None:
-    item = _open(root, f"{request.path}/", follow=True)  # it exists and is a directory
-    os.close(item)
-    copying = CopyOptions(request.replaces_kinds, _user_of(record, root) if request.as_its_user else None)
+    os.close(_open(root, f"{request.path}/", follow=True))  # fails unless the path is an existing directory
+    options = CopyOptions(request.replaces_kinds, _user_of(record, root) if request.as_its_user else None)
     with decompressed(archive) as tar:
-        extract(tar, root, into=request.path, copying=copying)
+        extract(tar, root, into=request.path, copying=options)
 
 
 def _user_of(record: ContainerRecord, root: int) -> tuple[int, int] | None:
     """Return the container's configured user and group, if any. Raises InvalidArgument."""
-    wanted = record.config.user or record.created.image.get("User")
-    if not wanted:
+    user_spec = record.config.user or record.created.image.get("User")
+    if not user_spec:
         return None
     passwd, group = (rootfs_files.read_file(root, path) for path in ("/etc/passwd", "/etc/group"))
-    user = users.resolve(wanted, passwd, group, ()).user
+    user = users.resolve(user_spec, passwd, group, ()).user
     return user.uid, user.gid

@@ -77,14 +77,14 @@ def bind_source(mount: Mount) -> int:
             tree = mounts.clone_tree(Path(mount.source), recursive="bind" not in options.own)
     except OSError as error:
         if subpath:
-            why = "it escapes the volume" if error.errno == errno.EXDEV else os.strerror(error.errno or 0)
+            reason = "it escapes the volume" if error.errno == errno.EXDEV else os.strerror(error.errno or 0)
             raise FailedPrecondition(
-                f"cannot access path {subpath} of the volume on {mount.destination}: {why}",
+                f"cannot access path {subpath} of the volume on {mount.destination}: {reason}",
                 remedy="Create that directory in the volume first.",
             ) from error
-        why = "this node has no such path" if error.errno == errno.ENOENT else os.strerror(error.errno or 0)
+        reason = "this node has no such path" if error.errno == errno.ENOENT else os.strerror(error.errno or 0)
         raise FailedPrecondition(
-            f"cannot mount {mount.source} on {mount.destination}: {why}",
+            f"cannot mount {mount.source} on {mount.destination}: {reason}",
             remedy="Create the directory on this node first, or constrain the service to nodes that have it.",
         ) from error
     try:

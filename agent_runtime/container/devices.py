@@ -46,19 +46,19 @@ class DeviceSet:
             self.rules.append(f"{'b' if node.type == 'b' else 'c'} {node.major}:{node.minor} {permissions or 'rwm'}")
 
 
-def find(wanted: Confinement, root: Path) -> DeviceSet:
+def find(confinement: Confinement, root: Path) -> DeviceSet:
     """Resolve a container's devices on the node whose root directory is `root`. Raises FailedPrecondition."""
     device_set = DeviceSet()
-    for rule in wanted.device_rules:  # cgroup v1 treats `a` as all devices and ignores the numbers after it
+    for rule in confinement.device_rules:  # cgroup v1 treats `a` as all devices and ignores the numbers after it
         device_set.rules += [f"{kind}{rule[1:]}" for kind in ("bc" if rule[0] == "a" else rule[0])]
-    if wanted.privileged:
+    if confinement.privileged:
         device_set.nodes.update({node.path: node for node in _devices_below("/dev", "/dev")})
-    for device in wanted.devices:
+    for device in confinement.devices:
         for node in _devices_at(device.source, device.target or device.source):
             device_set.add(node, device.permissions)
-    offered = offered_devices(root) if wanted.device_requests else []
-    devices = [device for request in wanted.device_requests for device in cdi.select_devices(request, offered)]
-    for edits in dict.fromkeys((*(each.shared for each in devices), *(each.edits for each in devices))):
+    offered = offered_devices(root) if confinement.device_requests else []
+    devices = [device for request in confinement.device_requests for device in cdi.select_devices(request, offered)]
+    for edits in dict.fromkeys((*(dev.shared for dev in devices), *(dev.edits for dev in devices))):
         _apply_cdi_edits(edits, device_set)
     return device_set
 
@@ -67,12 +67,12 @@ def _devices_at(source: str, target: str) -> list[Device]:
     try:
         status = os.stat(source)
         nodes = list(_devices_below(source, target)) if stat.S_ISDIR(status.st_mode) else list(_node(target, status))
-        why = "not a device node"
+        reason = "not a device node"
     except OSError as error:
-        nodes, why = [], os.strerror(error.errno or 0).lower()
+        nodes, reason = [], os.strerror(error.errno or 0).lower()
     if not nodes:
         raise FailedPrecondition(
-            f'error gathering device information while adding custom device "{source}": {why}',
+            f'error gathering device information while adding custom device "{source}": {reason}',
             remedy="Specify a device that exists on this node, or constrain the service to nodes that have it.",
         )
     return nodes
@@ -102,8 +102,8 @@ def _apply_cdi_edits(edits: cdi.ContainerEdits, device_set: DeviceSet) -> None:
     device_set.groups += filter(None, edits.additional_gids or ())
     for node in edits.device_nodes or ():
         is_described = node.type == "p" or (node.type in ("b", "c", "u") and node.major)
-        known = Device(node.path, node.type, node.major, node.minor)
-        for base in [known] if is_described else _devices_at(node.host_path or node.path, node.path):
+        described = Device(node.path, node.type, node.major, node.minor)
+        for base in [described] if is_described else _devices_at(node.host_path or node.path, node.path):
             mode = base.file_mode if node.file_mode is None else node.file_mode
             owner = (base.uid if node.uid is None else node.uid, base.gid if node.gid is None else node.gid)
             device_set.add(Device(base.path, base.type, base.major, base.minor, mode, *owner), node.permissions)
@@ -116,17 +116,17 @@ def _apply_cdi_edits(edits: cdi.ContainerEdits, device_set: DeviceSet) -> None:
 
 
 def _emulate_hook(hook: cdi.Hook, device_set: DeviceSet) -> None:
-    words = [word for word in (hook.args or ())[1:] if word != "hook"]
-    task = words[0] if words and posixpath.basename(hook.path) in _NVIDIA_HOOKS else ""
-    if task == "create-symlinks":
-        pairs = (value.partition("::") for flag, value in pairwise(words) if flag == "--link")
+    args = [arg for arg in (hook.args or ())[1:] if arg != "hook"]
+    command = args[0] if args and posixpath.basename(hook.path) in _NVIDIA_HOOKS else ""
+    if command == "create-symlinks":
+        pairs = (value.partition("::") for flag, value in pairwise(args) if flag == "--link")
         device_set.links.update({link: target for target, _, link in pairs})
-    elif task == "update-ldcache":
-        device_set.libraries += [value for flag, value in pairwise(words) if flag == "--folder"]
+    elif command == "update-ldcache":
+        device_set.libraries += [value for flag, value in pairwise(args) if flag == "--folder"]
         device_set.links.update(_library_names(device_set))
-    elif task not in _NEEDLESS_HOOKS:
+    elif command not in _NEEDLESS_HOOKS:
         raise FailedPrecondition(
-            f"CDI device injection failed: the hook {hook.path} {task} is not supported",
+            f"CDI device injection failed: the hook {hook.path} {command} is not supported",
             remedy="Remove the hook from the CDI spec, and use only device nodes, mounts and environment variables.",
         )
 
@@ -136,6 +136,6 @@ def _library_names(device_set: DeviceSet) -> Iterator[tuple[str, str]]:
     mounted = {mount.source: mount.destination for mount in device_set.mounts.values() if ".so" in mount.source}
     for directory in sorted({Path(source).parent for source in mounted}):
         for link in directory.glob("*.so.*"):
-            inside = mounted.get(str(directory / os.readlink(link))) if link.is_symlink() else None
-            if inside is not None and str(link) not in mounted:
-                yield posixpath.join(posixpath.dirname(inside), link.name), posixpath.basename(inside)
+            target = mounted.get(str(directory / os.readlink(link))) if link.is_symlink() else None
+            if target is not None and str(link) not in mounted:
+                yield posixpath.join(posixpath.dirname(target), link.name), posixpath.basename(target)

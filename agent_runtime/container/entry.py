@@ -24,9 +24,7 @@ from pyswarm.common.clock import Clock
 
 @dataclass
 class HeldProcess:
-    """A child that waits for its start: its remaining steps, its program's name, its terminal's master, its gate and a
-    pidfd.
-    """
+    """A cloned child that waits to be started. `name` is its program's name; `terminal` is its terminal's master."""
 
     steps: ProgramSteps
     name: str
@@ -62,13 +60,13 @@ class Entry:
         self.pidfd: int | None = None
         self.held: HeldProcess | None = None
         self.remove_on_exit = False
-        """The caller of `run` will remove it when it exits."""
+        """The caller of `run` will remove the container when it exits."""
         self.stop_reason = ""
-        """The reason to report for its exit, if it did not exit by itself."""
+        """The exit reason to report if the container did not exit by itself."""
         self.spec: Spec | None = None
         """The spec built at creation; None once it has been used, or in a later daemon."""
         self.prepared_apparmor_profile = ""
-        """The profile that its held or starting process will get."""
+        """The profile that the held or starting process will get."""
         self._target = target_for(record, directory / "log", tasks)
         self.directory = directory
         self._tasks = tasks
@@ -82,7 +80,7 @@ class Entry:
         self._output: Pump | None = None
         self._serialized_cache: tuple[ContainerRecord, bytes] | None = None
         self.reclaiming: asyncio.Task[None] | None = None
-        """The task that fetches its terminal from the spawner after a daemon restart."""
+        """The task that fetches the container's terminal from the spawner after a daemon restart."""
 
     def reset_for_next_run(self) -> None:
         """Prepare for the next run of a restartable container."""
@@ -115,7 +113,7 @@ class Entry:
             self._attached_clients = None
 
     def size_terminal(self) -> None:
-        """Apply the requested size to its terminal, if it has one."""
+        """Apply the requested size to the container's terminal, if it has one."""
         size = (self._attached_clients and self._attached_clients.size) or self.record.config.console_size
         if self.terminal is not None and size.rows and size.columns:
             self.terminal.resize(size.rows, size.columns)
@@ -129,7 +127,7 @@ class Entry:
 
     @property
     def log(self) -> ContainerLog | None:
-        """Its log, if it can be read."""
+        """The container's log, if its log driver supports reading."""
         if isinstance(self._target, Relay):
             return self._target.cache
         return self._target if isinstance(self._target, ContainerLog) else None
@@ -139,7 +137,7 @@ class Entry:
         return isinstance(self._target, Relay)
 
     async def connect_log(self) -> None:
-        """Connect to its remote log collector, if it has one. Raises OSError."""
+        """Connect to the container's remote log collector, if it has one. Raises OSError."""
         if isinstance(self._target, Relay):
             await self._target.open()
 
@@ -148,7 +146,7 @@ class Entry:
         return self._output is not None
 
     def open_output(self, clock: Clock, terminal: int | None = None) -> None:
-        """Start reading its output, from its pipes or from the master `terminal`, whose ownership is taken."""
+        """Start reading the container's output from its pipes, or from the master `terminal`, taking ownership of it."""
         if isinstance(self._target, Relay):
             self._target.begin()
         target: Target = (
@@ -175,7 +173,7 @@ class Entry:
         return self._target.taps.listen()
 
     def open_stdin(self) -> int | None:
-        """Return a descriptor for writing to its stdin, or None if it has none. The caller must close it."""
+        """Return a descriptor for the container's stdin, or None if it has none. The caller must close it."""
         if not self.record.config.open_stdin:
             return None
         if self.terminal is not None:
@@ -187,10 +185,10 @@ class Entry:
         except OSError as error:
             if error.errno != errno.ENXIO:
                 raise
-            return None  # it has closed its own end
+            return None  # the container has closed its stdin
 
     async def drain_output(self) -> None:
-        """After its exit, wait until its last output can be read."""
+        """After the container has exited, wait until its last output can be read."""
         if self.reclaiming is not None:
             await self.reclaiming
         if self._output is not None:
@@ -204,14 +202,14 @@ class Entry:
         self._target.close()
 
     def close(self) -> None:
-        """Release its resources once the container has stopped or been removed."""
+        """Release the entry's resources once the container has stopped or been removed."""
         self.close_output()
         self._close_pidfd()
         self.detach_clients(self.record.outcome)
         self.ended.set()
 
     def abandon_output(self) -> None:
-        """Stop reading its output without draining it."""
+        """Stop reading the container's output without draining it."""
         if self._output is not None:
             self._output.abandon()
             self._output = None

@@ -39,12 +39,8 @@ class _Event(NamedTuple):
     def to_message(self) -> pb.ContainerEvent:
         actor, merged = self.actor, self.attributes
         if isinstance(actor, ContainerRecord):
-            merged = {
-                **actor.labels,
-                "image": actor.config.image,
-                "name": container_name(actor.id, actor.config),
-                **merged,
-            }
+            name = container_name(actor.id, actor.config)
+            merged = {**actor.labels, "image": actor.config.image, "name": name, **merged}
             actor = actor.id
         attributes = {name: str(value) for name, value in merged.items()}
         return pb.ContainerEvent(action=self.action, id=actor, at=self.at, attributes=attributes, kind=self.kind)
@@ -74,13 +70,13 @@ class Events:
 
     def emit_volume_events(self, action: str, record: ContainerRecord) -> None:
         """Emit a mount or unmount event for each volume of a container."""
-        for each in record.mounts:
-            if each.mount.type == types.VOLUME:
-                attributes = {"driver": each.driver, "container": record.id}
+        for entry in record.mounts:
+            if entry.mount.type == types.VOLUME:
+                attributes = {"driver": entry.driver, "container": record.id}
                 if action == "mount":
-                    writes = "false" if each.mount.read_only else "true"
-                    attributes |= {"destination": each.mount.target, "read/write": writes, "propagation": ""}
-                self.emit_for("volume", action, each.mount.source, attributes)
+                    writable = "false" if entry.mount.read_only else "true"
+                    attributes |= {"destination": entry.mount.target, "read/write": writable, "propagation": ""}
+                self.emit_for("volume", action, entry.mount.source, attributes)
 
     def _publish(self, event: _Event) -> None:
         self._history.append(event)

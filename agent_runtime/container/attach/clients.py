@@ -23,7 +23,7 @@ _CHUNK_OVERHEAD_BYTES = 128
 
 
 class AttachedClients:
-    """`begun` is set once the container has started or this run has failed to; `outcome` is set when the run ends."""
+    """`begun` is set once the container has started or failed to start; `outcome` is set when the run ends."""
 
     def __init__(self) -> None:
         self.begun = asyncio.Event()
@@ -48,8 +48,8 @@ class AttachedClients:
         self._subscriptions.add(subscription)
         return subscription
 
-    def unsubscribe(self, seat: "OutputSubscription") -> None:
-        self._subscriptions.discard(seat)
+    def unsubscribe(self, subscription: "OutputSubscription") -> None:
+        self._subscriptions.discard(subscription)
         self.resume_if_caught_up()
 
     def publish(self, stream: str, data: bytes) -> None:

@@ -25,12 +25,12 @@ class RestartableAttachment:
         self._has_stdin = config.stdin
         self._stdin: int | None = None
         self._resize(config.size)
-        self._since = events.emit("attach", entry.record)
+        self._attached_at = events.emit("attach", entry.record)
 
     async def outputs(self) -> AsyncIterator[pb.ExecOutput]:
         """Yield the attach confirmation, the PID once started, its output, and its exit status or start error."""
         clients = self._clients
-        yield pb.ExecOutput(attached=self._since)
+        yield pb.ExecOutput(attached=self._attached_at)
         await clients.begun.wait()
         if clients.pid:
             yield pb.ExecOutput(pid=clients.pid)

@@ -87,16 +87,15 @@ class ExecLauncher:
 
         Raises CannotExecute, or SwarmError if the request is invalid or the container is not running.
         """
-        with ExitStack() as opened:
-            opened.callback(streams.close_child_ends)
+        with ExitStack() as cleanup:
+            cleanup.callback(streams.close_child_ends)
             _check(config)
             record, pidfd = self._joinable(config.container)
-            opened.callback(os.close, pidfd)
-            # Must be unique: the spawner outlives the daemon, and still has the processes that the previous daemon
-            # started.
+            cleanup.callback(os.close, pidfd)
+            # Must be unique: the spawner outlives the daemon and still tracks the previous daemon's execs.
             name = f"{record.id}/{self._entropy.new_id()}"
             process, program, descriptors, into_cgroup = await run_to_completion(
-                partial(self._prepare, record, pidfd, config, streams, opened)
+                partial(self._prepare, record, pidfd, config, streams, cleanup)
             )
             try:
                 async with asyncio.timeout(EXEC_SECONDS):
@@ -115,27 +114,27 @@ class ExecLauncher:
             return ExecProcess(started.process, ended)
 
     def _prepare(
-        self, record: ContainerRecord, pidfd: int, config: pb.ExecConfig, streams: ExecStreams, opened: ExitStack
+        self, record: ContainerRecord, pidfd: int, config: pb.ExecConfig, streams: ExecStreams, cleanup: ExitStack
     ) -> tuple[Process, Program, list[int], bool]:
         def close_later(descriptor: int) -> int:
-            opened.callback(os.close, descriptor)
+            cleanup.callback(os.close, descriptor)
             return descriptor
 
         assert record.process is not None
-        has_ended = FailedPrecondition(f"container {record.id} is not running", remedy="Start it first.")
+        not_running = FailedPrecondition(f"container {record.id} is not running", remedy="Start it first.")
         try:
             root = close_later(os.open(f"/proc/{record.process.pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC))
         except (FileNotFoundError, ProcessLookupError):
-            raise has_ended from None
+            raise not_running from None
         live_pidfd = open_pidfd(record.process)
         if live_pidfd is None:
-            raise has_ended
+            raise not_running
         close_later(live_pidfd)  # checked after opening the root, which proves that the PID had not been reused
         spec = runtime_spec.decode((self._preparer.state.path(record.id) / SPEC_FILE).read_bytes())
-        wanted = config.user or record.config.user or record.created.image.get("User") or ""
-        given = (*(record.created.image.get("Env") or ()), *record.config.env)
-        has_own_home = any(line.startswith("HOME=") for line in given)
-        resolved_user = self._user(wanted, record.config.groups, root)
+        user_spec = config.user or record.config.user or record.created.image.get("User") or ""
+        env = (*(record.created.image.get("Env") or ()), *record.config.env)
+        has_own_home = any(line.startswith("HOME=") for line in env)
+        resolved_user = self._user(user_spec, record.config.groups, root)
         has_own_home |= any(variable.name == "HOME" for variable in record.config.secret_variables)
         base = with_variables(spec.process, record.config)
         if base.oom_score_adj is None and self._preparer.host.oom_score_adj < 0:
@@ -158,18 +157,18 @@ class ExecLauncher:
         program = compile_exec(process, handover, seccomp=self._preparer.filter_for(record.config, granted))
         clone_cgroup = self._preparer.cgroups.clone_target(record.id)
         calls = SyscallBatch()
-        first = [memory_file(calls, program.encode())]
+        leading = [memory_file(calls, program.encode())]
         if clone_cgroup is not None:
             flags = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
-            first.append(calls.call("openat", n.AT_FDCWD, os.fsencode(clone_cgroup), flags))
+            leading.append(calls.call("openat", n.AT_FDCWD, os.fsencode(clone_cgroup), flags))
         files = [
             calls.call("openat", n.AT_FDCWD, os.fsencode(path), os.O_WRONLY | os.O_CLOEXEC) for path in cgroup_files
         ]
         results = calls.make()
-        first, files = ([close_later(results[each]) for each in opened_now] for opened_now in (first, files))
+        leading, files = ([close_later(results[index]) for index in indexes] for indexes in (leading, files))
         slots = [pidfd, *streams.child_ends, *files]
         assert len(slots) == handover.count
-        return process, program, [*first, *slots], clone_cgroup is not None
+        return process, program, [*leading, *slots], clone_cgroup is not None
 
     def _apparmor_profile(self, record: ContainerRecord) -> str:
         try:
@@ -177,9 +176,9 @@ class ExecLauncher:
         except FailedPrecondition as error:
             raise CannotExecute(error.message, 128) from error
 
-    def _user(self, wanted: str, groups: Sequence[str], root: int) -> users.ResolvedUser:
+    def _user(self, user_spec: str, groups: Sequence[str], root: int) -> users.ResolvedUser:
         passwd, group = (rootfs_files.read_file(root, path) for path in ("/etc/passwd", "/etc/group"))
-        return users.resolve(wanted, passwd, group, groups)
+        return users.resolve(user_spec, passwd, group, groups)
 
 
 def _check(config: pb.ExecConfig) -> None:
