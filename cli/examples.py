@@ -175,9 +175,11 @@ EXAMPLES: Mapping[str, str] = {
 
 def example_of(path: str) -> str:
     """Return the example for a command path as typed, or "" if there is none."""
-    words = path.removeprefix("pyswarm ").removeprefix("swarm ")
-    words = {"ps": "container ls", "container ps": "container ls", "images": "image ls", "rmi": "image rm"}.get(
-        words, {"builder build": "build", "stack up": "stack deploy", "stack down": "stack rm"}.get(words, words)
+    command = path.removeprefix("pyswarm ").removeprefix("swarm ")
+    aliases = {"ps": "container ls", "container ps": "container ls", "images": "image ls", "rmi": "image rm"}
+    aliases |= {"builder build": "build", "stack up": "stack deploy", "stack down": "stack rm"}
+    command = aliases.get(command, command)
+    keys = (f"{noun}{command}" for noun in ("", "container ", "image "))
+    return next(
+        (EXAMPLES[name] for name in keys if name in EXAMPLES), EXAMPLES.get(command.removeprefix("system "), "")
     )
-    named = (f"{noun}{words}" for noun in ("", "container ", "image "))
-    return next((EXAMPLES[name] for name in named if name in EXAMPLES), EXAMPLES.get(words.removeprefix("system "), ""))

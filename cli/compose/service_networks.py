@@ -29,7 +29,7 @@ from pyswarm.common.values.ports import PORT_MAX
 from pyswarm.common.values.units import whole_number
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST, NONE, NetworkReference, NetworkSpec, PortMapping
 
-_References = dict[str, NetworkReference]
+_NetworkUses = dict[str, NetworkReference]
 """A service's networks by their names in the cluster."""
 
 
@@ -54,26 +54,23 @@ def service_networks_of(top: Section, *, stack: str, warnings: Warnings) -> Serv
     declared = declared_networks(top, stack=stack, warnings=warnings)
     services = top.section("services")
     entries = {name: services.section(name) for name in services.table.entries}
-    references_by_key: dict[str, _References] = {}
+    uses: dict[str, _NetworkUses] = {}
     used: set[str] = set()
     on_default: set[str] = set()
     for name, service in entries.items():
         if mode := _mode(service, warnings):
             # A task without networks is already on bridge, and naming it would replace such tasks needlessly.
-            references_by_key[name] = {} if mode == BRIDGE else {mode: NetworkReference(network_name=mode)}
+            uses[name] = {} if mode == BRIDGE else {mode: NetworkReference(network_name=mode)}
         else:
-            named = _without_bridge(service, dict(_network_sections(service, declared)), declared, warnings)
-            used |= named.keys()
+            sections = _without_bridge(service, dict(_sections(service, declared)), declared, warnings)
+            used |= sections.keys()
             if not _has_networks(service):
                 on_default.add(name)
-            references_by_key[name] = _references(service, name, named, declared, warnings)
-    _add_links(entries, references_by_key, warnings)
+            uses[name] = _network_uses(service, name, sections, declared, warnings)
+    _add_links(entries, uses, warnings)
     external = [n for key, n in declared.items() if key in used and n.is_external and n.name not in BUILT_IN]
     return ServiceNetworks(
-        {
-            name: tuple(references[network] for network in sorted(references))
-            for name, references in references_by_key.items()
-        },
+        {name: tuple(refs[network] for network in sorted(refs)) for name, refs in uses.items()},
         specs_of(declared, used, stack=stack, warnings=warnings),
         {network.name: network.location for network in external},
         is_implied=not any(map(_has_networks, (top, *entries.values()))),
@@ -136,7 +133,7 @@ def _mode_conflict(mode: str, service: Section) -> str:
     return ""
 
 
-def _network_sections(service: Section, declared: Mapping[str, DeclaredNetwork]) -> Iterator[tuple[str, Section]]:
+def _sections(service: Section, declared: Mapping[str, DeclaredNetwork]) -> Iterator[tuple[str, Section]]:
     """Yield the key of each network that the service is on, with its options."""
     node, path = service.get("networks"), service.name("networks")
     if not _has_networks(service):
@@ -155,17 +152,17 @@ def _network_sections(service: Section, declared: Mapping[str, DeclaredNetwork])
 
 
 def _without_bridge(
-    service: Section, named: Mapping[str, Section], declared: Mapping[str, DeclaredNetwork], warnings: Warnings
+    service: Section, sections: Mapping[str, Section], declared: Mapping[str, DeclaredNetwork], warnings: Warnings
 ) -> Mapping[str, Section]:
     """Omit the built-in `bridge` if another network has outbound access: the task is then on that bridge anyway."""
-    built_in = {key for key in named if declared[key].is_external and declared[key].name in BUILT_IN}
-    bridges = [key for key in named if key in built_in and declared[key].name == BRIDGE]
-    if not bridges or all(declared[key].entry.flag("internal") for key in named if key not in built_in):
-        return named
+    built_in = {key for key in sections if declared[key].is_external and declared[key].name in BUILT_IN}
+    bridges = [key for key in sections if key in built_in and declared[key].name == BRIDGE]
+    if not bridges or all(declared[key].entry.flag("internal") for key in sections if key not in built_in):
+        return sections
     for key in bridges:
         reason = "the other networks already provide outbound access and published ports"
         warnings.ignore(service.table.keys["networks"], f"{key} in {service.name('networks')}", reason)
-    return {key: use for key, use in named.items() if key not in built_in or declared[key].name != BRIDGE}
+    return {key: use for key, use in sections.items() if key not in built_in or declared[key].name != BRIDGE}
 
 
 def _undefined_remedy(key: str, declared: Mapping[str, DeclaredNetwork]) -> str:
@@ -175,19 +172,19 @@ def _undefined_remedy(key: str, declared: Mapping[str, DeclaredNetwork]) -> str:
     return guess if guess.startswith("Did") else "Declare it under networks: at the top level."
 
 
-def _references(
+def _network_uses(
     service: Section,
     name: str,
-    named: Mapping[str, Section],
+    sections: Mapping[str, Section],
     declared: Mapping[str, DeclaredNetwork],
     warnings: Warnings,
-) -> _References:
-    references_by_key: _References = {}
-    for key, use in named.items():
+) -> _NetworkUses:
+    uses: _NetworkUses = {}
+    for key, use in sections.items():
         use.check_keys(NETWORK_USE, warnings)
         network = declared[key].name
         if declared[key].is_external and network in BUILT_IN:
-            if len(named) > 1:
+            if len(sections) > 1:
                 message = f"{service.name('networks')}: network {network} cannot be combined with other networks"
                 raise failure(service.table.keys["networks"], message, f"Remove {key}, or the others.")
             for aliases in filter(use.items, ("aliases", "ready_aliases", "task_aliases")):
@@ -195,20 +192,20 @@ def _references(
             if network == HOST and service.items("ports"):
                 service.ignore("ports", "on the host network, the container's ports are the node's", warnings)
             return {network: NetworkReference(network_name=network, port_map=tuple(_port_map(use)))}
-        existing = references_by_key.get(network, NetworkReference(network_name=network))
+        existing = uses.get(network, NetworkReference(network_name=network))
         options = {**existing.options, **texts_by_name(use, "driver_opts")}
         ready_aliases = tuple(dict.fromkeys((*existing.ready_aliases, *use.texts("ready_aliases"))))
         task_aliases = tuple(dict.fromkeys((*existing.task_aliases, *use.texts("task_aliases"))))
         # A headless Kubernetes Service often has its workload's name, which must not also lead to the virtual IP.
         is_name_taken = name in ready_aliases or name in map(without_condition, task_aliases)
-        references_by_key[network] = replace(
+        uses[network] = replace(
             _with_aliases(existing, *use.texts("aliases"), *(() if is_name_taken else (name,))),
             options=options,
             ready_aliases=ready_aliases,
             task_aliases=task_aliases,
             port_map=(*existing.port_map, *_port_map(use)),
         )
-    return references_by_key
+    return uses
 
 
 def _port_map(use: Section) -> list[PortMapping]:
@@ -232,13 +229,13 @@ def _with_aliases(use: NetworkReference, *aliases: str) -> NetworkReference:
     return replace(use, aliases=tuple(dict.fromkeys((*use.aliases, *aliases))))
 
 
-def _add_links(services: Mapping[str, Section], references_by_key: dict[str, _References], warnings: Warnings) -> None:
+def _add_links(services: Mapping[str, Section], uses: dict[str, _NetworkUses], warnings: Warnings) -> None:
     """Make the name in `links: [SERVICE:NAME]` an alias of that service, on the networks that the two share.
 
     An alias applies to the whole network, so one that would resolve to two services is left out.
     """
     services_by_alias: dict[tuple[str, str], set[str]] = defaultdict(set)
-    for name, references in references_by_key.items():
+    for name, references in uses.items():
         for network, use in references.items():
             for alias in (*use.aliases, *use.ready_aliases):
                 services_by_alias[network, alias].add(name)
@@ -246,11 +243,7 @@ def _add_links(services: Mapping[str, Section], references_by_key: dict[str, _Re
     for name, service in services.items():
         for link in _links(service, warnings):
             target, _, alias = link.text.partition(":")
-            shared = [
-                network
-                for network in references_by_key[name]
-                if network in references_by_key.get(target, ()) and network not in BUILT_IN
-            ]
+            shared = [network for network in uses[name] if network in uses.get(target, ()) and network not in BUILT_IN]
             links.append((service, link, target, alias or target, shared))
             for network in shared:
                 services_by_alias[network, alias or target].add(target)
@@ -268,7 +261,7 @@ def _add_links(services: Mapping[str, Section], references_by_key: dict[str, _Re
             continue
         warnings.ignore(link.location, f"{link.text} in {service.name('links')}", reason)
     for (target, network), aliases in added.items():
-        references_by_key[target][network] = _with_aliases(references_by_key[target][network], *aliases)
+        uses[target][network] = _with_aliases(uses[target][network], *aliases)
 
 
 def _links(service: Section, warnings: Warnings) -> list[Scalar]:

@@ -73,8 +73,8 @@ async def certify(dialer: Dialer, context: Context, *, invitation: str = "") -> 
         finally:
             await connection.close()
         check_issued(response.certificate_pem, key_pem=context.key_pem, root_pem=response.cluster.root_ca_pem)
-        answered = Address(connection.address.host, connection.address.port - 1)
-        learn_cluster(context, response.cluster, response.user, answered)
+        api_address = Address(connection.address.host, connection.address.port - 1)
+        learn_cluster(context, response.cluster, response.user, api_address)
         context.learn(certificate_pem=response.certificate_pem, renewal_failed_at=0.0)
         return response
     assert failure is not None

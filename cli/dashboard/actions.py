@@ -1,6 +1,6 @@
-"""Which changes the dashboard offers for a service or a node, and why the viewer may not make one (pure).
+"""Decide which actions the dashboard offers for a service or a node, and why any are disabled (pure).
 
-The managers enforce roles; these rules only predict their answer. perform.py makes the changes.
+The managers enforce roles; these rules only predict their answer. perform.py carries out the actions.
 """
 
 import shlex
@@ -19,7 +19,7 @@ from pyswarm.proto.model.users import UserRole
 ActionName = Literal["scale", "restart", "rollback", "pause", "resume", "drain", "activate"]
 
 REPLICAS: Final = "{replicas}"
-"""The placeholder in the command of `scale` for the number that the user types."""
+"""The placeholder for the number that the user types, in the command line shown for `scale`."""
 
 _CHANGES_MAX: Final = 100
 _IN_PROGRESS: Final = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
@@ -29,7 +29,7 @@ _PAUSED: Final = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 class _Text(NamedTuple):
     label: str
     verb: str
-    words: str
+    subcommand: str
     effect: str
 
 
@@ -91,7 +91,7 @@ def service_actions(view: ClusterView, service: Service) -> list[Action]:
             label=text.label,
             question=f"{text.verb} {spec.name} on {view.name}?",
             effect="The job runs again." if name == "restart" and spec.mode.is_job else text.effect,
-            command=f"{view.command} service {text.words} {shlex.quote(spec.name)}"
+            command=f"{view.command} service {text.subcommand} {shlex.quote(spec.name)}"
             + ("" if replicas is None else f"={REPLICAS}"),
             target_id=service.id,
             version=service.version,
@@ -116,16 +116,16 @@ def _rollback_changes(service: Service) -> str:
     if service.previous_spec is None:
         return ""
     lines = differences(service.spec, service.previous_spec)
-    shown = [line.removeprefix("task_template.").removeprefix("container_spec.") for line in lines[:_CHANGES_MAX]]
-    more = [f"and {len(lines) - len(shown):,} more"] if len(lines) > len(shown) else []
-    return "\n".join([*shown, *more]) or "The previous spec is the same as the current one."
+    visible = [line.removeprefix("task_template.").removeprefix("container_spec.") for line in lines[:_CHANGES_MAX]]
+    more = [f"and {len(lines) - len(visible):,} more"] if len(lines) > len(visible) else []
+    return "\n".join([*visible, *more]) or "The previous spec is the same as the current one."
 
 
 def node_actions(view: ClusterView, node: Node) -> list[Action]:
     """Return the actions that would change the node's availability."""
     hostname = node.description.hostname or node.id
-    is_unique = sum(hostname in (each.description.hostname, each.spec.name) for each in view.nodes.values()) == 1
-    scoped = "A user who is limited to stacks may not change nodes." if view.viewer.stacks else ""
+    is_unique = sum(hostname in (other.description.hostname, other.spec.name) for other in view.nodes.values()) == 1
+    scope_refusal = "A user who is limited to stacks may not change nodes." if view.viewer.stacks else ""
     choices: list[tuple[ActionName, Availability, str]] = [
         ("drain", Availability.DRAIN, "Its tasks move to other nodes, and it gets no new ones."),
         ("activate", Availability.ACTIVE, "It can get new tasks again. Running tasks do not move to it."),
@@ -140,7 +140,7 @@ def node_actions(view: ClusterView, node: Node) -> list[Action]:
             + shlex.quote(hostname if is_unique else node.id),
             target_id=node.id,
             version=node.version,
-            refusal=write_refusal(view.viewer) or scoped or view.outage,
+            refusal=write_refusal(view.viewer) or scope_refusal or view.outage,
         )
         for name, availability, effect in choices
         if node.spec.availability is not availability

@@ -1,4 +1,4 @@
-"""What all of a dashboard's tabs share: the connection to the managers, the cluster's state and the credentials."""
+"""State shared by all browser tabs: the connection to the managers, the cluster's state and the credentials."""
 
 import asyncio
 import shlex
@@ -24,7 +24,7 @@ from pyswarm.proto.v1 import users_pb2
 
 
 class Options(Struct, frozen=True, kw_only=True):
-    """`name` and `command` replace the cluster's name and the start of its commands, which the settings imply."""
+    """`name` and `command` override the cluster name and the command prefix that are derived from the settings."""
 
     port: int = 0
     is_read_only: bool = False
@@ -40,7 +40,7 @@ class Backend:
         self.settings = settings
         self.client = client
         self.name = options.name
-        self.command = options.command or _command_for(settings)
+        self.command = options.command or _command_prefix(settings)
         self.credentials = Credentials(SYSTEM_CLOCK)
         self.has_terminal = False
         self.changed = ChangeSignal()
@@ -102,8 +102,8 @@ async def _cluster_name(settings: Settings, client: ControlClient) -> str:
     return f"cluster {(await client.info()).cluster_id[:12]}"
 
 
-def _command_for(settings: Settings) -> str:
-    """Return the start of a command that acts on the same cluster, whichever context is current by then."""
+def _command_prefix(settings: Settings) -> str:
+    """Return a command prefix that selects the same cluster, even if the current context changes."""
     root = str(settings.paths.root)
     if settings.context is not None:
         flags = ["--context", settings.context.name] if settings.context.credentials is None else []

@@ -30,26 +30,26 @@ class ClusterState(Struct, frozen=True):
 
 
 def updated(state: ClusterState, response: pb.GetOverviewResponse) -> ClusterState:
-    before, removed = ClusterState() if response.is_complete else state, response.removed_ids
+    previous, removed = ClusterState() if response.is_complete else state, response.removed_ids
     new_nodes = {message.id: from_message(message, Node) for message in response.nodes}
     new_services = {message.id: from_message(message, Service) for message in response.services}
     rows = {}
     for status in response.statuses:
         # An unknown service has entered the viewer's scope, and the complete response that follows will have it.
-        row = before.services.get(status.service_id)
+        row = previous.services.get(status.service_id)
         if service := new_services.get(status.service_id) or (row.service if row else None):
             rows[service.id] = ServiceRow(service, status.running, status.desired, status.completed)
-    nodes, services = _merged(before.nodes, new_nodes, removed), _merged(before.services, rows, removed)
-    if any(_hostname(before.nodes.get(id)) != _hostname(node) for id, node in new_nodes.items()):
+    nodes, services = _merged(previous.nodes, new_nodes, removed), _merged(previous.services, rows, removed)
+    if any(_hostname(previous.nodes.get(id)) != _hostname(node) for id, node in new_nodes.items()):
         nodes = dict(sorted(nodes.items(), key=lambda item: (natural(item[1].description.hostname), item[0])))
-    if new_services.keys() - before.services.keys():  # a service is never renamed
+    if new_services.keys() - previous.services.keys():  # a service is never renamed
         services = dict(sorted(services.items(), key=lambda item: natural(item[1].service.spec.name)))
     return ClusterState(
         response.version,
         nodes,
         services,
-        _merged(before.node_tasks, _counts(response.node_counts), removed),
-        _merged(before.service_tasks, _counts(response.service_counts), removed),
+        _merged(previous.node_tasks, _counts(response.node_counts), removed),
+        _merged(previous.service_tasks, _counts(response.service_counts), removed),
     )
 
 

@@ -1,4 +1,4 @@
-"""The secrets that admit a browser: one-time keys for URLs, and the token that a key is exchanged for."""
+"""Browser authentication: one-time keys for URLs, and the token that a key is exchanged for."""
 
 import secrets
 from collections import deque
@@ -36,5 +36,5 @@ class Credentials:
         return _is_same(text, self._token)
 
 
-def _is_same(given: str, secret: str) -> bool:
-    return given.isascii() and secrets.compare_digest(given, secret)
+def _is_same(candidate: str, secret: str) -> bool:
+    return candidate.isascii() and secrets.compare_digest(candidate, secret)

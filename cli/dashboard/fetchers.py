@@ -108,9 +108,9 @@ async def _periodically(seconds: float, fetch: Callable[[], Awaitable[Any]]) -> 
 async def _tasks(client: ControlClient, query: records.TasksQuery) -> records.TaskPage:
     # The offset comes from a page number in the URL.
     request = overview_pb2.ListTaskPageRequest(**asdict(query) | {"offset": min(query.offset, _UINT32_MAX)})
-    listed, response = await list_task_page(client.channel, request)
+    task_list, response = await list_task_page(client.channel, request)
     restarts = {id: from_message(message, records.Restarts) for id, message in response.restarts.items()}
-    return records.TaskPage(listed, response.total, restarts)
+    return records.TaskPage(task_list, response.total, restarts)
 
 
 async def _last_output(client: ControlClient, task_id: str) -> str:
@@ -152,9 +152,9 @@ async def _raft(client: ControlClient) -> Mapping[str, Any]:
 async def _usage(client: ControlClient, query: records.UsageQuery) -> AsyncIterator[records.Usage]:
     async for response in watch_usage(client.channel, usage_pb2.GetUsageRequest(**asdict(query))):
         yield records.Usage(
-            {each.service_id: each for each in response.services},
-            {each.node_id: each for each in response.nodes},
-            {each.task_id: each for each in response.tasks},
+            {usage.service_id: usage for usage in response.services},
+            {usage.node_id: usage for usage in response.nodes},
+            {usage.task_id: usage for usage in response.tasks},
         )
 
 
@@ -165,26 +165,26 @@ async def _events(
     kinds = [query.kind] if query.kind else []
     async for event in follow_events(
         lambda since: client.events(since=since, until=0.0, kinds=kinds),
-        since=1.0,  # as far back as the manager remembers
+        since=1.0,  # all events that the manager still has
         now=SYSTEM_CLOCK.now(),
         is_event=lambda event: bool(event.type),
     ):
         if not event.type:
             yield tuple(events)
-        elif _concerns(event, "service", query.service) and _concerns(event, "node", query.node):
+        elif _is_about(event, "service", query.service) and _is_about(event, "node", query.node):
             events.appendleft(event)
             yield tuple(events)
 
 
-def _concerns(event: control_pb2.ClusterEvent, kind: str, name: str) -> bool:
+def _is_about(event: control_pb2.ClusterEvent, kind: str, name: str) -> bool:
     return not name or event.attributes.get("name" if event.type == kind else kind) == name
 
 
 async def _audit(client: ControlClient, query: records.AuditQuery) -> AsyncIterator[records.AuditLog]:
     newest: deque[Record] = deque(maxlen=records.LIST_ENTRIES_MAX)
     warnings: deque[str] = deque(maxlen=_AUDIT_WARNINGS_MAX)
-    wanted = audit_pb2.AuditFilter(since=SYSTEM_CLOCK.now() - AUDIT_SECONDS, user=query.user)
-    async for response in list_audit_records(client.channel, wanted, follow=True):
+    audit_filter = audit_pb2.AuditFilter(since=SYSTEM_CLOCK.now() - AUDIT_SECONDS, user=query.user)
+    async for response in list_audit_records(client.channel, audit_filter, follow=True):
         parsed = [parse_line(line) for line in response.records[-records.LIST_ENTRIES_MAX :]]
         newest.extendleft(record for record in parsed if record is not None)
         damaged = ["a damaged record is not shown; `pyswarm audit` prints it"] if None in parsed else []

@@ -33,7 +33,7 @@ async def run_dashboard(settings: Settings, options: Options) -> None:
             click.echo(f"On your own machine, first run: {forward}")
         click.echo("The link works once, within 2 minutes. Press Enter for another, and Ctrl-C to stop.")
         if options.opens_browser and has_desktop(os.environ):
-            # With a key of its own, so that the printed link still works. Some browsers do not return until they exit.
+            # Use a separate key, so that the printed link still works. Opening some browsers blocks until they exit.
             threading.Thread(target=webbrowser.open, args=(new_url(),), daemon=True).start()
 
         entered, loop = asyncio.Event(), asyncio.get_running_loop()
@@ -59,14 +59,14 @@ def ssh_forward(environment: Mapping[str, str], port: int) -> str:
 
 
 def has_desktop(environment: Mapping[str, str]) -> bool:
-    """Without a graphical desktop, `webbrowser` would start a text browser in this terminal."""
+    """Whether there is a graphical desktop. Without one, `webbrowser` would start a text browser in this terminal."""
     if environment.get("SSH_CONNECTION"):
         return False
     return not IS_LINUX or any(environment.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))
 
 
 def _call_for_each_line(callback: Callable[[], object]) -> None:
-    """Read standard input in a thread, which Windows needs. The lock of `sys.stdin` would block the exit."""
+    """Read standard input in a thread, as Windows requires. Avoids `sys.stdin`, whose lock would block the exit."""
     if sys.platform != "win32":
         signal.signal(signal.SIGTTIN, signal.SIG_IGN)  # in a background job, reading then fails instead of stopping it
 

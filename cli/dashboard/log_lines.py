@@ -81,7 +81,7 @@ def _apply(parameters: str, style: dict[str, str]) -> None:
             style[layer] = name
         elif code in _EXTENDED:
             layer = _EXTENDED[code]
-            # 5;N is a colour of the palette and 2;R;G;B any colour. Only the palette's first sixteen have a class.
+            # 5;N is a palette colour and 2;R;G;B an RGB colour. Only the first sixteen palette colours have a class.
             arguments = [next(codes, -1) for _ in range(1 if next(codes, -1) == 5 else 3)]
             style.pop(layer, None)
             if layer and len(arguments) == 1 and 0 <= arguments[0] < 16:

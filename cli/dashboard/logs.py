@@ -24,7 +24,7 @@ BATCH_SECONDS: Final = 0.25
 _RETRY_SECONDS: Final = 2.0
 
 
-class _Received(NamedTuple):
+class _RawLine(NamedTuple):
     timestamp: float
     task_id: str
     container: str
@@ -37,12 +37,12 @@ class LogFollower:
         self._backend = backend
         self._target = target
         self._send = send
-        self._received: deque[_Received] = deque(maxlen=LINES_MAX)
+        self._received: deque[_RawLine] = deque(maxlen=LINES_MAX)
         self._origins = {"": ""}
         self._restart = True
 
     async def run(self) -> None:
-        """Return when the logs have ended or cannot be read; wait for managers that are unavailable."""
+        """Send the logs until they end or cannot be read. Retries while the managers are unavailable."""
         while True:
             try:
                 await self._follow()
@@ -60,7 +60,7 @@ class LogFollower:
         service_ids, task_ids = ([id], []) if kind == "service" else ([], [id])
         options = LogOptions(follow=True, tail=self._tail(id) if service_ids else LINES_MAX, in_pieces=True)
         messages = follow_logs(
-            lambda wanted: self._backend.client.logs(service_ids=service_ids, task_ids=task_ids, options=wanted),
+            lambda current: self._backend.client.logs(service_ids=service_ids, task_ids=task_ids, options=current),
             options,
         )
         self._restart, has_ended = True, asyncio.Event()
@@ -78,7 +78,7 @@ class LogFollower:
             raise failure
 
     def _tail(self, service_id: str) -> int:
-        """Return how many past lines to ask of each task, so that together they fill the page."""
+        """Return how many past lines to request from each task, so that together they fill the page."""
         row = self._backend.mirror.state.services.get(service_id)
         tasks = max(row.running, row.desired, 1) if row else 1
         if tasks > TASKS_MAX:
@@ -90,13 +90,13 @@ class LogFollower:
 
     def _receive(self, message: LogMessage) -> None:
         if message.note:
-            self._received.append(_Received(SYSTEM_CLOCK.now(), "", "", "note", message.note.encode()))
+            self._received.append(_RawLine(SYSTEM_CLOCK.now(), "", "", "note", message.note.encode()))
             return
         for chunk in chunks_of(message):
             stream = "stderr" if chunk.stream == "stderr" else "stdout"
             lines = chunk.data.rsplit(b"\n", LINES_MAX)[-LINES_MAX:]
             self._received.extend(
-                [_Received(chunk.timestamp, message.task_id, message.container, stream, line) for line in lines]
+                [_RawLine(chunk.timestamp, message.task_id, message.container, stream, line) for line in lines]
             )
 
     async def _send_batches(self, has_ended: asyncio.Event) -> None:
@@ -107,10 +107,10 @@ class LogFollower:
             batch = sorted(self._received, key=lambda line: line.timestamp)
             self._received.clear()
             if batch or (self._restart and not is_last):
-                await self._name_origins({line.task_id for line in batch})
+                await self._resolve_origins({line.task_id for line in batch})
                 lines = [
-                    LogLine(at, self._origin(id, container), stream, segments_of(data))
-                    for at, id, container, stream, data in batch
+                    LogLine(timestamp, self._origin(id, container), stream, segments_of(data))
+                    for timestamp, id, container, stream, data in batch
                 ]
                 await self._send(LogUpdate(self._target, lines, restart=self._restart))
                 self._restart = False
@@ -119,13 +119,13 @@ class LogFollower:
         name, at, node = self._origins.get(task_id, task_id[:12]).partition("@")
         return f"{name}/{escape_line(container)}{at}{node}" if container else f"{name}{at}{node}"
 
-    async def _name_origins(self, task_ids: set[str]) -> None:
+    async def _resolve_origins(self, task_ids: set[str]) -> None:
         if unknown := sorted(task_ids - self._origins.keys()):
             try:
-                listed = await self._backend.client.tasks(ids=unknown)
+                tasks = await self._backend.client.tasks(ids=unknown)
             except SwarmError:
                 return  # these lines show the task's id, and the next batch asks again
             self._origins |= {id: id[:12] for id in unknown}
-            for task in listed.tasks:
-                name = task_name(task, listed) if task.slot else task_name(task, listed).rpartition(".")[0]
-                self._origins[task.id] = escape_line(f"{name}@{listed.hostname(task.node_id)}")
+            for task in tasks.tasks:
+                name = task_name(task, tasks) if task.slot else task_name(task, tasks).rpartition(".")[0]
+                self._origins[task.id] = escape_line(f"{name}@{tasks.hostname(task.node_id)}")

@@ -25,7 +25,7 @@ class FollowLogs(Struct, frozen=True, tag="logs"):
 
 
 class Act(Struct, frozen=True, tag="act"):
-    """`version` is that of the object as the user saw it. The managers would take 0 for any version."""
+    """`version` is the object's version that the user saw. It cannot be 0, which would skip the version check."""
 
     name: ActionName
     target_id: str
@@ -34,7 +34,7 @@ class Act(Struct, frozen=True, tag="act"):
 
 
 class PageUpdate(Struct, frozen=True, tag="page"):
-    """The fragments that have changed; `ids` lists all of the page's. Without any, it shows that the server is alive.
+    """The changed fragments of a page, and the `ids` of all its fragments. An empty update is a heartbeat.
 
     `age_seconds` is the age of the data during an `outage`.
     """

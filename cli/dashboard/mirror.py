@@ -1,7 +1,7 @@
 """Keep one copy of the cluster's nodes and services up to date, for all tabs.
 
-The watch only says when to read. Each read asks for what has changed since the last one, so a lost event, a broken
-watch or a new leader needs no special care. Reads also recur without events: that is how a lost quorum is noticed.
+The watch only triggers reads. Each read asks for what has changed since the last one, so a lost event, a broken
+watch or a new leader needs no special care. Periodic reads without events detect a lost quorum.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from pyswarm.proto.errors import FailedPrecondition, Locked, NotLeader, Permissi
 POLL_SECONDS: Final = 2.0
 RETRY_SECONDS: Final = 1.0
 REFUSED_RETRY_SECONDS: Final = 60.0
-"""Each refused call is recorded in the audit log, also one that an older manager does not know."""
+"""Retry slowly: the audit log records every refused call, including calls that an older manager does not know."""
 IDENTIFY_SECONDS: Final = 10.0
 """How often the viewer's role and the cluster's warnings are read."""
 RECOUNT_SECONDS: Final = 30.0
@@ -105,10 +105,10 @@ class Mirror:
         if all_counts or response.is_complete:
             self._counted_at = now
 
-        before = (self.state, self.viewer, self.warnings, self.outage)
+        previous = (self.state, self.viewer, self.warnings, self.outage)
         self.state, self.viewer, self.warnings, self.outage = updated(self.state, response), viewer, warnings, ""
         self.read_at = SYSTEM_CLOCK.now()
-        if before != (self.state, self.viewer, self.warnings, self.outage):
+        if previous != (self.state, self.viewer, self.warnings, self.outage):
             self.committed.notify()
             self._on_change()
 

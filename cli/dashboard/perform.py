@@ -14,7 +14,7 @@ from pyswarm.proto.model.states import Availability
 
 
 async def perform(client: ControlClient, viewer: Viewer, action: Act) -> str:
-    """Return what was done, with any warnings. Raises SwarmError, and OutOfSequence if the user saw another version."""
+    """Return a summary with any warnings. Raises SwarmError; OutOfSequence if the object has changed meanwhile."""
     if viewer.is_read_only:  # roles are left to the managers, which also audit their refusals
         raise PermissionDenied(write_refusal(viewer))
     try:
@@ -37,7 +37,7 @@ async def _change_node(client: ControlClient, action: Act) -> str:
 
 
 async def _change_service(client: ControlClient, action: Act) -> str:
-    # Read again rather than taken from the mirror: this refuses a spec with fields that this version would drop.
+    # Do not use the mirror's copy: this read rejects a spec with fields that this client version would drop.
     service = replace(await client.service(action.target_id), version=action.version)
     spec, name = service.spec, service.spec.name
     if action.name == "scale":
@@ -47,7 +47,7 @@ async def _change_service(client: ControlClient, action: Act) -> str:
         validate_service_spec(spec)
         warnings = await unmet_needs(client, [spec], only_volumes=True)
         await client.update_service(service, spec)
-        return " ".join([f"Scaling {name} to {action.replicas}.", *(f"Warning: {each}" for each in warnings)])
+        return " ".join([f"Scaling {name} to {action.replicas}.", *(f"Warning: {text}" for text in warnings)])
     if action.name == "restart":
         template = replace(spec.task_template, force_update=spec.task_template.force_update + 1)
         await client.update_service(service, replace(spec, task_template=template))

@@ -1,4 +1,4 @@
-"""What pages are rendered from (pure).
+"""The records from which pages are rendered (pure).
 
 A `ClusterView` always has all nodes and services, with task counts. There may be 150,000 tasks, so those and everything
 else are fetched only while an open page lists a `Query` for them.
@@ -35,7 +35,7 @@ class Viewer(Struct, frozen=True):
 
 
 class Restarts(Struct, frozen=True):
-    """How often in a row a live task's slot was restarted, and why. The fields are described in overview.proto."""
+    """How many times in a row a live task's slot was restarted, and why. overview.proto describes the fields."""
 
     count: int = 0
     is_minimum: bool = False
@@ -78,7 +78,7 @@ class Result(Struct, Generic[T], frozen=True):
 
 
 class Query(Struct, Generic[T], frozen=True):
-    """Something that a page needs, with a result of type T. It is kept up to date while any open page needs it."""
+    """A request for data of type T. Its result is kept up to date while any open page needs it."""
 
 
 class TaskPage(Struct, frozen=True):
@@ -90,10 +90,10 @@ class TaskPage(Struct, frozen=True):
 
 
 class TasksQuery(Query[TaskPage], frozen=True):
-    """Tasks by service name and slot, a slot's newest first. Without `with_history`, only each slot's newest task and
-    those that have not ended.
+    """Tasks sorted by service name and slot, newest first within a slot.
 
-    `task_id` (a full id) selects all tasks of that task's slot, and none if there is no such task.
+    Without `with_history`, only each slot's newest task and the tasks that have not ended are listed. `task_id` (a full
+    id) selects all tasks of that task's slot, and none if there is no such task.
     """
 
     service_id: str = ""
@@ -156,7 +156,7 @@ class NodeVolumes(Struct, frozen=True):
 
 
 class NodeVolumesQuery(Query[NodeVolumes], frozen=True):
-    """The volumes that the nodes report. For their sizes, each node walks all their files."""
+    """The volumes that the nodes report. With `with_sizes`, each node walks all files of its volumes."""
 
     with_sizes: bool = False
 
@@ -166,7 +166,7 @@ class SecretsQuery(Query[Sequence[Secret]], frozen=True):
 
 
 class ConfigsQuery(Query[Sequence[Config]], frozen=True):
-    """All configs, or the one with this id or name. The managers send a viewer no content."""
+    """All configs, or the one with this id or name. Users with the viewer role do not receive the content."""
 
     name: str = ""
 
@@ -188,7 +188,7 @@ class RaftQuery(Query[Mapping[str, Any]], frozen=True):
 
 
 class Usage(Struct, frozen=True):
-    """The latest figures by id; see usage.proto for how a missing sample is shown."""
+    """The latest usage by id. usage.proto describes how a missing sample is represented."""
 
     services: Mapping[str, usage_pb2.ServiceUsage] = {}
     nodes: Mapping[str, usage_pb2.NodeUsage] = {}
@@ -216,7 +216,7 @@ class HistoryQuery(Query[usage_pb2.GetUsageHistoryResponse], frozen=True):
 
 
 class ClusterView(Struct, frozen=True, kw_only=True):
-    """The cluster at one time. `nodes` are in the natural order of their hostnames and `services` of their names.
+    """A snapshot of the cluster. `nodes` are sorted by hostname and `services` by name, in natural order.
 
     All mappings are by id. If `outage` is set, it explains why the managers cannot be read, and the data is as it was
     at `outage_since`. `warnings` are those of `pyswarm info`.
@@ -233,7 +233,7 @@ class ClusterView(Struct, frozen=True, kw_only=True):
     outage: str = ""
     outage_since: float = 0.0
     command: str = "pyswarm"
-    """The start of a command for this cluster, such as `pyswarm --context prod`."""
+    """The command prefix for this cluster, such as `pyswarm --context prod`."""
     has_terminal: bool = False
     results: Mapping[Query[Any], Result[Any]] = {}
 

@@ -83,7 +83,7 @@ def require_origin(request: web.Request) -> None:
 async def authenticated_socket(
     request: web.Request, credentials: Credentials, *, max_message_bytes: int = 16 * 1024
 ) -> AsyncIterator[web.WebSocketResponse]:
-    """Yield a WebSocket whose first message was the token. For any other, the block does not run."""
+    """Yield a WebSocket whose first message was the token. Otherwise, close it without running the block."""
     require_origin(request)
     socket = web.WebSocketResponse(
         max_msg_size=max_message_bytes, heartbeat=_PING_SECONDS, timeout=_CLOSE_SECONDS, compress=False
@@ -102,7 +102,7 @@ async def authenticated_socket(
 
 async def _first_text(socket: web.WebSocketResponse) -> str:
     try:
-        # Not `receive`'s own timeout, which starts again with each ping.
+        # Do not use the timeout of `receive`, which restarts with each ping.
         async with asyncio.timeout(TOKEN_SECONDS):
             message = await socket.receive()
     except TimeoutError:

@@ -1,4 +1,4 @@
-"""Keep each query's result up to date for exactly as long as some tab needs it. Tabs share equal queries."""
+"""Keep each query's result up to date while any tab needs it. Tabs share identical queries."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Hashable, Iterable
@@ -26,7 +26,7 @@ class Subscriptions:
         self._tasks: dict[Query[Any], asyncio.Task[None]] = {}
 
     def need(self, tab: Hashable, queries: Iterable[Query[Any]]) -> None:
-        """Replace what a tab needs. A tab that closes needs nothing."""
+        """Set the queries that a tab needs. A closing tab passes none."""
         self._needs[tab] = frozenset(queries)
         if not self._needs[tab]:
             del self._needs[tab]

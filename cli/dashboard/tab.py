@@ -27,7 +27,7 @@ from pyswarm.proto.errors import SwarmError
 
 FRAME_SECONDS: Final = 0.25
 IDLE_SECONDS: Final = 5.0
-"""A page is rendered this often without a change: its ages grow, and the script expects to hear from the server."""
+"""An unchanged page is rendered this often, to update the ages on it and to send the script a heartbeat."""
 LOADING_SECONDS: Final = 0.15
 """How long a new page waits for its queries, so that placeholders do not flash up on a fast cluster."""
 SEND_SECONDS: Final = 60.0
@@ -41,7 +41,7 @@ class Tab:
         self._tasks: dict[type, asyncio.Task[None]] = {}
 
     async def run(self) -> None:
-        """Return when the socket is closed and the actions that the user has confirmed are complete."""
+        """Serve until the socket is closed and all actions that the user has confirmed are complete."""
         async with asyncio.TaskGroup() as actions:
             await self._serve(actions)
 
@@ -52,7 +52,7 @@ class Tab:
                 for task in self._tasks.values():
                     task.cancel()
         except* (ConnectionError, TimeoutError):
-            pass  # the browser has gone, or has stopped reading; the script reconnects
+            pass  # the browser has disconnected or stopped reading; the script reconnects
         finally:
             self._backend.subscriptions.need(self, ())
 

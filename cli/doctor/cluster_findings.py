@@ -8,7 +8,7 @@ from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.model.conditions import NodeCondition
 
 SKEW_SECONDS = 2.0
-"""From this skew on, users notice that the logs and events of two nodes are out of order."""
+"""With this much clock skew, users notice that the logs and events of two nodes are out of order."""
 SLOW_LOOKUP_SECONDS = 1.0
 
 _SET_CLOCK = "Synchronize the clocks of both machines with chrony or systemd-timesyncd."
@@ -23,8 +23,8 @@ def node_findings(facts: Facts) -> Iterator[Finding]:
         findings.append(Finding("node", "error", "pyswarmd does not respond", "`systemctl start pyswarmd`"))
     if node.is_locked:
         findings.append(Finding("node", "error", "this node's manager is locked", "`pyswarm unlock`"))
-    for name, runs in (node.daemons or {}).items():
-        if not runs:
+    for name, is_running in (node.daemons or {}).items():
+        if not is_running:
             findings.append(Finding("node", "error", f"{name} is not running", f"See /var/log/pyswarm/{name}.log."))
     if node.stored_status is not None and node.stored_status.state != "ready":
         remedy = f"See /var/log/pyswarm/pyswarm-{'agent' if node.engine_address else 'worker'}.log."
@@ -38,7 +38,7 @@ def node_findings(facts: Facts) -> Iterator[Finding]:
     yield from condition_findings(facts.node, facts.other_nodes)
     if facts.held_evictions:
         yield Finding("heartbeats", "error", facts.held_evictions, SILENT_REMEDY)
-    yield from _address(facts)
+    yield from _address_findings(facts)
     if node.stored_status is not None:
         yield from (Finding("data-path", "error", *problem) for problem in node.stored_status.problems)
         if node.stored_status.lacks:
@@ -48,59 +48,57 @@ def node_findings(facts: Facts) -> Iterator[Finding]:
 
 def condition_findings(node: Node, other_nodes: Iterable[tuple[str, NodeCondition]]) -> Iterator[Finding]:
     stored = node.stored_status.conditions if node.stored_status is not None else ()
-    own = {condition.type: condition for condition in (*reversed(node.conditions), *stored)}
-    findings = [Finding("conditions", "error", own[type].summary, own[type].remedy) for type in sorted(own)]
+    by_type = {condition.type: condition for condition in (*reversed(node.conditions), *stored)}
+    findings = [Finding("conditions", "error", by_type[type].summary, by_type[type].remedy) for type in sorted(by_type)]
     for name, condition in other_nodes:
         findings.append(Finding("conditions", "error", f"node {name}: {condition.summary}", condition.remedy))
     yield from findings or [Finding("conditions", "ok", "no node condition was found")]
 
 
-def _address(facts: Facts) -> Iterator[Finding]:
-    has, advertised = facts.machine.addresses, facts.node.advertise_addr
-    if advertised and ":" not in advertised and advertised not in has:
+def _address_findings(facts: Facts) -> Iterator[Finding]:
+    local, advertised = facts.machine.addresses, facts.node.advertise_addr
+    if advertised and ":" not in advertised and advertised not in local:
         yield Finding(
             "address",
             "warning",
-            f"this node advertises {advertised}, but its interfaces have {', '.join(has) or 'no address'}",
+            f"this node advertises {advertised}, but its interfaces have {', '.join(local) or 'no address'}",
             "Unless it is behind NAT, run `pyswarm node update --advertise-addr ADDRESS self`.",
         )
-    elif not facts.node.role and len(has) != 1:
-        remedy = "Pass `--advertise-addr` to init or join." if has else "Bring up a network interface."
-        message = (
-            f"this machine has {'several addresses: ' + ', '.join(has) if has else 'no IPv4 address to advertise'}"
-        )
-        yield Finding("address", "note" if has else "warning", message, remedy)
+    elif not facts.node.role and len(local) != 1:
+        remedy = "Pass `--advertise-addr` to init or join." if local else "Bring up a network interface."
+        detail = f"several addresses: {', '.join(local)}" if local else "no IPv4 address to advertise"
+        yield Finding("address", "note" if local else "warning", f"this machine has {detail}", remedy)
 
 
 def connectivity_findings(facts: Facts) -> Iterator[Finding]:
     # A worker needs only one reachable manager; a manager needs all the others.
-    has_one = facts.node.role != "manager" and any(_is_open(probe) for probe in facts.manager_probes)
+    can_reach_one = facts.node.role != "manager" and any(_is_open(probe) for probe in facts.manager_probes)
     if not facts.manager_probes and not facts.node.role:
         yield Finding(
             "tcp", "note", "connectivity to the managers was not checked", "Specify a manager: `pyswarm doctor HOST`"
         )
     for probe in facts.manager_probes:
-        lost: Level = "warning" if has_one else "error"
+        level: Level = "warning" if can_reach_one else "error"
         if not probe.address:
             remedy = "Check the spelling, /etc/hosts and /etc/resolv.conf, or use its IP address."
-            yield Finding("names", lost, f"failed to resolve {probe.name}", remedy)
+            yield Finding("names", level, f"failed to resolve {probe.name}", remedy)
             continue
-        yield from _lookup(probe)
-        yield from _tcp(probe, lost, facts)
+        yield from _lookup_findings(probe)
+        yield from _tcp_findings(probe, level, facts)
         # If the machine is unreachable, the other checks add nothing.
         if not {Reply.ANSWERED, Reply.REFUSED}.isdisjoint(probe.tcp.values()):
             if not facts.node.engine_address:  # such a node has no image peers and no tunnels
-                yield from _layers(probe, facts.layers_port)
-                yield from _udp(probe, is_node=bool(facts.node.role))
-            yield from _mtu(probe)
-            yield from _clock(probe)
+                yield from _layers_findings(probe, facts.layers_port)
+                yield from _udp_findings(probe, is_node=bool(facts.node.role))
+            yield from _mtu_findings(probe)
+            yield from _clock_findings(probe)
 
 
 def _is_open(probe: ManagerProbe) -> bool:
     return probe.tcp.get(probe.port) is probe.tcp.get(probe.port + 1) is Reply.ANSWERED
 
 
-def _lookup(probe: ManagerProbe) -> Iterator[Finding]:
+def _lookup_findings(probe: ManagerProbe) -> Iterator[Finding]:
     if unmapped_address(probe.address).is_loopback and probe.name != probe.address:
         message = f"{probe.name} resolves to the loopback address {probe.address}"
         yield Finding("names", "warning", message, "Correct /etc/hosts, or use the manager's IP address.")
@@ -109,72 +107,72 @@ def _lookup(probe: ManagerProbe) -> Iterator[Finding]:
         yield Finding("names", "warning", message, "Remove unresponsive name servers from /etc/resolv.conf.")
 
 
-def _tcp(probe: ManagerProbe, lost: Level, facts: Facts) -> Iterator[Finding]:
+def _tcp_findings(probe: ManagerProbe, failure_level: Level, facts: Facts) -> Iterator[Finding]:
     ports_by_reply: dict[Reply, list[int]] = {}
     for port, reply in sorted(probe.tcp.items()):
         ports_by_reply.setdefault(reply, []).append(port)
     for reply, ports in ports_by_reply.items():
-        what = f"tcp {', '.join(map(str, ports))} of {probe.name}"
-        opening = (
+        target = f"tcp {', '.join(map(str, ports))} of {probe.name}"
+        firewall_remedy = (
             f"Check that {probe.name} is up, and open the port in both hosts' firewalls and in the cloud firewall."
         )
-        is_for_others = ports == [facts.raft_port] and facts.node.role != "manager"
-        level: Level = "note" if is_for_others else lost
-        who = " (only managers need it)" if is_for_others else ""
+        is_optional = ports == [facts.raft_port] and facts.node.role != "manager"
+        level: Level = "note" if is_optional else failure_level
+        suffix = " (only managers need it)" if is_optional else ""
         if reply is Reply.ANSWERED:
-            yield Finding("tcp", "ok", f"{what} can be reached")
+            yield Finding("tcp", "ok", f"{target} can be reached")
         elif reply is Reply.REFUSED:
             remedy = (
                 "Run `pyswarm doctor` there: the manager may be stopped or locked, or a firewall may reject the "
                 "connection."
             )
-            yield Finding("tcp", level, f"{what}: refused{who}", remedy)
+            yield Finding("tcp", level, f"{target}: refused{suffix}", remedy)
         else:
-            why = "no answer" if reply is Reply.NO_RESPONSE else "no route, or blocked by a firewall"
-            yield Finding("tcp", level, f"{what}: {why}{who}", opening)
+            reason = "no answer" if reply is Reply.NO_RESPONSE else "no route, or blocked by a firewall"
+            yield Finding("tcp", level, f"{target}: {reason}{suffix}", firewall_remedy)
     if probe.speaks_tls is False:
         message = f"the server at tcp {probe.port + 1} of {probe.name} did not complete a manager's TLS handshake"
-        yield Finding("tcp", lost, message, "Check the address, and run `ss -ltnp` there to see which program listens.")
+        yield Finding(
+            "tcp", failure_level, message, "Check the address, and run `ss -ltnp` there to see which program listens."
+        )
 
 
-def _layers(probe: ManagerProbe, port: int) -> Iterator[Finding]:
+def _layers_findings(probe: ManagerProbe, port: int) -> Iterator[Finding]:
     """A refused connection is fine: a node listens on this port only while it has a service's image."""
     if probe.layers in (Reply.NO_RESPONSE, Reply.BLOCKED):
         message = f"tcp {port} of {probe.name} cannot be reached: images cannot be pulled from that node"
         yield Finding("tcp", "warning", message, f"Open tcp {port} between all nodes, in firewalls and in the cloud.")
 
 
-def _udp(probe: ManagerProbe, *, is_node: bool) -> Iterator[Finding]:
+def _udp_findings(probe: ManagerProbe, *, is_node: bool) -> Iterator[Finding]:
     for port, reply in sorted(probe.udp.items()):
-        what, remedy = (
-            f"udp {port} of {probe.name}",
-            f"Open udp {port} between all nodes, in firewalls and in the cloud.",
-        )
+        target = f"udp {port} of {probe.name}"
+        remedy = f"Open udp {port} between all nodes, in firewalls and in the cloud."
         if reply is Reply.ANSWERED:
-            yield Finding("udp", "ok", f"{what} can be reached")
+            yield Finding("udp", "ok", f"{target} can be reached")
         elif reply is not Reply.NO_RESPONSE:
-            yield Finding("udp", "error", f"{what}: blocked by a firewall", remedy)
+            yield Finding("udp", "error", f"{target}: blocked by a firewall", remedy)
         else:
             # A tunnel does not answer anyone but its peers, so it looks the same as a firewall.
-            message = f"{what}: no answer; either a firewall drops the packets or its overlay networks use the port"
-            later = "Nodes that share a network probe each other, and this command shows the results."
-            yield Finding("udp", "note" if is_node else "warning", message, f"{remedy} {later}")
+            message = f"{target}: no answer; either a firewall drops the packets or its overlay networks use the port"
+            hint = "Nodes that share a network probe each other, and this command shows the results."
+            yield Finding("udp", "note" if is_node else "warning", message, f"{remedy} {hint}")
 
 
-def _mtu(probe: ManagerProbe) -> Iterator[Finding]:
+def _mtu_findings(probe: ManagerProbe) -> Iterator[Finding]:
     remedy = "Lower this machine's MTU to the path MTU, as in `ip link set INTERFACE mtu 1400`, and make it permanent."
     outcomes = {"tcp": probe.full_tcp_passes, "udp": probe.full_udp and probe.full_udp is Reply.ANSWERED}
     if probe.full_udp is Reply.TOO_LONG:
         message = f"the path MTU to {probe.name} is less than {probe.mtu} bytes"
         yield Finding("mtu", "warning", message, remedy)
-    elif lost := [kind for kind, passes in outcomes.items() if passes is False]:
-        message = f"small packets reach {probe.name}, but packets of {probe.mtu} bytes are lost ({', '.join(lost)})"
+    elif failing := [kind for kind, passes in outcomes.items() if passes is False]:
+        message = f"small packets reach {probe.name}, but packets of {probe.mtu} bytes are lost ({', '.join(failing)})"
         yield Finding("mtu", "error", message, remedy)
     elif passing := [kind for kind, passes in outcomes.items() if passes]:
         yield Finding("mtu", "ok", f"packets of {probe.mtu} bytes reach {probe.name} ({', '.join(passing)})")
 
 
-def _clock(probe: ManagerProbe) -> Iterator[Finding]:
+def _clock_findings(probe: ManagerProbe) -> Iterator[Finding]:
     if probe.is_certificate_valid is False:
         message = f"the certificate of {probe.name} is expired or not yet valid by this machine's clock"
         yield Finding("clock", "error", message, f"{_SET_CLOCK} If they agree, run `pyswarm raft status` there.")

@@ -21,7 +21,7 @@ from pyswarm.proto.v1 import runtime_pb2, runtime_pb2_grpc
 
 
 async def probe_node(paths: NodePaths, *, has_runtime: bool) -> tuple[NodeCondition, ...]:
-    """Run the agent's probes once. That needs no cluster and no worker, and finds what is not reported yet."""
+    """Run the agent's probes once. This needs no cluster or worker, and finds conditions not yet reported."""
     cgroups = container_cgroups(paths, peek_startup_settings(paths).cgroup_parent)
     disks, runtime = await asyncio.gather(_probe_disks(paths), _probe_runtime(paths, is_expected=has_runtime))
     return (*runtime, *disks, *memory_conditions(sample_memory(cgroups)), *pid_conditions(sample_pids(cgroups)))
@@ -39,7 +39,7 @@ async def list_nodes(settings: Settings) -> Sequence[Node]:
 def other_nodes_conditions(nodes: Sequence[Node], own_node_id: str) -> tuple[tuple[str, NodeCondition], ...]:
     """Return the conditions of the other nodes that are not down."""
     others = (node for node in nodes if node.id != own_node_id and node.status.state is not NodeState.DOWN)
-    return tuple((node.description.hostname or node.id, each) for node in others for each in node.status.conditions)
+    return tuple((node.description.hostname or node.id, item) for node in others for item in node.status.conditions)
 
 
 async def _probe_disks(paths: NodePaths) -> tuple[NodeCondition, ...]:

@@ -141,7 +141,7 @@ class Node(Struct, frozen=True, kw_only=True):
     problems: tuple[Problem, ...] = ()
     stored_status: StoredNodeStatus | None = None
     conditions: tuple[NodeCondition, ...] = ()
-    """What this command's own probes found."""
+    """The conditions that this command's own probes found."""
 
 
 class Facts(Struct, frozen=True, kw_only=True):

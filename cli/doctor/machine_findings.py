@@ -42,7 +42,7 @@ def machine_findings(facts: Facts) -> Iterator[Finding]:
         (Finding("cgroups", "ok", "memory, cpu and pids can be limited"), _cgroups(machine)),
         (
             Finding("disk", "ok", _free_space(machine)),
-            (each for disk in machine.disks for each in _disk(disk, facts)),
+            (finding for disk in machine.disks for finding in _disk(disk, facts)),
         ),
         (
             Finding("names", "ok", f"{machine.hostname} uses the name servers {', '.join(machine.dns_servers)}"),
@@ -90,8 +90,7 @@ def _cgroups(machine: Machine) -> Iterator[Finding]:
             "error",
             f"missing cgroup controllers: {', '.join(missing)}",
             "Mount cgroup v2 on /sys/fs/cgroup, and remove cgroup_disable= from the kernel command line; a Raspberry "
-            "Pi "
-            "needs cgroup_enable=memory there.",
+            "Pi needs cgroup_enable=memory there.",
         )
 
 
@@ -100,7 +99,7 @@ def _free_space(machine: Machine) -> str:
 
 
 def _disk(disk: Disk, facts: Facts) -> Iterator[Finding]:
-    left = f"{disk.free_bytes // MIB} MiB are left at {disk.path}"
+    space_left = f"{disk.free_bytes // MIB} MiB are left at {disk.path}"
     holds_images = disk is facts.machine.disks[0] and not facts.node.engine_address
     if disk.is_read_only:
         remedy = "Check `dmesg` for a disk failure; otherwise remount it read-write."
@@ -108,9 +107,9 @@ def _disk(disk: Disk, facts: Facts) -> Iterator[Finding]:
     elif disk.free_inodes == 0:
         yield Finding("disk", "error", f"no inodes are left at {disk.path}", DISK_FULL_REMEDY)
     elif disk.free_bytes < (FULL_BYTES if holds_images else MIB):
-        yield Finding("disk", "error", left, DISK_FULL_REMEDY)
+        yield Finding("disk", "error", space_left, DISK_FULL_REMEDY)
     elif holds_images and disk.free_bytes < SCARCE_BYTES:
-        yield Finding("disk", "warning", left, DISK_FULL_REMEDY)
+        yield Finding("disk", "warning", space_left, DISK_FULL_REMEDY)
     elif holds_images and disk.free_inodes is not None and disk.free_inodes < SCARCE_INODES:
         yield Finding("disk", "warning", f"{disk.free_inodes} inodes are left at {disk.path}", DISK_FULL_REMEDY)
     remedy = f"Mount a local disk with ext4, xfs or btrfs at {disk.path}."
@@ -132,23 +131,23 @@ def _names(machine: Machine) -> Iterator[Finding]:
 def _ports(facts: Facts) -> Iterator[Finding]:
     machine, node = facts.machine, facts.node
     if not machine.is_root:
-        return  # they may be this node's own
-    taken = [str(port) for port in (node.port, node.port + 1, facts.raft_port) if port in machine.tcp_ports]
-    if taken and not (node.daemons or {}).get("pyswarm-manager", node.daemons is None and node.role == "manager"):
+        return  # the ports may belong to this node's own daemons
+    in_use = [str(port) for port in (node.port, node.port + 1, facts.raft_port) if port in machine.tcp_ports]
+    if in_use and not (node.daemons or {}).get("pyswarm-manager", node.daemons is None and node.role == "manager"):
         yield Finding(
             "ports",
             "error" if node.role == "manager" else "warning",
-            f"another program listens on tcp {', '.join(taken)}: this machine cannot be a manager",
+            f"another program listens on tcp {', '.join(in_use)}: this machine cannot be a manager",
             "Run `docker swarm leave` to end Docker's swarm mode."
             if "dockerd" in machine.programs
             else "Run `ss -ltnp` to find it.",
         )
-    taken = [str(port) for port in (facts.data_path_port, facts.data_path_port + 1) if port in machine.udp_ports]
-    if taken and not node.role:
+    in_use = [str(port) for port in (facts.data_path_port, facts.data_path_port + 1) if port in machine.udp_ports]
+    if in_use and not node.role:
         yield Finding(
             "ports",
             "warning",
-            f"udp {', '.join(taken)} is in use, and the cluster can share it only with Docker's overlay networks",
+            f"udp {', '.join(in_use)} is in use, and the cluster can share it only with Docker's overlay networks",
             "Run `ss -lunp` and `ip -d link` to see what uses it, or create the cluster with a different "
             "`--data-path-port`.",
         )
@@ -170,13 +169,13 @@ def _other_software(machine: Machine) -> Iterator[Finding]:
 
 def _firewalls(facts: Facts) -> Iterator[Finding]:
     machine, port = facts.machine, facts.node.port
-    filtering = {"firewalld"} & machine.programs
+    filters = {"firewalld"} & machine.programs
     for chain in machine.dropping or ():
-        # pyswarm adds rules of its own to iptables' chain, as for Docker and ufw.
-        is_of_iptables = chain.table == "filter" and chain.family in ("ip", "ip6")
+        # pyswarm adds its own rules to iptables' forward chain, where Docker and ufw set the drop policy.
+        is_iptables = chain.table == "filter" and chain.family in ("ip", "ip6")
         if chain.hook != "forward":
-            filtering.add(f"table {chain.family} {chain.table}")
-        elif not is_of_iptables:
+            filters.add(f"table {chain.family} {chain.table}")
+        elif not is_iptables:
             yield Finding(
                 "firewall",
                 "warning",
@@ -187,11 +186,11 @@ def _firewalls(facts: Facts) -> Iterator[Finding]:
         else:
             message = f"{chain.family}tables drops forwarded packets by default; pyswarm adds rules that accept its own"
             yield Finding("firewall", "ok", message)
-    if filtering:
+    if filters:
         yield Finding(
             "firewall",
             "note",
-            f"this machine's packets are filtered by {', '.join(sorted(filtering))}",
+            f"this machine's packets are filtered by {', '.join(sorted(filters))}",
             f"Between nodes allow tcp {facts.layers_port}, udp {facts.data_path_port} and {facts.data_path_port + 1}, "
             f"and to managers tcp {port}, {port + 1} and {facts.raft_port}. Run this on another node to test them.",
         )

@@ -36,17 +36,17 @@ _LISTENING, _UNCONNECTED = "0A", "07"
 def probe_machine(paths: NodePaths) -> Machine:
     kernel = os.uname().release
     mounts = _mounts()
-    listed = _output("ldconfig", "-p")
+    ldconfig_output = _run_program("ldconfig", "-p")
     return Machine(
         is_root=os.geteuid() == 0,
         hostname=socket.gethostname(),
         kernel=kernel,
-        features={**_features(kernel), "seccomp": "\nSeccomp:" in _text("/proc/self/status")},
-        libraries=None if listed is None else frozenset(listed.split()),
+        features={**_features(kernel), "seccomp": "\nSeccomp:" in _read_text("/proc/self/status")},
+        libraries=None if ldconfig_output is None else frozenset(ldconfig_output.split()),
         controllers=_controllers(mounts),
         disks=_disks(paths, mounts),
-        dns_servers=tuple(parse_nameservers(_text("/etc/resolv.conf"))),
-        addresses=tuple(each.address for each in candidates_of(machine_addresses())),
+        dns_servers=tuple(parse_nameservers(_read_text("/etc/resolv.conf"))),
+        addresses=tuple(candidate.address for candidate in candidates_of(machine_addresses())),
         programs=_programs(),
         tcp_ports=_ports("tcp", _LISTENING),
         udp_ports=_ports("udp", _UNCONNECTED),
@@ -65,12 +65,12 @@ def _mounts() -> list[MountInfo]:
 
 def _features(kernel: str) -> dict[str, bool | None]:
     """Detect kernel features without loading any module."""
-    built_in, loadable = (_text(f"/lib/modules/{kernel}/modules.{each}") for each in ("builtin", "dep"))
-    options = _text(f"/boot/config-{kernel}")
+    built_in, loadable = (_read_text(f"/lib/modules/{kernel}/modules.{suffix}") for suffix in ("builtin", "dep"))
+    options = _read_text(f"/boot/config-{kernel}")
     with suppress(OSError, EOFError):
         options = options or gzip.decompress(Path("/proc/config.gz").read_bytes()).decode(errors="replace")
 
-    def has(module: str, option: str) -> bool | None:
+    def has_feature(module: str, option: str) -> bool | None:
         if (
             Path("/sys/module", module).exists()
             or f"/{module}.ko" in built_in + loadable
@@ -81,7 +81,7 @@ def _features(kernel: str) -> dict[str, bool | None]:
         is_known = built_in or (options and f"\nCONFIG_{option}=m" not in options)
         return False if is_known else None
 
-    return {module: has(module, option) for module, option in _OPTIONS.items()}
+    return {module: has_feature(module, option) for module, option in _OPTIONS.items()}
 
 
 def _controllers(mounts: list[MountInfo]) -> frozenset[str]:
@@ -89,26 +89,24 @@ def _controllers(mounts: list[MountInfo]) -> frozenset[str]:
     controllers: set[str] = set()
     for mount in mounts:
         if mount.file_system == "cgroup2":
-            controllers.update(_text(f"{mount.mount_point}/cgroup.controllers").split())
+            controllers.update(_read_text(f"{mount.mount_point}/cgroup.controllers").split())
         elif mount.file_system == "cgroup" and os.path.exists(f"{mount.mount_point}/cgroup.procs"):
             controllers.update(mount.super_options)
     return frozenset(controllers)
 
 
 def _disks(paths: NodePaths, mounts: list[MountInfo]) -> tuple[Disk, ...]:
-    """Return the disk of the node's images, and those of its state, logs and sockets if different. The directories may
-    not exist.
-    """
+    """Return the distinct disks of the images (first), state, logs and sockets. The directories may not exist."""
     # Of two mounts at the same point, the later one is visible.
-    kinds = {Path(mount.mount_point): mount.file_system for mount in mounts}
+    file_systems = {Path(mount.mount_point): mount.file_system for mount in mounts}
     disks: dict[int, Disk] = {}
     images = paths.state if paths.data_root == paths.runtime else paths.data_root
     for directory in (Path(peek_startup_settings(paths).data_root or images), paths.state, paths.logs, paths.run):
-        existing = next(each for each in (directory, *directory.parents) if os.path.exists(each)).resolve()
+        existing = next(path for path in (directory, *directory.parents) if os.path.exists(path)).resolve()
         usage = os.statvfs(existing)
         disk = Disk(
             str(directory),
-            next((kinds[each] for each in (existing, *existing.parents) if each in kinds), ""),
+            next((file_systems[path] for path in (existing, *existing.parents) if path in file_systems), ""),
             # Count the blocks reserved for root, since the daemons run as root.
             free_bytes=usage.f_bfree * usage.f_frsize,
             free_inodes=usage.f_ffree if usage.f_files else None,
@@ -120,29 +118,34 @@ def _disks(paths: NodePaths, mounts: list[MountInfo]) -> tuple[Disk, ...]:
 
 def _programs() -> frozenset[str]:
     """Return the names of the processes in this machine's network namespace, which excludes those in containers."""
-    own, names = os.readlink("/proc/self/ns/net"), set()
+    own_namespace, names = os.readlink("/proc/self/ns/net"), set()
     for process in Path("/proc").glob("[0-9]*"):
         # If the process has exited or belongs to another user, its namespace is unreadable: go by its name alone.
         with suppress(OSError):
-            if os.readlink(process / "ns/net") != own:
+            if os.readlink(process / "ns/net") != own_namespace:
                 continue
-        names.add(_text(process / "comm").strip())
+        names.add(_read_text(process / "comm").strip())
     return frozenset(names)
 
 
 def _ports(protocol: str, state: str) -> frozenset[int]:
-    rows = (line.split() for name in (protocol, f"{protocol}6") for line in _text(f"/proc/net/{name}").splitlines()[1:])
+    rows = (
+        line.split() for name in (protocol, f"{protocol}6") for line in _read_text(f"/proc/net/{name}").splitlines()[1:]
+    )
     return frozenset(int(row[1].rpartition(":")[2], 16) for row in rows if row[3] == state)
 
 
 def _default_drop_chains(kernel: str) -> tuple[Chain, ...] | None:
-    if "/nf_tables.ko" in _text(f"/lib/modules/{kernel}/modules.dep") and not Path("/sys/module/nf_tables").exists():
+    if (
+        "/nf_tables.ko" in _read_text(f"/lib/modules/{kernel}/modules.dep")
+        and not Path("/sys/module/nf_tables").exists()
+    ):
         return ()  # there can be no rules, and asking would load the module
     try:
-        listed = json.loads(_output("nft", "--json", "list", "chains") or "")["nftables"]
+        entries = json.loads(_run_program("nft", "--json", "list", "chains") or "")["nftables"]
     except (ValueError, KeyError):
         return None
-    chains = (each["chain"] for each in listed if "chain" in each)
+    chains = (entry["chain"] for entry in entries if "chain" in entry)
     return tuple(
         Chain(chain["family"], chain["table"], chain["hook"])
         for chain in chains
@@ -164,7 +167,7 @@ def _starts_at_boot(paths: NodePaths) -> bool | None:
     return any(Path("/etc/systemd/system").glob("*.wants/pyswarmd.service"))
 
 
-def _text(path: str | Path) -> str:
+def _read_text(path: str | Path) -> str:
     """Return "" for a file that is missing or unreadable."""
     try:
         return Path(path).read_text(errors="replace")
@@ -172,12 +175,12 @@ def _text(path: str | Path) -> str:
         return ""
 
 
-def _output(name: str, *arguments: str) -> str | None:
+def _run_program(name: str, *arguments: str) -> str | None:
     program = shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin")
     if program is None:
         return None
     try:
-        done = subprocess.run([program, *arguments], capture_output=True, timeout=PROGRAM_TIMEOUT_SECONDS, check=True)
+        result = subprocess.run([program, *arguments], capture_output=True, timeout=PROGRAM_TIMEOUT_SECONDS, check=True)
     except (OSError, subprocess.SubprocessError):
         return None
-    return done.stdout.decode(errors="replace")
+    return result.stdout.decode(errors="replace")

@@ -41,18 +41,18 @@ _NEVER_FRAGMENT = 2
 
 
 async def probe_manager(remote: str, *, data_path_port: int, with_raft: bool) -> ManagerProbe:
-    """`remote` is HOST:PORT."""
-    host, _, number = remote.rpartition(":")
-    name, port = host.strip("[]"), int(number)
-    began = time.monotonic()
+    """Probe the manager at `remote`, which is HOST:PORT."""
+    host, _, port_text = remote.rpartition(":")
+    name, port = host.strip("[]"), int(port_text)
+    started = time.monotonic()
     address = await _resolve(name)
-    result = ManagerProbe(name=name, port=port, address=address, lookup_seconds=time.monotonic() - began)
+    result = ManagerProbe(name=name, port=port, address=address, lookup_seconds=time.monotonic() - started)
     if not address:
         return result
-    mtu = _mtu_towards(address, port)
+    mtu = _route_mtu(address, port)
     ports = (port, port + 1, *([RAFT_PORT] if with_raft else []))
     async with asyncio.TaskGroup() as group:
-        tcp = {each: group.create_task(_connect(address, each)) for each in ports}
+        tcp = {p: group.create_task(_connect(address, p)) for p in ports}
         layers = group.create_task(_connect(address, LAYERS_PORT))
         plain = group.create_task(_probe_udp_sizes(address, data_path_port, mtu))
         encrypted = group.create_task(_datagram(address, data_path_port + 1, 0))
@@ -61,7 +61,7 @@ async def probe_manager(remote: str, *, data_path_port: int, with_raft: bool) ->
     small, full = plain.result()
     udp = {data_path_port: small, data_path_port + 1: encrypted.result()}
     result = replace(result, layers=layers.result())
-    return replace(result, mtu=mtu, tcp={each: task.result() for each, task in tcp.items()}, udp=udp, full_udp=full)
+    return replace(result, mtu=mtu, tcp={p: task.result() for p, task in tcp.items()}, udp=udp, full_udp=full)
 
 
 async def _resolve(name: str) -> str:
@@ -90,7 +90,7 @@ def _family(address: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
-def _mtu_towards(address: str, port: int) -> int:
+def _route_mtu(address: str, port: int) -> int:
     with suppress(OSError), socket.socket(_family(address), socket.SOCK_DGRAM) as udp_socket:
         udp_socket.connect((address, port))  # chooses a route, and sends nothing
         return min(udp_socket.getsockopt(*_MTU[udp_socket.family]), _MTU_MAX)
@@ -144,8 +144,8 @@ async def _probe_tls(result: ManagerProbe, mtu: int) -> ManagerProbe:
     if certificate_der is None:
         return replace(result, speaks_tls=False)
     certificate = x509.load_der_x509_certificate(certificate_der)
-    begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
-    is_valid = begin <= time.time() <= end
+    not_before, not_after = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
+    is_valid = not_before <= time.time() <= not_after
     return replace(
         result,
         speaks_tls=True,
@@ -187,5 +187,5 @@ async def _ahead_seconds(result: ManagerProbe, certificate_der: bytes) -> float 
             after = time.time()
     except SwarmError:
         return None
-    theirs: float = response.time
-    return min(max(theirs, before), after) - theirs if theirs else None
+    manager_time: float = response.time
+    return min(max(manager_time, before), after) - manager_time if manager_time else None

@@ -41,7 +41,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 async def gather_facts(settings: Settings, remotes: Sequence[str], *, data_path_port: int | None) -> Facts:
-    """`remotes` are HOST:PORT; without any, a node's own managers are tried."""
+    """Gather all facts. `remotes` are HOST:PORT, and default to the node's own managers."""
     # This comes first, so that the probes' own sockets are not reported as ports in use.
     machine = probe_machine(settings.paths)
     record, node = await _node(settings)
@@ -72,9 +72,9 @@ async def gather_facts(settings: Settings, remotes: Sequence[str], *, data_path_
         if machine.is_root and not node.engine_address
         else None,
         nodes_without_btrfs=tuple(
-            node_name(each)
-            for each in nodes
-            if not each.description.runtime and CLUSTER_VOLUMES not in each.description.features
+            node_name(peer)
+            for peer in nodes
+            if not peer.description.runtime and CLUSTER_VOLUMES not in peer.description.features
         ),
         older_agents=older_agents(nodes),
     )
@@ -110,10 +110,10 @@ async def _port_problems(settings: Settings) -> tuple[tuple[str, str], ...]:
     try:
         async with asyncio.timeout(RESPONSE_TIMEOUT_SECONDS), connect(settings) as client:
             stub = service_stub(client.channel, metrics_pb2, "Metrics")
-            figures = await stub.GetClusterMetrics(metrics_pb2.GetClusterMetricsRequest())
+            metrics = await stub.GetClusterMetrics(metrics_pb2.GetClusterMetricsRequest())
     except (SwarmError, TimeoutError):
         return ()  # the checks of this node's daemons and of its managers report why
-    return tuple(sorted((service.name, service.port_problem) for service in figures.services if service.port_problem))
+    return tuple(sorted((service.name, service.port_problem) for service in metrics.services if service.port_problem))
 
 
 async def _node(settings: Settings) -> tuple[NodeRecord | None, Node]:
@@ -135,9 +135,9 @@ async def _node(settings: Settings) -> tuple[NodeRecord | None, Node]:
         engine_address=record.engine_address,
     )
     results = await asyncio.gather(*(_stored_status(settings.paths, manager.addr) for manager in record.managers))
-    node_status = next((each for each in results if isinstance(each, StoredNodeStatus)), None)
-    refusals = [each for each in results if isinstance(each, Problem)] if node_status is None else []
-    # What the worker has reported to pyswarmd is usually the same error.
+    node_status = next((result for result in results if isinstance(result, StoredNodeStatus)), None)
+    refusals = [result for result in results if isinstance(result, Problem)] if node_status is None else []
+    # Prefer the problem that the worker reported to pyswarmd, which is usually the same error.
     return record, replace(node, stored_status=node_status, problems=node.problems or tuple(refusals[:1]))
 
 
@@ -147,19 +147,19 @@ async def _with_daemons(settings: Settings, node: Node) -> Node:
     except SwarmError:
         return node
     daemons, problem = status.get("daemons") or (), status.get("trouble") or {}
-    daemon_problems = [Problem(*each["says"].partition("\n")[::2]) for each in daemons if each.get("says")]
+    daemon_problems = [Problem(*entry["says"].partition("\n")[::2]) for entry in daemons if entry.get("says")]
     daemon_problems += [
         Problem(
-            each.get("reason") or f"{each['name']} does not respond",
-            f"pyswarmd restarts it. See {settings.paths.logs / each['name']}.log.",
+            entry.get("reason") or f"{entry['name']} does not respond",
+            f"pyswarmd restarts it. See {settings.paths.logs / entry['name']}.log.",
         )
-        for each in daemons
-        if each["running"] and not each.get("responding", True) and not each.get("says")
+        for entry in daemons
+        if entry["running"] and not entry.get("responding", True) and not entry.get("says")
     ]
     daemon_problems += [Problem(problem["message"], problem["remedy"])] if problem.get("message") else []
     return replace(
         node,
-        daemons={each["name"]: each["running"] for each in daemons},
+        daemons={entry["name"]: entry["running"] for entry in daemons},
         is_locked=bool(status.get("locked")),
         problems=tuple(daemon_problems),
     )
@@ -183,9 +183,9 @@ async def _stored_status(paths: NodePaths, manager: str) -> StoredNodeStatus | P
     return StoredNodeStatus(
         state=NodeState(response.status.state).name.lower(),
         data_path_port=response.data_path_port,
-        problems=tuple(Problem(each.what, each.remedy) for each in response.status.network_troubles),
+        problems=tuple(Problem(item.what, item.remedy) for item in response.status.network_troubles),
         lacks=response.description.data_path.lacks,
-        conditions=tuple(from_message(each, NodeCondition) for each in response.status.conditions),
+        conditions=tuple(from_message(item, NodeCondition) for item in response.status.conditions),
     )
 
 
@@ -205,7 +205,7 @@ async def probe_apparmor(settings: Settings, host: HostAppArmor) -> AppArmorFact
             version = await stub.GetVersion(pb.GetVersionRequest(), timeout=RESPONSE_TIMEOUT_SECONDS)
             listing = await stub.ListContainers(pb.ListContainersRequest(), timeout=RESPONSE_TIMEOUT_SECONDS)
     except SwarmError:
-        # The machine is no node yet, or the check of its daemons reports why the runtime does not answer.
+        # The machine is not a node yet, or the check of its daemons reports why the runtime does not answer.
         obstacle = find_obstacle(loaded=loaded, has_parser=host.parser() is not None, daemon_profile="")
         return AppArmorFacts(None if obstacle is None else Problem(*obstacle), has_host_profiles)
     if not version.HasField("apparmor"):
@@ -213,7 +213,7 @@ async def probe_apparmor(settings: Settings, host: HostAppArmor) -> AppArmorFact
         return AppArmorFacts(problem, has_host_profiles)
     if not version.apparmor.default_profile:
         return AppArmorFacts(Problem(version.apparmor.reason, version.apparmor.remedy), has_host_profiles)
-    names = (each.config.name or each.id for each in listing.containers if _lacks_profile(each, host))
+    names = (item.config.name or item.id for item in listing.containers if _lacks_profile(item, host))
     return AppArmorFacts(None, has_host_profiles, tuple(sorted(names)))
 
 

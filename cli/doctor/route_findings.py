@@ -1,4 +1,4 @@
-"""Turn the state of routes and published ports into findings (pure). None is an error: the node itself works."""
+"""Report on routes and published ports (pure). Findings are at most warnings, because the node itself works."""
 
 from collections.abc import Iterable, Iterator
 

@@ -30,7 +30,7 @@ class Output(NamedTuple):
 
 
 def arguments_of(texts: Sequence[str], environment: Mapping[str, str]) -> dict[str, str]:
-    """A name alone takes the value of that variable, if there is one."""
+    """Parse `--build-arg` values. A name without a value takes it from the environment, if it is set there."""
     arguments = {}
     for name, equals, value in (text.partition("=") for text in ("SOURCE_DATE_EPOCH", *texts)):
         if equals or name in environment:
@@ -39,14 +39,14 @@ def arguments_of(texts: Sequence[str], environment: Mapping[str, str]) -> dict[s
 
 
 def secrets_of(texts: Sequence[str], environment: Mapping[str, str]) -> dict[str, bytes]:
-    """Raises InvalidArgument, NotFound, OSError."""
+    """Parse `--secret` values and read the secrets. Raises InvalidArgument, NotFound, OSError."""
     secrets = {}
-    for given in map(fields, texts):
-        name, source = given.get("id", ""), given.get("src") or given.get("source", "")
-        if not name or given.keys() - {"id", "type", "src", "source", "env"}:
+    for options in map(fields, texts):
+        name, source = options.get("id", ""), options.get("src") or options.get("source", "")
+        if not name or options.keys() - {"id", "type", "src", "source", "env"}:
             raise InvalidArgument("invalid --secret", remedy="Use id=NAME,src=FILE or id=NAME,env=VARIABLE.")
-        if "env" in given or given.get("type") == "env" or (not source and name in environment):
-            variable = given.get("env") or source or name
+        if "env" in options or options.get("type") == "env" or (not source and name in environment):
+            variable = options.get("env") or source or name
             if variable not in environment:
                 raise NotFound(
                     f"secret {name}: environment variable {variable} is not set", remedy="Export it; with sudo, use -E."
@@ -61,45 +61,43 @@ def secrets_of(texts: Sequence[str], environment: Mapping[str, str]) -> dict[str
 
 
 def agents_of(texts: Sequence[str], environment: Mapping[str, str]) -> dict[str, Agent]:
-    """Raises InvalidArgument, OSError."""
+    """Parse `--ssh` values. Raises InvalidArgument, OSError."""
     agents: dict[str, Agent] = {}
-    for name, _, named in (text.partition("=") for text in texts):
-        paths = [Path(os.path.expanduser(each)) for each in named.split(",")]
-        socket = str(paths[0]) if named else environment.get("SSH_AUTH_SOCK", "")
+    for name, _, value in (text.partition("=") for text in texts):
+        paths = [Path(os.path.expanduser(each)) for each in value.split(",")]
+        socket = str(paths[0]) if value else environment.get("SSH_AUTH_SOCK", "")
         if len(paths) == 1 and Path(socket).is_socket():
             agents[name] = socket
-        elif named and all(path.is_file() or path.is_fifo() for path in paths):
+        elif value and all(path.is_file() or path.is_fifo() for path in paths):
             agents[name] = [key_in(path) for path in paths]
         else:
             raise InvalidArgument(
-                f"--ssh {name}: {named or 'SSH_AUTH_SOCK'} is not an SSH agent socket or a list of key files",
+                f"--ssh {name}: {value or 'SSH_AUTH_SOCK'} is not an SSH agent socket or a list of key files",
                 remedy="Use ID=KEYFILE or ID=SOCKET; sudo keeps SSH_AUTH_SOCK only with -E.",
             )
     return agents
 
 
 def outputs_of(texts: Sequence[str]) -> list[Output]:
-    """Raises InvalidArgument."""
+    """Parse `--output` values. Raises InvalidArgument."""
     outputs = [_output(text) for text in texts] or [Output()]
-    destinations = [each.destination for each in outputs if each.destination]
-    if len({destination if destination == "-" else os.path.abspath(destination) for destination in destinations}) < len(
-        destinations
-    ):
+    destinations = [output.destination for output in outputs if output.destination]
+    if len({path if path == "-" else os.path.abspath(path) for path in destinations}) < len(destinations):
         raise InvalidArgument("two --output flags have the same destination", remedy="Give each its own dest=.")
     return outputs
 
 
 def _output(text: str) -> Output:
-    given = fields(text) if "=" in text else {"type": "tar" if text == "-" else "local", "dest": text}
-    kind = given.pop("type", "")
+    options = fields(text) if "=" in text else {"type": "tar" if text == "-" else "local", "dest": text}
+    kind = options.pop("type", "")
     if kind == "registry":
-        kind, given["push"] = "image", "true"
+        kind, options["push"] = "image", "true"
     kind = {"moby": "image", "oci": "docker"}.get(kind, kind)
     if kind not in _OUTPUTS:
         raise InvalidArgument(f"unknown --output type={kind}", remedy=f"Supported types: {', '.join(_OUTPUTS)}.")
-    destination = given.pop("dest", "-" if kind == "tar" else "") if kind in ("local", "tar", "docker") else ""
+    destination = options.pop("dest", "-" if kind == "tar" else "") if kind in ("local", "tar", "docker") else ""
     # Times in layers are always bounded by SOURCE_DATE_EPOCH.
-    for name in sorted(given.keys() - {*_OUTPUTS[kind], "rewrite-timestamp"}):
+    for name in sorted(options.keys() - {*_OUTPUTS[kind], "rewrite-timestamp"}):
         raise InvalidArgument(f"--output type={kind} has no option {name}", remedy="Remove the option.")
     if kind == "local" and destination in ("", "-"):
         raise InvalidArgument("--output type=local needs a directory", remedy="Add dest=DIRECTORY.")
@@ -107,20 +105,20 @@ def _output(text: str) -> Output:
         raise InvalidArgument(
             "refusing to write an archive to a terminal", remedy="Add dest=FILE, or redirect the output."
         )
-    names = tuple(filter(None, given.get("name", "").split(",")))
-    return Output(kind, destination, names, given.get("push", "false").lower() in ("true", "1"))
+    names = tuple(filter(None, options.get("name", "").split(",")))
+    return Output(kind, destination, names, options.get("push", "false").lower() in ("true", "1"))
 
 
 def is_address(context: str) -> bool:
     return "://" in context or repository_of(context) is not None
 
 
-def is_archive(beginning: bytes) -> bool:
-    return beginning.startswith(_COMPRESSION_MAGIC + _ZSTD_SKIPPABLE) or beginning[257:262] == b"ustar"
+def is_archive(header: bytes) -> bool:
+    return header.startswith(_COMPRESSION_MAGIC + _ZSTD_SKIPPABLE) or header[257:262] == b"ustar"
 
 
 def directory_of(context: str, dockerfile: Path | None = None) -> Directory:
-    """An ignore file next to the Dockerfile takes precedence. Raises NotFound, OSError."""
+    """Open a local build context. An ignore file next to the Dockerfile takes precedence. Raises NotFound, OSError."""
     path = Path(context).resolve()
     if not path.is_dir():
         raise NotFound(
@@ -132,9 +130,13 @@ def directory_of(context: str, dockerfile: Path | None = None) -> Directory:
     return Directory(path)
 
 
-def dockerfile_of(context: str, named: str) -> tuple[Path, bytes]:
+def dockerfile_of(context: str, file_name: str) -> tuple[Path, bytes]:
     """Return the path and content of a local Dockerfile. Raises NotFound, OSError."""
-    paths = [Path(named)] if named else [Path(context, name) for name in ("Dockerfile", "dockerfile", "Containerfile")]
+    paths = (
+        [Path(file_name)]
+        if file_name
+        else [Path(context, name) for name in ("Dockerfile", "dockerfile", "Containerfile")]
+    )
     for path in filter(Path.exists, paths):
         with path.open("rb") as file:
             return path, file.read(BYTES_MAX + 1)

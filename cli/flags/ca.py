@@ -1,4 +1,4 @@
-"""The flags that describe a certificate authority. Reading their files imports cryptography, so that is done late."""
+"""The flags that describe a certificate authority. cryptography is imported only when their files are read."""
 
 import time
 from collections.abc import Sequence

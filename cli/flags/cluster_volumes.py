@@ -1,4 +1,4 @@
-"""Docker's flags for cluster volumes, which stand for options of the driver `cluster`."""
+"""Docker's flags for cluster volumes, which are shorthands for options of the `cluster` driver."""
 
 from collections.abc import Mapping, Sequence
 
@@ -25,5 +25,5 @@ def parse_cluster_options(texts: Sequence[str], flags: Mapping[str, str | None])
     for text in texts:
         if "=" not in text:  # `-o standby` must not turn the standby off
             raise InvalidArgument(f'the option "{text}" has no value', remedy="Use KEY=VALUE, as in standby=1m.")
-    given = {name.replace("_", "-"): value for name, value in flags.items() if value is not None}
-    return merge_options(parse_labels(texts, what="option"), given)
+    overrides = {name.replace("_", "-"): value for name, value in flags.items() if value is not None}
+    return merge_options(parse_labels(texts, what="option"), overrides)

@@ -23,24 +23,24 @@ _OPTIONS = (
 
 
 CREATE_HOST_CONFIG_OPTIONS: tuple[Decorator, ...] = tuple(
-    repeatable_option(n, form, f"Set a {what}") for n, form, what, _ in _OPTIONS
+    repeatable_option(name, form, f"Set a {noun}") for name, form, noun, _ in _OPTIONS
 )
 UPDATE_HOST_CONFIG_OPTIONS: tuple[Decorator, ...] = (
-    *(repeatable_option(f"{n}-add", form, f"Add or update a {what}") for n, form, what, _ in _OPTIONS),
-    *(repeatable_option(f"{n}-rm", key, f"Remove a {what}") for n, _, what, key in _OPTIONS),
+    *(repeatable_option(f"{name}-add", form, f"Add or update a {noun}") for name, form, noun, _ in _OPTIONS),
+    *(repeatable_option(f"{name}-rm", key, f"Remove a {noun}") for name, _, noun, key in _OPTIONS),
 )
 
 
 def with_host_config(container: ContainerSpec, flags: Mapping[str, Any]) -> ContainerSpec:
     """Apply the flags of create (`dns`) or update (`dns_add`, `dns_rm`) to a container spec."""
 
-    def added(what: str) -> Sequence[str]:
-        return (*flags.get(what, ()), *flags.get(f"{what}_add", ()))
+    def added(flag: str) -> Sequence[str]:
+        return (*flags.get(flag, ()), *flags.get(f"{flag}_add", ()))
 
-    def removed(what: str) -> Sequence[str]:
-        return tuple(flags.get(f"{what}_rm", ()))
+    def removed(flag: str) -> Sequence[str]:
+        return tuple(flags.get(f"{flag}_rm", ()))
 
-    gone = {text.partition("=")[0] for text in removed("sysctl")}
+    removed_sysctls = {text.partition("=")[0] for text in removed("sysctl")}
     return replace(
         container,
         dns_servers=merged(container.dns_servers, added("dns"), removed("dns"), str),
@@ -49,7 +49,7 @@ def with_host_config(container: ContainerSpec, flags: Mapping[str, Any]) -> Cont
         groups=merged(container.groups, added("group"), removed("group"), str),
         extra_hosts=_changed_hosts(container.extra_hosts, tuple(map(parse_host, added("host"))), removed("host")),
         sysctls={
-            **{key: value for key, value in container.sysctls.items() if key not in gone},
+            **{key: value for key, value in container.sysctls.items() if key not in removed_sysctls},
             **parse_sysctls(added("sysctl")),
         },
         ulimits=merged(
@@ -62,7 +62,7 @@ def with_host_config(container: ContainerSpec, flags: Mapping[str, Any]) -> Cont
 
 
 def _changed_hosts(hosts: Sequence[str], added: Sequence[str], removed: Sequence[str]) -> tuple[str, ...]:
-    """A host may have several addresses: a name alone removes them all."""
+    """A host may have several addresses. Removing its name without an address removes them all."""
     names = {text for text in removed if ":" not in text}
-    kept = [host for host in hosts if host not in removed and host.partition(":")[0] not in names]
-    return (*kept, *(host for host in dict.fromkeys(added) if host not in kept))
+    remaining = [host for host in hosts if host not in removed and host.partition(":")[0] not in names]
+    return (*remaining, *(host for host in dict.fromkeys(added) if host not in remaining))

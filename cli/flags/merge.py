@@ -15,27 +15,27 @@ def merged(
     """
     new, removed_keys = list(added), set(removed)
     added_by_key = {identity(value): value for value in new}
-    placed: set[Hashable] = set()
+    replaced_keys: set[Hashable] = set()
     result: list[T] = []
     for value in values:
         key = identity(value)
         if key in added_by_key:
-            if key not in placed:
+            if key not in replaced_keys:
                 result.append(added_by_key[key])
-            placed.add(key)
+            replaced_keys.add(key)
         elif key not in removed_keys:
             result.append(value)
-    return (*result, *(value for value in new if identity(value) not in placed))
+    return (*result, *(value for value in new if identity(value) not in replaced_keys))
 
 
 def merged_versions(
     values: Sequence[T], added: Sequence[T], removed: Iterable[str], name_of: Callable[[T], str]
 ) -> tuple[T, ...]:
     """Like `merged`, for secrets and configs: `key` also matches its current version, such as `key.2`."""
-    held = {name_of(value) for value in values}
-    named = {*removed, *(name_of(value) for value in added)}
-    versions = {name for name in held if (base := version_of(name)) in named and base not in held}
-    return merged(values, added, named | versions, name_of)
+    existing = {name_of(value) for value in values}
+    requested = {*removed, *(name_of(value) for value in added)}
+    versions = {name for name in existing if (base := version_of(name)) in requested and base not in existing}
+    return merged(values, added, requested | versions, name_of)
 
 
 def version_of(name: str) -> str:

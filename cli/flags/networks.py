@@ -85,16 +85,16 @@ def parse_subnets(
                 remedy="Specify one subnet per IP version.",
             )
         subnets[subnet.version] = subnet
-    range_of = _one_each("--ip-range", [str(parse_subnet(text)) for text in ranges], subnets)
-    gateway_of = _one_each("--gateway", [str(parse_address(text)) for text in gateways], subnets)
-    named: dict[int, dict[str, str]] = {version: {} for version in subnets}
+    range_of = _by_ip_version("--ip-range", [str(parse_subnet(text)) for text in ranges], subnets)
+    gateway_of = _by_ip_version("--gateway", [str(parse_address(text)) for text in gateways], subnets)
+    aux: dict[int, dict[str, str]] = {version: {} for version in subnets}
     for name, text in auxiliary.items():
         address = str(parse_address(text))
-        named[_version_of("--aux-address", address, subnets)][name] = address
-    return tuple(Subnet(str(subnets[v]), range_of.get(v, ""), gateway_of.get(v, ""), named[v]) for v in sorted(subnets))
+        aux[_version_of("--aux-address", address, subnets)][name] = address
+    return tuple(Subnet(str(subnets[v]), range_of.get(v, ""), gateway_of.get(v, ""), aux[v]) for v in sorted(subnets))
 
 
-def _one_each(flag: str, parts: Sequence[str], subnets: Mapping[int, AnySubnet]) -> dict[int, str]:
+def _by_ip_version(flag: str, parts: Sequence[str], subnets: Mapping[int, AnySubnet]) -> dict[int, str]:
     """Return ranges or addresses by the IP version of the subnets that they lie in."""
     by_version: dict[int, str] = {}
     for part in parts:
@@ -138,26 +138,26 @@ def parse_network(text: str) -> NetworkReference:
 
 
 def long_form_fields(text: str) -> list[tuple[str, str]]:
-    """Return the pairs in `KEY=VALUE,KEY=VALUE`, in which a key may come more than once."""
+    """Return the pairs in `KEY=VALUE,KEY=VALUE`. Keys may be repeated."""
     try:
         parts = [part.partition("=") for part in next(csv.reader([text]), [])]
     except csv.Error as error:
         raise InvalidArgument(f'network "{text}": {error}', remedy=_LONG_FORM) from error
-    if alone := [key for key, equals, _ in parts if not equals]:
-        raise InvalidArgument(f'network "{text}": "{alone[0]}" has no value', remedy=_LONG_FORM)
+    if bare_keys := [key for key, equals, _ in parts if not equals]:
+        raise InvalidArgument(f'network "{text}": "{bare_keys[0]}" has no value', remedy=_LONG_FORM)
     return [(key.strip().lower(), value.strip()) for key, _, value in parts]
 
 
-def resolve_network_name(networks: Sequence[NetworkReference], wanted: str) -> str:
-    """Return the name of the network with this name, id or short id; otherwise `wanted` itself."""
-    named = [use.network_name for use in networks if use.network_name.casefold() == wanted.casefold()]
-    matches = named or [use.network_name for use in networks if is_short_id(wanted, use.network_id)]
-    return matches[0] if len(matches) == 1 else wanted
+def resolve_network_name(networks: Sequence[NetworkReference], name_or_id: str) -> str:
+    """Return the name of the network with this name, id or short id; otherwise `name_or_id` itself."""
+    by_name = [use.network_name for use in networks if use.network_name.casefold() == name_or_id.casefold()]
+    matches = by_name or [use.network_name for use in networks if is_short_id(name_or_id, use.network_id)]
+    return matches[0] if len(matches) == 1 else name_or_id
 
 
-def is_short_id(wanted: str, network_id: str) -> bool:
+def is_short_id(name_or_id: str, network_id: str) -> bool:
     """A prefix shorter than a short id counts as a name, so that a new network's name cannot match another's id."""
-    return len(wanted) >= _SHORT_ID and network_id.startswith(wanted)
+    return len(name_or_id) >= _SHORT_ID and network_id.startswith(name_or_id)
 
 
 def with_networks(networks: Sequence[NetworkReference], flags: Flags) -> tuple[NetworkReference, ...]:
@@ -165,7 +165,7 @@ def with_networks(networks: Sequence[NetworkReference], flags: Flags) -> tuple[N
 
     Adding a network that is already present changes its aliases and options, and keeps what only stack files can set.
     """
-    present = {use.network_name: use for use in networks}
+    existing = {use.network_name: use for use in networks}
     added: dict[str, NetworkReference] = {}
     for use in map(parse_network, (*flags.get("network", ()), *flags.get("network_add", ()))):
         name = resolve_network_name(networks, use.network_name)
@@ -174,7 +174,7 @@ def with_networks(networks: Sequence[NetworkReference], flags: Flags) -> tuple[N
                 f"network {name} is specified more than once",
                 remedy=f"Specify it once: name={name},alias=ONE,alias=ANOTHER.",
             )
-        before = present.get(name, NetworkReference(network_name=name))
-        added[name] = replace(before, aliases=use.aliases, options=use.options)
+        current = existing.get(name, NetworkReference(network_name=name))
+        added[name] = replace(current, aliases=use.aliases, options=use.options)
     changed = merged(networks, added.values(), flags.get("network_rm", ()), lambda use: use.network_name)
     return tuple(sorted(changed, key=lambda use: use.network_name)) if added else changed

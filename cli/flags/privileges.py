@@ -81,19 +81,19 @@ SHARED_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = (
     *(repeatable_option(name, "PATH:NUMBER", f"{text} (0: no limit)") for name, (_, text) in _RATES.items()),
 )
 CREATE_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = tuple(
-    repeatable_option(name, form, f"Add a {what}") for name, form, what, _ in _LISTS
+    repeatable_option(name, form, f"Add a {noun}") for name, form, noun, _ in _LISTS
 )
 UPDATE_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = (
-    *(repeatable_option(f"{name}-add", form, f"Add or update a {what}") for name, form, what, _ in _LISTS),
-    *(repeatable_option(f"{name}-rm", key, f"Remove a {what}") for name, _, what, key in _LISTS),
+    *(repeatable_option(f"{name}-add", form, f"Add or update a {noun}") for name, form, noun, _ in _LISTS),
+    *(repeatable_option(f"{name}-rm", key, f"Remove a {noun}") for name, _, noun, key in _LISTS),
 )
 
 
 def with_profiles_read(options: Sequence[str], read_text: Callable[[str], str]) -> tuple[str, ...]:
     """Return security options with each seccomp profile's content in place of its file name. Read errors propagate."""
-    named = ((option, parse_security_options([option]).seccomp or "") for option in options)
+    profiles = ((option, parse_security_options([option]).seccomp or "") for option in options)
     return tuple(
-        f"seccomp={read_text(file).strip() or '{}'}" if names_a_file(file) else option for option, file in named
+        f"seccomp={read_text(file).strip() or '{}'}" if names_a_file(file) else option for option, file in profiles
     )
 
 
@@ -106,8 +106,8 @@ def with_privileges(task: TaskSpec, flags: Flags) -> TaskSpec:
             f"--security-opt label={options.labels[0]} is not supported", remedy="Containers have no SELinux labels."
         )
     confinement = options.apply_to(_with_devices(container.confinement or Confinement(), flags))
-    confinement = replace(confinement, **_given(flags, _CONFINEMENT, "privileged"))
-    tuning = replace(container.tuning or Tuning(), **_given(flags, _TUNING, "oom_kill_disable"))
+    confinement = replace(confinement, **_changed_fields(flags, _CONFINEMENT, "privileged"))
+    tuning = replace(container.tuning or Tuning(), **_changed_fields(flags, _TUNING, "oom_kill_disable"))
     container = replace(
         with_records(container, confinement, _with_rates(tuning, flags)),
         new_privileges=container.new_privileges if options.new_privileges is None else options.new_privileges,
@@ -122,14 +122,14 @@ def with_privileges(task: TaskSpec, flags: Flags) -> TaskSpec:
 
 
 def device_names(confinement: Confinement | None) -> tuple[str, ...]:
-    """Return what `--device-rm` can name."""
-    wanted = confinement or Confinement()
-    named = (name for request in wanted.device_requests if request.driver == CDI for name in request.ids)
-    return (*(path for each in wanted.devices for path in (each.source, each.target) if path), *named)
+    """Return the paths and CDI names that `--device-rm` accepts."""
+    confinement = confinement or Confinement()
+    cdi_names = (name for request in confinement.device_requests if request.driver == CDI for name in request.ids)
+    return (*(path for device in confinement.devices for path in (device.source, device.target) if path), *cdi_names)
 
 
 def _credential_spec(text: str | None, current: str) -> str:
-    """An empty value removes it."""
+    """Apply `--credential-spec`. An empty value removes the current one."""
     if not text:
         return current if text is None else ""
     kind, _, name = text.partition("://")
@@ -138,41 +138,41 @@ def _credential_spec(text: str | None, current: str) -> str:
     return f"{kind}:{name}"
 
 
-def _given(flags: Flags, table: Mapping[str, tuple[str, Any, str]], switch: str) -> dict[str, Any]:
+def _changed_fields(flags: Flags, table: Mapping[str, tuple[str, Any, str]], switch: str) -> dict[str, Any]:
     fields = {switch: switch} | {name.replace("-", "_"): field for name, (field, _, _) in table.items()}
     return {field: flags[flag] for flag, field in fields.items() if flags.get(flag) is not None}
 
 
 def _with_devices(old: Confinement, flags: Flags) -> Confinement:
-    def added(what: str) -> Sequence[str]:
-        return (*flags.get(what, ()), *flags.get(f"{what}_add", ()))
+    def added(flag: str) -> Sequence[str]:
+        return (*flags.get(flag, ()), *flags.get(f"{flag}_add", ()))
 
     devices, requests = parse_devices(added("device"))
-    gone = set(flags.get("device_rm", ()))
-    kept = [device for device in old.devices if gone.isdisjoint((device.source, device.target))]
-    named = [request for request in old.device_requests if request.driver == CDI]
-    if requests or gone:
-        before, new = ([name for each in some for name in each.ids] for some in (named, requests))
-        names = merged(before, new, gone, str)
-        named = [DeviceRequest(CDI, ids=names)] if names else []
+    removed = set(flags.get("device_rm", ()))
+    remaining = [device for device in old.devices if removed.isdisjoint((device.source, device.target))]
+    cdi = [request for request in old.device_requests if request.driver == CDI]
+    if requests or removed:
+        old_ids, new_ids = ([name for each in group for name in each.ids] for group in (cdi, requests))
+        names = merged(old_ids, new_ids, removed, str)
+        cdi = [DeviceRequest(CDI, ids=names)] if names else []
     gpus = [request for request in old.device_requests if request.driver != CDI]
     if flags.get("gpus") is not None:
         gpus = [request for request in (parse_gpus(flags["gpus"]),) if request.count or request.ids]
-    is_as_before = not (requests or gone) and flags.get("gpus") is None
+    is_unchanged = not (requests or removed) and flags.get("gpus") is None
     rules = added("device_cgroup_rule")
     return replace(
         old,
-        devices=merged(kept, devices, (), lambda device: device.target or device.source),
+        devices=merged(remaining, devices, (), lambda device: device.target or device.source),
         device_rules=merged(old.device_rules, rules, flags.get("device_cgroup_rule_rm", ()), str),
-        device_requests=old.device_requests if is_as_before else (*named, *gpus),
+        device_requests=old.device_requests if is_unchanged else (*cdi, *gpus),
     )
 
 
 def _with_rates(tuning: Tuning, flags: Flags) -> Tuning:
-    limits = {each.path: each for each in merged_limits(tuning.device_limits)}
+    limits = {item.path: item for item in merged_limits(tuning.device_limits)}
     for path, field, value in _rates(flags):
         limits[path] = replace(limits.get(path, DeviceLimits(path)), **{field: value})
-    return replace(tuning, device_limits=tuple(each for each in limits.values() if each != DeviceLimits(each.path)))
+    return replace(tuning, device_limits=tuple(item for item in limits.values() if item != DeviceLimits(item.path)))
 
 
 def _rates(flags: Flags) -> Iterator[tuple[str, str, int]]:

@@ -16,7 +16,7 @@ _ROUTE_TARGET = re.compile(r":[0-9]{1,5}/https?$", re.IGNORECASE)
 
 
 def with_published(endpoint: EndpointSpec, *, added: Sequence[str], removed: Sequence[str] = ()) -> EndpointSpec:
-    """An added port replaces one with the same published port, and a route one with the same host and path."""
+    """An added port replaces any with the same published port; an added route, any with the same host and path."""
     removed_keys = set(map(removal_key, removed))
     ports = [port for port in endpoint.ports if ((port.target_port, port.protocol),) not in removed_keys]
     routes = [route for route in endpoint.routes if route_key(route) not in removed_keys]
@@ -40,7 +40,7 @@ def _removal_text(route: Route) -> str:
 
 
 def removal_key(text: str) -> Hashable:
-    """`443`, `443/tcp`, `8443:443` and `target=443` are the same; so are `a.test/api` and `a.test/api:80/https`."""
+    """Return a key that is equal for `443`, `443/tcp` and `8443:443`, or `a.test/api` and `a.test/api:80/https`."""
     host, slash, path = text.partition("/")
     if not ("=" in text or ":" in host or _PORT_RANGE.fullmatch(host) or _ROUTE_TARGET.search(path)):
         return route_key(Route(parse_host(host), parse_path(slash + path)))

@@ -32,9 +32,8 @@ def resolve_removals(flags: Mapping[str, Any], spec: ServiceSpec) -> dict[str, A
         texts = flags.get(flag, ())
         unmatched = [text for text in texts if normalize(text) not in keys_by_form]
         missing += [f"--{flag.replace('_', '-')} {text}: not found in the service" for text in unmatched]
-        existing += [
-            f"--{flag.replace('_', '-')}: existing values: {', '.join(dict.fromkeys(keys)) or 'none'}."
-        ] * bool(unmatched)
+        if unmatched:
+            existing.append(f"--{flag.replace('_', '-')}: existing values: {', '.join(dict.fromkeys(keys)) or 'none'}.")
         if texts:
             resolved[flag] = tuple(keys_by_form.get(normalize(text), text) for text in texts)
     if missing:
@@ -82,17 +81,17 @@ def _name(text: str) -> str:
 
 
 def _normalized_by(parse: Callable[[str], Hashable]) -> Normalize:
-    def read(text: str) -> Hashable:
+    def normalize(text: str) -> Hashable:
         try:
             return parse(text)
         except InvalidArgument:
             return text.strip()
 
-    return read
+    return normalize
 
 
 def _secrets_or_configs(uses: Sequence[tuple[str, str]]) -> tuple[Sequence[str], Normalize]:
     """`uses` are (id, name). A secret matches by its name, its name without the version suffix, or its id."""
     names = [name for _, name in uses]
-    others = {other: name for id, name in uses for other in (id, version_of(name)) if other and other not in names}
-    return tuple(names), lambda text: others.get(text, text)
+    aliases = {alias: name for id, name in uses for alias in (id, version_of(name)) if alias and alias not in names}
+    return tuple(names), lambda text: aliases.get(text, text)

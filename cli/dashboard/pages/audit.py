@@ -51,8 +51,8 @@ def _records(log: AuditLog, request: Request, now: float) -> h.Node:
     warnings = [ui.failure("Records may be missing.", warning) for warning in log.warnings]
     records = [record for record in log.records if _is_selected(record, request)]
     if not records:
-        nothing = ui.empty("No records", "Changes and refused requests appear here as they happen.")
-        return [warnings, ui.no_matches(request, "records") if log.records else nothing]
+        empty_state = ui.empty("No records", "Changes and refused requests appear here as they happen.")
+        return [warnings, ui.no_matches(request, "records") if log.records else empty_state]
     rows = [_row(record, now) for record in ui.page_of(records, request)]
     return [warnings, ui.table(_COLUMNS, rows, "log"), ui.pager(request, len(records))]
 
@@ -66,7 +66,7 @@ def _is_selected(record: Record, request: Request) -> bool:
 
 def _row(record: Record, now: float) -> h.Node:
     tone: Tone = "done" if record.result == OK else "bad" if record.result == REFUSED else "warn"
-    others = [f"{each.action} {each.object}" for each in record.also[:_OTHER_OBJECTS_SHOWN]]
+    others = [f"{op.action} {op.object}" for op in record.also[:_OTHER_OBJECTS_SHOWN]]
     if hidden := len(record.also) - len(others) + record.omitted:
         others.append(f"and {hidden:,} more")
     repeats = count(record.count, "more time") if record.count else ""

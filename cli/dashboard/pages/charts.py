@@ -19,7 +19,7 @@ Point = tuple[float, float]
 _WINDOWS_MINUTES: Final = (6, 20, 40, 60)
 """The time axis is the shortest of these that holds the history, which restarts with each leader."""
 _GAP_STEPS: Final = 1.75
-"""Samples that are further apart than this many steps are not connected: one between them is missing."""
+"""Samples more than this many steps apart are not connected, because a sample between them is missing."""
 _HIGH_RATIO: Final = 0.9
 _FORMATS: Final[dict[Unit, Callable[[float], str]]] = {
     "cores": lambda value: f"{figures.cores(value)} cores",
@@ -47,9 +47,9 @@ def plot(series: Series, unit: Unit, *, now: float, deploys: Sequence[float] = (
         return h.p(".plot-empty")["No samples yet"]
     step = max(series.step_seconds, 1.0)
     end = series.times[-1]
-    if now - end > _GAP_STEPS * step:  # until then the next point is merely due, and a gap would suggest a missing one
+    if now - end > _GAP_STEPS * step:  # until then, the next sample is not late and no gap is drawn
         end = math.ceil(now / step) * step  # whole steps, or the chart would change every second
-    minutes = next((each for each in _WINDOWS_MINUTES if end - each * 60 <= series.times[0]), _WINDOWS_MINUTES[-1])
+    minutes = next((m for m in _WINDOWS_MINUTES if end - m * 60 <= series.times[0]), _WINDOWS_MINUTES[-1])
     start = end - minutes * 60
     highest = max(value for _, value in samples)
     top = capacity if highest <= capacity > 0 else axis_maximum(highest, unit)
@@ -57,19 +57,19 @@ def plot(series: Series, unit: Unit, *, now: float, deploys: Sequence[float] = (
     def x(time: float) -> float:
         return (time - start) / (end - start) * 100
 
-    shown = [(time, value) for time, value in samples if time >= start]
-    runs = [[(x(time), 100 - value / top * 100) for time, value in run] for run in _runs(shown, step)]
+    visible = [(time, value) for time, value in samples if time >= start]
+    runs = [[(x(time), 100 - value / top * 100) for time, value in run] for run in _runs(visible, step)]
     width = step / (end - start) * 100
-    text = _FORMATS[unit]
-    return h.svg(".plot", role="img", aria_label=f"The last {minutes} minutes; at most {text(highest)}")[
+    format_value = _FORMATS[unit]
+    return h.svg(".plot", role="img", aria_label=f"The last {minutes} minutes; at most {format_value(highest)}")[
         _value_axis(top, unit),
         _time_axis(minutes),
         _stretched(_paths(runs, is_stepped=unit == "tasks")),
         [
             h.rect(".sample", x=f"{x(time) - width / 2:.2f}%", width=f"{width:.2f}%", height="100%")[
-                h.title[f"{text(value)}, {figures.age(time, end)}"]
+                h.title[f"{format_value(value)}, {figures.age(time, end)}"]
             ]
-            for time, value in shown
+            for time, value in visible
         ],
         [_deploy_mark(x(min(time, end)), figures.age(time, end)) for time in deploys if time >= start],
     ]
@@ -101,14 +101,14 @@ def sparkline(series: Series, *, capacity: float, points: int) -> h.Node:
 def meter(ratio: float | None, *, reserved_ratio: float = 0.0, kind: str = "") -> h.Node:
     """Return a bar that is filled to `ratio`, with a tick at what is reserved."""
     is_high = not kind and ratio is not None and ratio >= _HIGH_RATIO
-    tick = _share(reserved_ratio)
+    tick = _percentage(reserved_ratio)
     return h.svg(class_=["meter", kind, {"high": is_high, "unknown": ratio is None}], aria_hidden="true")[
-        h.rect(width=_share(ratio), height="100%", rx=3) if ratio else None,
+        h.rect(width=_percentage(ratio), height="100%", rx=3) if ratio else None,
         h.line(x1=tick, x2=tick, y1="-40%", y2="140%") if reserved_ratio else None,
     ]
 
 
-def _share(ratio: float) -> str:
+def _percentage(ratio: float) -> str:
     return f"{min(max(ratio, 0.01), 1):.0%}"
 
 
@@ -147,8 +147,8 @@ def _value_axis(top: float, unit: Unit) -> Iterator[h.Node]:
 
 
 def _time_axis(minutes: int) -> Iterator[h.Node]:
-    for x, before, anchor in (("0", minutes, "start"), ("50%", minutes // 2, "middle"), ("100%", 0, "end")):
-        yield h.text(x=x, y="100%", dy="17", text_anchor=anchor)[f"\N{MINUS SIGN}{before} min" if before else "now"]
+    for x, ago, anchor in (("0", minutes, "start"), ("50%", minutes // 2, "middle"), ("100%", 0, "end")):
+        yield h.text(x=x, y="100%", dy="17", text_anchor=anchor)[f"\N{MINUS SIGN}{ago} min" if ago else "now"]
 
 
 def _deploy_mark(x: float, age: str) -> h.Node:

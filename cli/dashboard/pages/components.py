@@ -19,7 +19,7 @@ _SERVICES_SHOWN: Final = 5
 
 
 class Content(Struct, frozen=True):
-    """A page's sections from top to bottom, by element id. `parts` fill the placeholders inside of sections."""
+    """A page's sections from top to bottom, by element id. `parts` fill the placeholders inside sections."""
 
     title: str
     sections: Mapping[str, h.Node]
@@ -27,7 +27,7 @@ class Content(Struct, frozen=True):
 
 
 class Column(Struct, frozen=True):
-    """`kind` is the class of its cells. On a phone, those of the kinds "number" and "labeled" repeat the heading."""
+    """`kind` is the CSS class of the column's cells. On a phone, "number" and "labeled" cells repeat the heading."""
 
     heading: str
     kind: str = ""
@@ -47,11 +47,11 @@ def placeholder(fragment_id: str) -> h.Element:
     return h.div(id=fragment_id, data_fragment=True)
 
 
-def heading(title: str, *beside: h.Node, trail: Sequence[tuple[str, str]] = (), tools: h.Node = None) -> h.Node:
-    """Return a page's heading. `trail` has the text and URL of each page above it."""
+def heading(title: str, *extras: h.Node, trail: Sequence[tuple[str, str]] = (), tools: h.Node = None) -> h.Node:
+    """Return a page's heading. `trail` has the text and URL of each breadcrumb."""
     return h.div(".heading")[
         h.nav(".trail", aria_label="Breadcrumb")[[h.a(href=url)[text] for text, url in trail]] if trail else None,
-        h.div(".title")[h.h1[title], beside],
+        h.div(".title")[h.h1[title], extras],
         h.div(".tools")[tools] if tools else None,
     ]
 
@@ -66,12 +66,12 @@ def badge(status: Status) -> h.Node:
 
 
 def facts(entries: Iterable[tuple[str, h.Node]], kind: str = "facts") -> h.Node:
-    """Return names with their values. Those without a value are left out."""
+    """Return a definition list of names and values, omitting entries without a value."""
     return h.dl(class_=kind)[[h.div[h.dt[name], h.dd[value]] for name, value in entries if value]]
 
 
 def with_code(text: str) -> h.Node:
-    """Return a message with its `quoted commands` set as code."""
+    """Return a message with its `quoted commands` formatted as code."""
     pieces = text.split("`")
     if len(pieces) % 2 == 0 or len(pieces) > 9:  # unbalanced, or more elements than a message needs
         return text
@@ -87,7 +87,7 @@ def action_buttons(actions: Iterable[Action]) -> list[h.Node]:
 
 
 def shortcut(key: str, url: str) -> h.Node:
-    """Return the invisible link that a key follows while its row has the focus."""
+    """Return the hidden link that a keyboard shortcut opens while the link's row has the focus."""
     return h.a(href=url, data_shortcut=key, hidden=True)
 
 
@@ -136,7 +136,7 @@ def text_filter(request: Request, label: str) -> h.Node:
 
 
 def matches(query: str, *texts: str) -> bool:
-    """Return whether each word of the query occurs in one of the texts, in any case."""
+    """Return whether each word of the query occurs in one of the texts, ignoring case."""
     words = query.casefold().split()
     text = "\n".join(texts).casefold() if words else ""
     return all(word in text for word in words)
@@ -169,10 +169,10 @@ def table_row(columns: Sequence[Column], key: str, cells: Sequence[h.Node], kind
 
 def listing(request: Request, noun: str, columns: Sequence[Column], entries: Iterable[Entry]) -> h.Node:
     """Return the requested page of the entries that match the text filter, sorted by name."""
-    matching = [each for each in entries if matches(request.query, each.name, *each.cells, *each.services)]
+    matching = [item for item in entries if matches(request.query, item.name, *item.cells, *item.services)]
     if not matching:
         return no_matches(request, noun) if request.query else empty(f"No {noun}")
-    matching.sort(key=lambda each: natural(each.name))
+    matching.sort(key=lambda item: natural(item.name))
     rows = []
     for entry in page_of(matching, request):
         name = h.a(href=entry.url)[entry.name] if entry.url else entry.name

@@ -12,7 +12,7 @@ from pyswarm.cli.dashboard.pages.urls import task_url
 from pyswarm.cli.dashboard.records import ClusterView, LastOutputQuery, Query
 
 _OUTPUTS_MAX: Final = 10
-"""Each output is a request to a node, so a list shows only those of its first crashes."""
+"""Each output costs a request to a node, so a list shows it only for the first few crashes."""
 
 
 def needs(statuses: Iterable[Status]) -> list[Query[Any]]:

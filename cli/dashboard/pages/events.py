@@ -1,4 +1,4 @@
-"""The live list of cluster events: a page of its own, and a tab of services and nodes."""
+"""The live list of cluster events, shown as a page and as a tab on the service and node pages."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -44,7 +44,7 @@ def content(view: ClusterView, request: Request) -> Content:
 
 
 def event_list(view: ClusterView, request: Request, query: EventsQuery) -> h.Node:
-    def show(events: Sequence[ClusterEvent]) -> h.Node:
+    def render(events: Sequence[ClusterEvent]) -> h.Node:
         if not events:
             return ui.empty("No recent events", "New events appear here as they happen.")
         selected = [event for event in events if not request.query or ui.matches(request.query, *_texts(event))]
@@ -54,9 +54,9 @@ def event_list(view: ClusterView, request: Request, query: EventsQuery) -> h.Nod
         return [ui.table(_COLUMNS, rows, "log"), ui.pager(request, len(selected))]
 
     result = view.result(query)
-    is_cut = len(result.value or ()) >= LIST_ENTRIES_MAX
+    is_truncated = len(result.value or ()) >= LIST_ENTRIES_MAX
     note = ui.with_code(f"These are the newest {LIST_ENTRIES_MAX:,}. `{view.command} events --since 1h` may show more.")
-    return [ui.card(None, ui.loaded(result, "the events", show)), h.p(".footnote")[note] if is_cut else None]
+    return [ui.card(None, ui.loaded(result, "the events", render)), h.p(".footnote")[note] if is_truncated else None]
 
 
 def _query(request: Request) -> EventsQuery:
@@ -74,17 +74,17 @@ def _row(view: ClusterView, event: ClusterEvent) -> h.Node:
 
 
 def _headline(event: ClusterEvent) -> tuple[Status, str]:
-    """Return what happened in a word or two, and the attribute that this was taken from."""
+    """Return a short status for the event, and the name of the attribute that it is based on."""
     attributes = event.attributes
     if condition := attributes.get("condition.raised"):
         return Status("warn", condition), "condition.raised"
     if condition := attributes.get("condition.cleared"):
         return Status("done", f"{condition} cleared"), "condition.cleared"
-    for key, words in _HEADLINES.items():
+    for key, prefix in _HEADLINES.items():
         if value := attributes.get(f"{key}.new"):
             tone = "ok" if event.type == "node" and value in ("ready", "active") else _TONES.get(value, "busy")
             is_self_explanatory = value.startswith(("rollback", "updating"))
-            label = ("" if is_self_explanatory else words) + value.replace("-", " ")
+            label = ("" if is_self_explanatory else prefix) + value.replace("-", " ")
             return Status(tone, label.capitalize()), key
     return Status("idle", _ACTIONS.get(event.action) or event.action.capitalize()), ""
 

@@ -1,4 +1,4 @@
-"""Figures and times as text. Durations are worded as in the command line's tables."""
+"""Format numbers and times. Durations are worded as in the CLI's tables."""
 
 from datetime import UTC, datetime
 
@@ -39,12 +39,12 @@ def percent(ratio: float) -> str:
 
 
 def age(timestamp: float, now: float) -> str:
-    """Return `3 minutes ago`. Seconds are not counted, so that a page at rest does not change."""
+    """Return `3 minutes ago`. Seconds are not shown, so that an idle page does not change."""
     return "just now" if now - timestamp < _MINUTE_SECONDS else ago(timestamp, now).lower()
 
 
 def clock_time(timestamp: float, now: float) -> h.Node:
     """Return the local time, with the date unless it is today's."""
-    moment, today = (datetime.fromtimestamp(each, UTC).astimezone() for each in (timestamp, now))
+    moment, today = (datetime.fromtimestamp(t, UTC).astimezone() for t in (timestamp, now))
     text = f"{moment:%H:%M:%S}" if moment.date() == today.date() else f"{moment:%b %d %H:%M:%S}"
     return h.time(title=f"{moment:%Y-%m-%d %H:%M:%S %Z}")[text]

@@ -1,4 +1,4 @@
-"""A node's page: its status and actions, what it uses against what is reserved, its tasks and its labels."""
+"""A node's page: its status and actions, its usage and reservations, its tasks and its labels."""
 
 from typing import Any, Final
 
@@ -63,8 +63,8 @@ def _find(view: ClusterView, name: str) -> Node | None:
     """Return the node with this id, or the only one with this name."""
     if name in view.nodes:
         return view.nodes[name]
-    named = [node for node in view.nodes.values() if node_name(node) == name]
-    return named[0] if len(named) == 1 else None
+    matches = [node for node in view.nodes.values() if node_name(node) == name]
+    return matches[0] if len(matches) == 1 else None
 
 
 def _usage_query(node: Node) -> UsageQuery:

@@ -1,4 +1,4 @@
-"""The overview's picture of the cluster: a card for each node with its tasks, or one cell for each of many nodes."""
+"""The overview's node map: a card with tasks for each node, or in a large cluster a small cell for each node."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -22,7 +22,7 @@ from pyswarm.proto.model.states import NodeState
 
 CARDS_MAX: Final = 100
 CHIPS_MAX: Final = 2000
-"""With more tasks than this, cards show counts. Together with the cards' own elements, it keeps a page under 10,000."""
+"""With more tasks than this, cards show only counts. This keeps a page under 10,000 elements."""
 CELLS_PER_PAGE: Final = 6000
 
 _CHIPS_PER_CARD: Final = 36
@@ -40,7 +40,7 @@ def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
 
 
 def node_map(view: ClusterView, request: Request, usage: Usage) -> tuple[h.Node, dict[str, h.Node]]:
-    """Return the section, and the fragments inside of it: a change to one node should not resend all of them."""
+    """Return the section and its fragments, which are separate so that a change to one node does not resend all."""
     return _cards(view, request, usage) if len(view.nodes) <= CARDS_MAX else _cells(view, request, usage)
 
 
@@ -61,11 +61,9 @@ def _cards(view: ClusterView, request: Request, usage: Usage) -> tuple[h.Node, d
     page = result.value if result else None
     chips = _chips_by_node(view, page) if page and page.total <= len(page.listed.tasks) else None
     history = view.result(_history_query(view)).value
-    cpu_series = (
-        {each.id: Series(history.times, each.cpu_cores, history.step_seconds) for each in history.nodes}
-        if history
-        else {}
-    )
+    cpu_series = {}
+    if history:
+        cpu_series = {node.id: Series(history.times, node.cpu_cores, history.step_seconds) for node in history.nodes}
     parts = {
         f"node-card-{index}": _node_card(
             view, node, usage, cpu_series.get(node.id), None if chips is None else chips.get(node.id, [])
@@ -95,7 +93,7 @@ def _chips_by_node(view: ClusterView, page: TaskPage) -> Mapping[str, list[h.Nod
     listed = page.listed
     tasks = [(task, status_in(view, page, task)) for task in listed.tasks]
     chips: dict[str, list[h.Node]] = {}
-    for task, status in sorted(tasks, key=lambda each: not each[1].is_problem):
+    for task, status in sorted(tasks, key=lambda pair: not pair[1].is_problem):
         if status.is_problem or not task.state.is_terminal:
             chips.setdefault(task.node_id, []).append(_chip(task, status, listed, colours.get(task.service_id, 0)))
     return chips
@@ -136,9 +134,9 @@ def _node_card(view: ClusterView, node: Node, usage: Usage, cpu: Series | None, 
     ]
 
 
-def _chip_list(chips: Sequence[h.Node], url_of_all: str) -> h.Node:
+def _chip_list(chips: Sequence[h.Node], more_url: str) -> h.Node:
     hidden = len(chips) - _CHIPS_PER_CARD
-    more = h.a(".chip.more", href=url_of_all)[f"{hidden:,} more"] if hidden > 0 else None
+    more = h.a(".chip.more", href=more_url)[f"{hidden:,} more"] if hidden > 0 else None
     return h.div(".chips")[chips[:_CHIPS_PER_CARD], more]
 
 
@@ -150,13 +148,13 @@ def _cells(view: ClusterView, request: Request, usage: Usage) -> tuple[h.Node, d
         f"node-cells-{start}": Markup("".join(cells[start : start + _CELLS_PER_FRAGMENT]))
         for start in range(0, len(cells), _CELLS_PER_FRAGMENT)
     }
-    exceptions = Counter((status.tone, status.label) for status in statuses if status.tone != "ok")
+    abnormal_counts = Counter((status.tone, status.label) for status in statuses if status.tone != "ok")
     legend = h.div(".legend")[
         h.span(".scale")["CPU 0%", [h.i(class_=f"cell load-{level}") for level in range(_LOAD_LEVELS)], "100%"],
         h.span(".scale")[h.i(".cell"), "No sample"],
         [
             h.span(class_=f"status {tone}")[f"{number:,} {label.lower()}"]
-            for (tone, label), number in sorted(exceptions.items())
+            for (tone, label), number in sorted(abnormal_counts.items())
         ],
     ]
     grid = h.div(class_=["cells", {"dense": len(nodes) > 1000}])[[placeholder(name) for name in parts]]
@@ -164,7 +162,7 @@ def _cells(view: ClusterView, request: Request, usage: Usage) -> tuple[h.Node, d
 
 
 def _cell(view: ClusterView, node: Node, status: Status, usage: Usage) -> str:
-    """Return a cell's HTML. Only those with a problem are tab stops; the list of nodes has all of them."""
+    """Return a cell's HTML. Only cells with a problem are tab stops; the nodes page lists the others."""
     title = f"{node_name(node)}: {status.label}, {count(view.tasks_of_node(node.id).running, 'task')}"
     kind = "" if status.tone == "ok" else f" status {status.tone}"
     sample, nano_cpus = usage.nodes.get(node.id), node.description.resources.nano_cpus

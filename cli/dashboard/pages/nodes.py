@@ -1,4 +1,4 @@
-"""The list of nodes, with what each uses and has reserved, and the managers' Raft status."""
+"""The list of nodes with their usage and reservations, and the managers' Raft status."""
 
 from collections.abc import Mapping
 from typing import Any, Final

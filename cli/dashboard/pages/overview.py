@@ -61,7 +61,7 @@ def content(view: ClusterView, request: Request) -> Content:
     all_clear = h.span(".status.done.all-clear")["Nothing needs attention"] if is_healthy else None
     sections = {
         "heading": heading("Overview", all_clear, tools=stack_filter(view, request)),
-        "problems": _attention(view, request, service_problems, node_problems, volume_problems, route_problems),
+        "problems": _problems_card(view, request, service_problems, node_problems, volume_problems, route_problems),
         "backups": None if view.outage else failure("Could not load the state of the backups.", backups_error),
         "routes": None if view.outage else failure("Could not load the state of the routes.", routes.error),
         "totals": [usage_failure(view.result(_USAGE)), _totals(view, request, rows, len(service_problems), usage)],
@@ -111,7 +111,7 @@ def _route_problems(view: ClusterView, request: Request, overview: RouteOverview
         yield _Problem(route_status(report, view.now), host, "", Request("routes", query=host).url, "")
 
 
-def _attention(
+def _problems_card(
     view: ClusterView,
     request: Request,
     services: list[_Problem],
@@ -126,12 +126,12 @@ def _attention(
         h.li[badge(Status("warn", "Warning")), h.span(".subject")["Cluster"], h.span(".detail")[with_code(warning)]]
         for warning in view.warnings[: 2 * _PROBLEMS_PER_KIND]
     ]
-    shown = _worst_first(
+    visible = _worst_first(
         [problem for kind in (nodes, services, volumes, routes) for problem in _worst_first(kind)[:_PROBLEMS_PER_KIND]]
     )
     links = [
-        h.li(".more")[h.a(href=all_of_them.url)[f"All {figures.count(len(problems), noun)} with problems"]]
-        for problems, noun, all_of_them in (
+        h.li(".more")[h.a(href=list_request.url)[f"All {figures.count(len(problems), noun)} with problems"]]
+        for problems, noun, list_request in (
             (nodes, "node", Request("nodes", show="problems")),
             (services, "service", Request("services", stack=request.stack, show="problems")),
             (volumes, "volume", Request("volumes", show="problems")),
@@ -139,7 +139,7 @@ def _attention(
         )
         if len(problems) > _PROBLEMS_PER_KIND
     ]
-    items: list[h.Node] = [[_problem_item(problem) for problem in shown], warnings, links]
+    items: list[h.Node] = [[_problem_item(problem) for problem in visible], warnings, links]
     return card(["Needs attention ", h.span(".count")[f"{total:,}"]], h.ul(".problems")[items])
 
 
@@ -156,18 +156,18 @@ def _problem_item(problem: _Problem) -> h.Node:
     ]
 
 
-def _totals(view: ClusterView, request: Request, rows: Sequence[ServiceRow], troubled: int, usage: Usage) -> h.Node:
+def _totals(view: ClusterView, request: Request, rows: Sequence[ServiceRow], unhealthy: int, usage: Usage) -> h.Node:
     ready = sum(node.status.state is NodeState.READY for node in view.nodes.values())
     long_running = [row for row in rows if not row.service.spec.mode.is_job]
     running, desired = sum(row.running for row in long_running), sum(row.desired for row in long_running)
-    # Only nodes with a sample count, also in the totals: a node without one is not an idle node.
+    # Nodes without a sample are also left out of the capacity, so that they do not count as idle.
     samples = [sample for sample in usage.nodes.values() if sample.HasField("usage")]
-    cpu = Gauge(sum(each.usage.cpu_cores for each in samples), sum(each.cpu_total_cores for each in samples))
-    memory = Gauge(sum(each.usage.memory_bytes for each in samples), sum(each.memory_total_bytes for each in samples))
+    cpu = Gauge(sum(s.usage.cpu_cores for s in samples), sum(s.cpu_total_cores for s in samples))
+    memory = Gauge(sum(s.usage.memory_bytes for s in samples), sum(s.memory_total_bytes for s in samples))
     services_url = Request("services", stack=request.stack).url
     return h.div(".tiles.totals")[
         _count_tile("Nodes", ready, len(view.nodes), "ready", Request("nodes").url),
-        _count_tile("Services", len(rows) - troubled, len(rows), "healthy", services_url),
+        _count_tile("Services", len(rows) - unhealthy, len(rows), "healthy", services_url),
         _count_tile("Tasks", running, desired, "running", services_url),
         _usage_tile("CPU", cpu, f"of {figures.core_count(cpu.total)}"),
         _usage_tile("Memory", memory, f"of {figures.memory(memory.total)}"),

@@ -65,8 +65,8 @@ def content(view: ClusterView, request: Request) -> Content:
     return Content(tab.title(), sections)
 
 
-def _users(view: ClusterView, keys_of: Callable[[ServiceSpec], Iterable[str]]) -> defaultdict[str, list[str]]:
-    """Return the names of the services by each key that their current specs refer to."""
+def _services_by_key(view: ClusterView, keys_of: Callable[[ServiceSpec], Iterable[str]]) -> defaultdict[str, list[str]]:
+    """Map each key that `keys_of` finds in the current specs to the names of the services that use it."""
     users = defaultdict(list)
     for row in view.services.values():
         for key in set(keys_of(row.service.spec)):
@@ -75,10 +75,10 @@ def _users(view: ClusterView, keys_of: Callable[[ServiceSpec], Iterable[str]]) -
 
 
 def _payloads(view: ClusterView, payloads: Sequence[Payload]) -> Iterator[Entry]:
-    by_id = _users(view, lambda spec: payload_ids_of(spec.task_template))
-    by_certificate = _users(view, lambda spec: (route.certificate for route in spec.endpoint_spec.routes))
+    by_id = _services_by_key(view, lambda spec: payload_ids_of(spec.task_template))
+    by_certificate = _services_by_key(view, lambda spec: (route.certificate for route in spec.endpoint_spec.routes))
     # A route names its certificate's secret, and gets the newest version.
-    newest = {_base_name(each): each.id for each in sorted(payloads, key=lambda each: each.created_at)}
+    newest = {_base_name(item): item.id for item in sorted(payloads, key=lambda item: item.created_at)}
     for payload in payloads:
         name, services = payload.spec.name, by_id[payload.id]
         if isinstance(payload, Secret) and newest[_base_name(payload)] == payload.id:
@@ -91,9 +91,9 @@ def _base_name(payload: Payload) -> str:
     return payload.spec.labels.get(VERSION_OF_LABEL) or payload.spec.name
 
 
-def _networks(view: ClusterView, listed: NetworkList) -> Iterator[Entry]:
-    users = _users(view, lambda spec: (network.network_id for network in spec.task_template.networks))
-    for network in listed.networks:
+def _networks(view: ClusterView, network_list: NetworkList) -> Iterator[Entry]:
+    users = _services_by_key(view, lambda spec: (network.network_id for network in spec.task_template.networks))
+    for network in network_list.networks:
         spec = network.spec
         flags = {"internal": spec.internal, "attachable": spec.attachable}
         options = [flag for flag, is_set in flags.items() if is_set]
@@ -103,7 +103,7 @@ def _networks(view: ClusterView, listed: NetworkList) -> Iterator[Entry]:
 
 
 def _images(view: ClusterView, stored: Sequence[layers_pb2.ClusterImageStatus]) -> Iterator[Entry]:
-    users = _users(view, lambda spec: images_of(spec.task_template))
+    users = _services_by_key(view, lambda spec: images_of(spec.task_template))
     rows = {row["ID"]: row for row in cluster_image_rows(stored, now=view.now, full_digest=False)}
     for reference in sorted(rows.keys() | users.keys()):
         digest, row = reference.partition("@")[2].removeprefix("sha256:")[:12], rows.get(reference)

@@ -108,13 +108,13 @@ def _navigation_bar(view: ClusterView, request: Request) -> h.Node:
             h.kbd(aria_hidden="true")["/"],
         ],
         h.span(".connection"),
-        h.span(".viewer", title=f"{view.viewer.name} ({_rights(view.viewer)})")[
-            view.viewer.name, " ", h.span(".muted")[_rights(view.viewer)]
+        h.span(".viewer", title=f"{view.viewer.name} ({_role_label(view.viewer)})")[
+            view.viewer.name, " ", h.span(".muted")[_role_label(view.viewer)]
         ],
         h.button(".help", type="button", data_help=True, aria_label="Keyboard shortcuts")["?"],
     ]
 
 
-def _rights(viewer: Viewer) -> str:
+def _role_label(viewer: Viewer) -> str:
     role = viewer.role.name.lower() + (f" of {', '.join(viewer.stacks)}" if viewer.stacks else "")
     return f"{role}, read-only" if viewer.is_read_only else role

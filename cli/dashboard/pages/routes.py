@@ -118,6 +118,6 @@ def _row(report: RouteReport, now: float) -> h.Node:
 def _expiry(certificate: CertificateStatus | None, now: float) -> h.Node:
     if certificate is None or not certificate.expires_at:
         return None
-    left_seconds = certificate.expires_at - now
-    relative = f"in {length(left_seconds)}" if left_seconds > 0 else ago(certificate.expires_at, now)
+    remaining = certificate.expires_at - now
+    relative = f"in {length(remaining)}" if remaining > 0 else ago(certificate.expires_at, now)
     return [expiry_date(certificate), " ", h.span(".muted")[f"({relative.lower()})"]]

@@ -47,7 +47,7 @@ def content(view: ClusterView, request: Request) -> Content:
 
 
 def _task_query(view: ClusterView, text: str) -> WhyQuery | None:
-    """Return the query that resolves the text, if it could name a task. Tasks are too many to search here."""
+    """Return the query that resolves the text, if it could name a task. There are too many tasks to search here."""
     service, _, slot = text.rpartition(".")
     is_id = len(text) >= SHORT_ID and text.isascii() and text.isalnum()
     is_slot = slot.isascii() and slot.isdigit() and any(r.service.spec.name == service for r in view.services.values())
@@ -68,10 +68,10 @@ def _rank(text: str, name: str) -> tuple[bool, bool]:
     return name.casefold() != text.casefold(), not ui.matches(text, name)
 
 
-def _group(title: str, items: Sequence[h.Node], total: int, all_of_them: Request) -> h.Node:
+def _group(title: str, items: Sequence[h.Node], total: int, list_request: Request) -> h.Node:
     if not items:
         return None
-    more = h.a(href=all_of_them.url)[f"Show all {total:,}"] if total > len(items) else None
+    more = h.a(href=list_request.url)[f"Show all {total:,}"] if total > len(items) else None
     return ui.card(title, h.ul(".results")[items], aside=more)
 
 

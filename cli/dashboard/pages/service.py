@@ -63,7 +63,7 @@ def content(view: ClusterView, request: Request) -> Content:
     sections = {
         "heading": [ui.heading(name, ui.badge(status), trail=trail, tools=buttons), _facts(view, row)],
         "problem": why_summary(view, service.id, status, service_url(name, "why")),
-        "crash": [crashes.output_card(view, each) for each in _crash(view, request, row)] if tab == "tasks" else None,
+        "crash": [crashes.output_card(view, crash) for crash in _crash(view, request, row)] if tab == "tasks" else None,
         "tabs": ui.tabs(request, tab, _TABS),
         "charts": _charts(view, row) if tab == "tasks" else None,
         f"tab-{tab}": _panel(view, request, row, tab),
@@ -76,10 +76,13 @@ def _find(view: ClusterView, name: str) -> ServiceRow | None:
 
 
 def _crash(view: ClusterView, request: Request, row: ServiceRow) -> list[Status]:
-    """Return the status whose ended task explains the service's problem, if any. Counts forget old failures."""
+    """Return the status whose ended task explains the service's problem, if any.
+
+    The task list is searched too, because the task counts cover only recent failures.
+    """
     status = service_status(row, view.tasks_of_service(row.service.id))
     candidates = [status, *tasks.statuses(view, tasks.tasks_query(request, service_id=row.service.id))]
-    return [each for each in candidates if each.ended_task_id][:1] if status.is_problem else []
+    return [candidate for candidate in candidates if candidate.ended_task_id][:1] if status.is_problem else []
 
 
 def _usage_query(service: Service) -> UsageQuery:

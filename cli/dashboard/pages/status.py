@@ -18,7 +18,7 @@ from pyswarm.proto.model.states import Availability, JobState, NodeState, Reacha
 Tone = Literal["ok", "done", "busy", "idle", "warn", "bad"]
 
 _UNSTABLE_FAILURES: Final = 3
-"""A service in a crash loop has all its replicas now and then. With this many recent failures it stays a problem."""
+"""A crash-looping service has all its replicas at times. This many recent failures keep it marked as a problem."""
 _UNSTABLE_RESTARTS: Final = 2
 _UPDATES: Final = {UpdateState.UPDATING: "Updating", UpdateState.ROLLBACK_STARTED: "Rolling back"}
 _PAUSES: Final = {UpdateState.PAUSED: "Update paused", UpdateState.ROLLBACK_PAUSED: "Rollback paused"}
@@ -122,12 +122,12 @@ def task_status(task: Task, node: Node | None, restarts: Restarts | None = None)
 
 def _restart_status(tone: Tone, label: str, restarts: Restarts, wait: str = "") -> Status:
     """The task history is short, so in a long crash loop only the attempt number still grows."""
-    times = count(restarts.count, "restart")
+    summary = count(restarts.count, "restart")
     if restarts.is_minimum:
-        times = f"{restarts.count}+ restarts in a row, attempt {restarts.attempt + 1:,}"
+        summary = f"{restarts.count}+ restarts in a row, attempt {restarts.attempt + 1:,}"
     elif restarts.count > 1:
-        times += " in a row"
-    return Status(tone, label, " · ".join(filter(None, (restarts.cause, times, wait))), restarts.ended_task_id)
+        summary += " in a row"
+    return Status(tone, label, " · ".join(filter(None, (restarts.cause, summary, wait))), restarts.ended_task_id)
 
 
 def node_status(node: Node, tasks: TaskCounts) -> Status:

@@ -35,8 +35,8 @@ _TABS: Final = ("logs", "history", "why")
 
 def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
     queries: list[Query[Any]] = [_slot_query(request), _usage_query(request.name)]
-    if (found := _find(view, request)) is not None:
-        task, page = found
+    if (task_and_page := _find(view, request)) is not None:
+        task, page = task_and_page
         status = status_in(view, page, task)
         queries += [RestrictionQuery(task.service_id), *crashes.needs([status] if task.is_live else [])]
         if request.tab == "why" or status.is_problem:
@@ -45,13 +45,13 @@ def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
 
 
 def content(view: ClusterView, request: Request) -> Content:
-    result, found = view.result(_slot_query(request)), _find(view, request)
+    result, task_and_page = view.result(_slot_query(request)), _find(view, request)
     if result.value is None:
         return Content("Task", {"heading": ui.card(None, ui.loaded(result, "the task", lambda _: None))})
-    if found is None:
+    if task_and_page is None:
         explanation = f"There is no task {request.name}. Only the last few tasks of each replica are kept."
         return ui.not_found("Task not found", explanation)
-    task, page = found
+    task, page = task_and_page
     listed = page.listed
     name, tab = display_name(task, listed), ui.current_tab(request, _TABS)
     status, output = status_in(view, page, task), check_output(task)

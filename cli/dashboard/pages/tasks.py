@@ -53,7 +53,7 @@ def task_list(view: ClusterView, request: Request, query: TasksQuery) -> h.Node:
     result = view.result(query)
     usage = latest(view.result(_usage_query(query)))
 
-    def show(page: TaskPage) -> h.Node:
+    def render(page: TaskPage) -> h.Node:
         if page.listed.tasks:
             return [task_table(view, page, usage), ui.pager(request, page.total)]
         if page.total:
@@ -63,7 +63,7 @@ def task_list(view: ClusterView, request: Request, query: TasksQuery) -> h.Node:
 
     title = count(result.value.total, "task") if result.value else "Tasks"
     options = ui.choices(request, {"": "Current", "history": "With history"})
-    return ui.card(title, ui.loaded(result, "the tasks", show), aside=options)
+    return ui.card(title, ui.loaded(result, "the tasks", render), aside=options)
 
 
 def task_table(view: ClusterView, page: TaskPage, usage: Usage) -> h.Node:
@@ -85,15 +85,15 @@ def shell_refusal(view: ClusterView, task: Task) -> str:
 
 
 def _usage_query(query: TasksQuery) -> UsageQuery:
-    # Not by task id: the query would change, and its figures vanish for a moment, with each task that starts.
-    services, nodes = ((each,) if each else () for each in (query.service_id, query.node_id))
+    # Do not filter by task id: each new task would change the query, and the numbers would briefly disappear.
+    services, nodes = ((id,) if id else () for id in (query.service_id, query.node_id))
     return UsageQuery(with_tasks=True, services=services, nodes=nodes)
 
 
 def _row(view: ClusterView, task: Task, page: TaskPage, usage: Usage) -> h.Node:
     status, listed = status_in(view, page, task), page.listed
     keys = [ui.shortcut("l", task_url(task.id)), ui.shortcut("w", task_url(task.id, "why"))]
-    # The terminal explains any other refusal: finding it here would take a query for each service.
+    # The terminal page reports any other refusal; checking here would need a query for each service.
     if task.state is TaskState.RUNNING and not write_refusal(view.viewer):
         keys.append(h.a(href=terminal_url(task.id), target="_blank", rel="noopener", data_shortcut="s", hidden=True))
     cells: list[h.Node] = [

@@ -61,7 +61,7 @@ class Request(Struct, frozen=True):
 
 
 def parse_url(url: str) -> Request:
-    """Parse a path with its query. Any text is accepted: what names no page is a request for the page "unknown"."""
+    """Parse a path with its query. A path that matches no page returns a request for the page "unknown"."""
     path, _, query = url.partition("?")
     first, _, name = path.strip("/").partition("/")
     page = (_DETAILS if name else _LISTS).get(first)

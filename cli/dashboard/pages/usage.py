@@ -45,7 +45,7 @@ class NodeGauges(Struct, frozen=True):
 
 
 def latest(result: Result[Usage]) -> Usage:
-    """Return the figures, or none if they could not be refreshed: stale figures must not look current."""
+    """Return the usage, or empty usage if the refresh failed, so that stale numbers do not look current."""
     return Usage() if result.error or result.value is None else result.value
 
 
@@ -117,7 +117,7 @@ def history_plot(
     deploys: Sequence[float] = (),
     capacity: float = 0.0,
 ) -> h.Node:
-    """Return the chart of the one service or node that a history query has asked for."""
+    """Return the chart for the single service or node in a history query's result."""
     history = result.value
     if history is None:
         return h.p(".plot-empty", title=result.error or None)["No history available" if result.error else "Loading…"]

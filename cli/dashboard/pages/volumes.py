@@ -81,7 +81,7 @@ def content(view: ClusterView, request: Request) -> Content:
 
 
 def backup_status(state: str, detail: str = "") -> Status:
-    """`state` is that of a `VolumeReport` or a `BackupProblem`."""
+    """Convert the state of a `VolumeReport` or a `BackupProblem` to a status."""
     return Status(*_STATES.get(state, ("idle", state)), detail)
 
 

@@ -19,7 +19,7 @@ _STEP_COLUMNS: Final = (Column("When", "time"), Column("What happened"), Column(
 
 
 def why_summary(view: ClusterView, object_id: str, status: Status, url: str) -> h.Node:
-    """Return the callout at the top of an object's page, if it has a problem. `url` is that of the whole answer."""
+    """Return the callout at the top of an object's page, if it has a problem. `url` links to the full explanation."""
     if not status.is_problem:
         return None
     explanation = view.result(WhyQuery(object_id)).value or pb.Explanation()

@@ -55,16 +55,16 @@ async def _socket(backend: Backend, request: web.Request) -> web.WebSocketRespon
         command = ""
         try:
             try:
-                opening = await receive_open(socket)
+                message = await receive_open(socket)
                 # The managers enforce roles too, but only the dashboard knows of --read-only.
                 if refusal := write_refusal(backend.viewer):
                     raise PermissionDenied(f"The terminal is not available. {refusal}")
                 if not is_installed():
-                    command = f"{backend.command} service exec -it {shlex.quote(opening.task)} sh"
+                    command = f"{backend.command} service exec -it {shlex.quote(message.task)} sh"
                     raise FailedPrecondition("This installation lacks xterm.js. Run this command in your own terminal:")
-                await run_shell(socket, RelayClient(backend.client.channel), opening, cluster=backend.name)
+                await run_shell(socket, RelayClient(backend.client.channel), message, cluster=backend.name)
             except SwarmError as error:
                 await socket.send_json({"type": "error", "message": str(error), "command": command})
         except ConnectionError:
-            await socket.close()  # the tab was closed, so there is nobody to tell
+            await socket.close()  # the tab was closed, so the error cannot be reported
     return socket

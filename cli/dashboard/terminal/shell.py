@@ -18,7 +18,7 @@ from pyswarm.proto.v1.runtime_pb2 import ExecConfig, ExecInput, TerminalSize
 SHELL: Final = (
     "sh",
     "-c",
-    # The page sends UTF-8. Without a locale, bash takes those bytes for keys; without iutf8, erasing removes one byte.
+    # The page sends UTF-8. Bash misreads it as keys without a locale, and backspace erases one byte without iutf8.
     '[ -n "$LC_ALL$LC_CTYPE$LANG" ] || export LANG=C.UTF-8; stty iutf8 2> /dev/null; '
     "command -v bash > /dev/null && exec bash; exec sh",
 )
@@ -57,17 +57,17 @@ async def receive_open(socket: web.WebSocketResponse) -> Open:
             message = await socket.receive()
     except TimeoutError:
         raise _invalid("no task was named") from None
-    opening = decode_message(message.data) if message.type is WSMsgType.TEXT else None
-    if not isinstance(opening, Open):
+    request = decode_message(message.data) if message.type is WSMsgType.TEXT else None
+    if not isinstance(request, Open):
         raise _invalid("no task was named")
-    return opening
+    return request
 
 
-async def run_shell(socket: web.WebSocketResponse, relay: RelayClient, opening: Open, *, cluster: str) -> None:
+async def run_shell(socket: web.WebSocketResponse, relay: RelayClient, request: Open, *, cluster: str) -> None:
     """Run until the shell exits. Raises SwarmError, or ConnectionError if the page goes away, which ends the shell."""
-    size = TerminalSize(rows=opening.rows, columns=opening.columns)
+    size = TerminalSize(rows=request.rows, columns=request.columns)
     config = ExecConfig(args=SHELL, env=["TERM=xterm-256color"], tty=True, stdin=True, size=size)
-    async with relay.execute(opening.task, config) as stream:
+    async with relay.execute(request.task, config) as stream:
         task = stream.task
         with suppress(ConnectionError):  # the session notices it too, and hangs up
             await socket.send_json({"type": "started", "task": task.name, "node": task.node_name, "cluster": cluster})
@@ -110,7 +110,7 @@ class _Session:
             await self._acknowledged.wait()
 
     async def _follow_page(self) -> None:
-        """When the page goes away or fails, hang up the shell: an exec outlives its stream."""
+        """Read the page's messages. If it disconnects or fails, send SIGHUP, because an exec outlives its stream."""
         try:
             await self._read_page()
         except (SwarmError, ConnectionError) as error:
@@ -119,7 +119,7 @@ class _Session:
             while not self._inputs.empty():
                 self._inputs.get_nowait()
             self._queue(ExecInput(signal="SIGHUP"))
-            # Raising cancels the stream, with the signal if it is still on its way. The shell's exit ends this wait.
+            # Raising cancels the stream, and with it any unsent signal. This wait ends early if the shell exits.
             await asyncio.sleep(HANG_UP_SECONDS)
             raise
 
@@ -151,7 +151,7 @@ class _Session:
 
 
 def decode_message(text: str) -> Open | Resize | Ack:
-    """Raises InvalidArgument."""
+    """Parse a text message from the page. Raises InvalidArgument."""
     try:
         return _DECODER.decode(text)
     except (msgspec.DecodeError, RecursionError) as error:

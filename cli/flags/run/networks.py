@@ -57,7 +57,7 @@ def _endpoint(fields: list[tuple[str, str]]) -> tuple[str, Json]:
 
 
 def port_fields(flags: Mapping[str, Any]) -> Json:
-    """Raises InvalidArgument."""
+    """Convert `--publish` and `--expose`. Raises InvalidArgument."""
     bindings: dict[str, list[Json]] = {}
     for text in flags["publish"]:
         for port, address, published in _published(text):
@@ -83,17 +83,17 @@ def _published(text: str) -> Iterator[tuple[str, str, str]]:
             raise InvalidArgument(f'invalid port "{text}"', remedy="Use published=PORT,target=PORT[,protocol=udp].")
         text = f"{fields.get('published', '')}:{fields['target']}/{fields.get('protocol', 'tcp')}"
     numbers, _, protocol = text.partition("/")
-    rest, _, inner = numbers.rpartition(":")
-    address, _, outer = rest.rpartition(":")
+    rest, _, container_ports = numbers.rpartition(":")
+    address, _, host_ports = rest.rpartition(":")
     address, protocol = address.strip("[]"), check_protocol(protocol or "tcp")
-    targets = port_range(inner, text, remedy=_FORM)
-    if outer in ("", "0"):
+    targets = port_range(container_ports, text, remedy=_FORM)
+    if host_ports in ("", "0"):
         yield from ((f"{target}/{protocol}", address, "") for target in targets)
         return
-    published = port_range(outer, text, remedy=_FORM)
+    published = port_range(host_ports, text, remedy=_FORM)
     if len(targets) == 1:
-        yield f"{targets[0]}/{protocol}", address, outer
+        yield f"{targets[0]}/{protocol}", address, host_ports
     elif len(targets) == len(published):
-        yield from ((f"{one}/{protocol}", address, str(other)) for one, other in zip(targets, published, strict=True))
+        yield from ((f"{one}/{protocol}", address, str(port)) for one, port in zip(targets, published, strict=True))
     else:
         raise InvalidArgument(f'port "{text}" has ranges of different length', remedy=_FORM)

@@ -50,7 +50,7 @@ LIMITS: Final = (
     Option("--pids-limit", WHOLE, "Limit the number of processes; 0 or -1 for unlimited", "HostConfig.PidsLimit"),
     Option("--restart", "POLICY", "Restart policy: no, always, unless-stopped or on-failure[:TIMES] (default no)"),
 )
-"""What `container update` changes."""
+"""The options that `container update` can change."""
 
 _PROCESS: Final = (
     Option("--name", "NAME", "Assign a name to the container (default: generated)"),
@@ -248,11 +248,11 @@ def body_fields(options: Iterable[Option], flags: Mapping[str, Any]) -> Json:
     for option in options:
         value = flags[option.key]
         if option.field and value is not None and value is not False and value != ():
-            *outer, name = option.field.split(".")
-            inner = body
-            for part in outer:
-                inner = inner.setdefault(part, {})
-            inner[name] = option.convert(value)
+            *parents, name = option.field.split(".")
+            section = body
+            for part in parents:
+                section = section.setdefault(part, {})
+            section[name] = option.convert(value)
     return body
 
 
