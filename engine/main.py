@@ -109,10 +109,10 @@ def _inherited_sockets() -> Sockets:
 
 def main() -> None:
     # argparse is avoided to save memory.
-    words = sys.argv[1:]
-    if words and (len(words) != 2 or words[0] != "--root"):
+    arguments = sys.argv[1:]
+    if arguments and (len(arguments) != 2 or arguments[0] != "--root"):
         sys.exit("usage: pyswarm-engine [--root ROOT]\nThe Docker Engine API of a node: pyswarmd starts it.")
-    paths = NodePaths(NodePaths.from_environment(words[1] if words else None).root.absolute())
+    paths = NodePaths(NodePaths.from_environment(arguments[1] if arguments else None).root.absolute())
     if not (sockets := _inherited_sockets()):
         sys.exit("pyswarm-engine: no listening sockets were passed\nIt must be started by pyswarmd.")
     os.chdir("/")

@@ -144,10 +144,10 @@ class Node:
 
     async def _pool(self, record: NodeRecord) -> ManagerPool:
         if record.node_id not in self._pools:
-            before, pool = self._pools, open_manager_pool(self.paths, record)
+            old_pools, pool = self._pools, open_manager_pool(self.paths, record)
             self._pools = {record.node_id: pool}
-            for each in before.values():
-                await each.close()
+            for old_pool in old_pools.values():
+                await old_pool.close()
             return pool
         self._pools[record.node_id].update(manager.addr for manager in record.managers)
         return self._pools[record.node_id]

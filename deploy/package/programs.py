@@ -6,7 +6,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-_TIMEOUT_SECONDS = 1800
+_MAX_SECONDS = 1800
 _MIN_PYTHON = (3, 11)
 
 
@@ -19,13 +19,13 @@ def run(*command: str | Path, at: Path | None = None) -> str:
     argv = list(map(str, command))
     try:
         result = subprocess.run(
-            argv, cwd=at, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=_TIMEOUT_SECONDS,
+            argv, cwd=at, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=_MAX_SECONDS,
             umask=0o022,
         )  # fmt: skip
     except FileNotFoundError as error:
         raise BuildFailed(f"{argv[0]} is not installed. Install it, and build again.") from error
     except subprocess.TimeoutExpired as error:
-        raise BuildFailed(f"{' '.join(argv[:8])} timed out after {_TIMEOUT_SECONDS} seconds") from error
+        raise BuildFailed(f"{' '.join(argv[:8])} timed out after {_MAX_SECONDS} seconds") from error
     if result.returncode:
         raise BuildFailed(f"{' '.join(argv[:8])} failed:\n{result.stdout[-2000:]}{result.stderr[-3000:]}")
     return result.stdout

@@ -57,7 +57,7 @@ class RemoteDirectory:
     async def forward(
         self, file_filter: FileFilter, send: Send, requested_entries: Callable[[], Awaitable[Sequence[int]]]
     ) -> None:
-        """Serve the builder's request for files. The builder checks their paths, and their sizes against the listing."""
+        """Serve the builder's request for files. The builder checks their paths and sizes against the listing."""
         with self._open_stream(file_filter) as stream:
             indexes: Sequence[int]
             if file_filter.is_applied_by_client:

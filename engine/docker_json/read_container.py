@@ -23,7 +23,7 @@ _CONSISTENCIES: Final = dict.fromkeys(("default", "consistent", "cached", "deleg
 
 def read_container(body: RecordingObject) -> ContainerSpec:
     """Raises InvalidArgument naming the field that is malformed or not supported."""
-    names, privileges = body.inner("DNSConfig"), body.inner("Privileges")
+    dns, privileges = body.inner("DNSConfig"), body.inner("Privileges")
     return ContainerSpec(
         image=body.text("Image"),
         labels=body.text_map("Labels"),
@@ -42,18 +42,16 @@ def read_container(body: RecordingObject) -> ContainerSpec:
         stop_grace_period_seconds=body.seconds("StopGracePeriod", ContainerSpec().stop_grace_period_seconds),
         mounts=tuple(map(_mount, body.each("Mounts"))),
         secrets=tuple(
-            SecretReference(each.text("SecretID"), each.text("SecretName"), _file(each))
-            for each in body.each("Secrets")
+            SecretReference(ref.text("SecretID"), ref.text("SecretName"), _file(ref)) for ref in body.each("Secrets")
         ),
         configs=tuple(
-            ConfigReference(each.text("ConfigID"), each.text("ConfigName"), _file(each))
-            for each in body.each("Configs")
+            ConfigReference(ref.text("ConfigID"), ref.text("ConfigName"), _file(ref)) for ref in body.each("Configs")
         ),
         healthcheck=_health(body.inner("Healthcheck")),
         extra_hosts=tuple(host for line in body.texts("Hosts") for host in _hosts(line)),
-        dns_servers=names.texts("Nameservers"),
-        dns_search=names.texts("Search"),
-        dns_options=names.texts("Options"),
+        dns_servers=dns.texts("Nameservers"),
+        dns_search=dns.texts("Search"),
+        dns_options=dns.texts("Options"),
         sysctls=body.text_map("Sysctls"),
         capability_add=body.texts("CapabilityAdd"),
         capability_drop=body.texts("CapabilityDrop"),

@@ -63,7 +63,7 @@ def read_service(body: RecordingObject) -> ServiceSpec:
 
 def read_enum(body: RecordingObject, name: str, default: E) -> E:
     """Return the value of an enumeration that Docker writes as `on-failure`."""
-    return body.choice(name, {each.name.lower().replace("_", "-"): each for each in type(default) if each}, default)
+    return body.choice(name, {m.name.lower().replace("_", "-"): m for m in type(default) if m}, default)
 
 
 def _template(body: RecordingObject) -> TaskSpec:
@@ -105,8 +105,8 @@ def _resources(body: RecordingObject) -> Resources:
 def _generic(body: RecordingObject) -> GenericResource:
     if (named := body.inner("NamedResourceSpec")).is_given:
         return GenericResource(named.text("Kind"), name=named.text("Value"))
-    counted = body.inner("DiscreteResourceSpec")
-    return GenericResource(counted.text("Kind"), counted.integer("Value"))
+    discrete = body.inner("DiscreteResourceSpec")
+    return GenericResource(discrete.text("Kind"), discrete.integer("Value"))
 
 
 def _restart(body: RecordingObject) -> RestartPolicy:
@@ -120,7 +120,7 @@ def _restart(body: RecordingObject) -> RestartPolicy:
 
 
 def spread_descriptors(placement: RecordingObject) -> list[str]:
-    return [each.inner("Spread").text("SpreadDescriptor") for each in placement.each("Preferences")]
+    return [entry.inner("Spread").text("SpreadDescriptor") for entry in placement.each("Preferences")]
 
 
 def _placement(body: RecordingObject) -> Placement:
@@ -128,7 +128,7 @@ def _placement(body: RecordingObject) -> Placement:
         constraints=body.texts("Constraints"),
         preferences=label_preferences(spread_descriptors(body)),
         max_replicas=body.integer("MaxReplicas"),
-        platforms=tuple(Platform(each.text("Architecture"), each.text("OS")) for each in body.each("Platforms")),
+        platforms=tuple(Platform(p.text("Architecture"), p.text("OS")) for p in body.each("Platforms")),
     )
 
 
@@ -136,19 +136,21 @@ def _networks(body: RecordingObject) -> tuple[NetworkReference, ...]:
     """The managers resolve a network by either name or id."""
     return tuple(
         NetworkReference(
-            "", _BUILT_IN.get(target := each.text("Target"), target), each.texts("Aliases"), each.text_map("DriverOpts")
+            "", _BUILT_IN.get(target := net.text("Target"), target), net.texts("Aliases"), net.text_map("DriverOpts")
         )
-        for each in body.each("Networks")
+        for net in body.each("Networks")
     )
 
 
 def _mode(body: RecordingObject) -> ServiceMode:
     replicated, job = body.inner("Replicated"), body.inner("ReplicatedJob")
-    at_once = job.integer_or("MaxConcurrent", 1)
+    concurrent = job.integer_or("MaxConcurrent", 1)
     mode = ServiceMode(
         replicated=ReplicatedMode(replicated.integer_or("Replicas", 1)) if replicated.is_given else None,
         global_mode=GlobalMode() if body.inner("Global").is_given else None,
-        replicated_job=ReplicatedJob(at_once, job.integer_or("TotalCompletions", at_once)) if job.is_given else None,
+        replicated_job=ReplicatedJob(concurrent, job.integer_or("TotalCompletions", concurrent))
+        if job.is_given
+        else None,
         global_job=GlobalJob() if body.inner("GlobalJob").is_given else None,
     )
     return mode if mode.count else ServiceMode(replicated=ReplicatedMode())

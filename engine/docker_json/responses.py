@@ -43,30 +43,28 @@ def service_response(
     if not result["Endpoint"]["Ports"]:
         del result["Endpoint"]["Ports"]
     # Service discovery, as in Prometheus and Traefik, must not find addresses that only the proxy can reach.
-    if addresses := [
-        each for each in result["Endpoint"].pop("VirtualIPs", ()) if each["NetworkID"] != PROXY_NETWORK_ID
-    ]:
+    if addresses := [vip for vip in result["Endpoint"].pop("VirtualIPs", ()) if vip["NetworkID"] != PROXY_NETWORK_ID]:
         result["Endpoint"]["VirtualIPs"] = addresses
     status = service.update_status
     has_no_cause = not status.message or update_reason(status).code == ReasonCode.UPDATE_PHASE
     if status.state is UpdateState.ROLLBACK_STARTED and has_no_cause:
-        # Docker's CLI prints its `rollback` line only if its first poll finds a message. Automatic ones have one.
+        # Docker's CLI prints its `rollback` line only if its first poll finds a message. Automatic rollbacks set it.
         result["UpdateStatus"]["Message"] = "manually requested rollback"
     _escape_messages(result.get("UpdateStatus", {}))
-    if _is_of_an_earlier_change(service):
+    if _has_stale_update_status(service):
         del result["UpdateStatus"]
     elif "UpdateStatus" in result and not service.update_status.started_at:
         del result["UpdateStatus"]["StartedAt"]
     return result
 
 
-def _is_of_an_earlier_change(service: Service) -> bool:
+def _has_stale_update_status(service: Service) -> bool:
     """Docker clears a finished update's status at the next change. While it is set, clients do not wait for tasks."""
-    before, spec = service.previous_spec, service.spec
+    previous, spec = service.previous_spec, service.spec
     has_ended = service.update_status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
-    if not has_ended or before is None:
+    if not has_ended or previous is None:
         return False
-    return (before.task_template, before.endpoint_spec) == (spec.task_template, spec.endpoint_spec)
+    return (previous.task_template, previous.endpoint_spec) == (spec.task_template, spec.endpoint_spec)
 
 
 class TaskResponses:
@@ -95,7 +93,7 @@ class TaskResponses:
         service, revision = self.origin_of(task)
         result = task_json(task, revision, self._networks, spec=self._specs.get(task.revision_id, {}))
         attachments = result.pop("NetworksAttachments", ())
-        if reachable := [each for each in attachments if each["Network"]["ID"] != PROXY_NETWORK_ID]:
+        if reachable := [entry for entry in attachments if entry["Network"]["ID"] != PROXY_NETWORK_ID]:
             result["NetworksAttachments"] = reachable
         status = result["Status"]
         _escape_messages(status)

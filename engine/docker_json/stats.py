@@ -7,27 +7,27 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 Json = dict[str, Any]
 
-_NOT_COUNTED = ("io_queue", "io_service_time", "io_wait_time", "io_merged", "io_time", "sectors")
+_UNTRACKED_BLKIO = ("io_queue", "io_service_time", "io_wait_time", "io_merged", "io_time", "sectors")
 
 
-def stats_json(now: pb.ContainerStats, before: pb.ContainerStats, *, shown_id: str, name: str) -> Json:
+def stats_json(current: pb.ContainerStats, previous: pb.ContainerStats, *, shown_id: str, name: str) -> Json:
     """An empty sample represents a stopped container, or the missing predecessor of the first sample."""
-    details = now.details
-    networks = {each.name: _interface(each) for each in details.interfaces}
+    details = current.details
+    networks = {nic.name: _interface(nic) for nic in details.interfaces}
     return {
-        "read": rfc3339(now.read_at),
-        "preread": rfc3339(before.read_at),
-        "pids_stats": _without_zeros(current=now.pids, limit=now.pids_limit),
+        "read": rfc3339(current.read_at),
+        "preread": rfc3339(previous.read_at),
+        "pids_stats": _without_zeros(current=current.pids, limit=current.pids_limit),
         "blkio_stats": {
             "io_service_bytes_recursive": _devices(details, "read_bytes", "written_bytes"),
             "io_serviced_recursive": _devices(details, "reads", "writes"),
-            **{f"{kind}_recursive": None for kind in _NOT_COUNTED},
+            **{f"{kind}_recursive": None for kind in _UNTRACKED_BLKIO},
         },
         "num_procs": 0,
         "storage_stats": {},
-        "cpu_stats": _cpu(now),
-        "precpu_stats": _cpu(before),
-        "memory_stats": _memory(now),
+        "cpu_stats": _cpu(current),
+        "precpu_stats": _cpu(previous),
+        "memory_stats": _memory(current),
         "name": f"/{name}",
         "id": shown_id,
         **({"networks": networks} if networks else {}),
@@ -67,17 +67,17 @@ def _memory(sample: pb.ContainerStats) -> Json:
 
 def _devices(details: pb.StatsDetails, read: str, written: str) -> list[Json]:
     return [
-        {"major": each.major, "minor": each.minor, "op": op, "value": getattr(each, member)}
-        for each in details.devices
-        for op, member in (("read", read), ("write", written))
+        {"major": device.major, "minor": device.minor, "op": op, "value": getattr(device, field)}
+        for device in details.devices
+        for op, field in (("read", read), ("write", written))
     ]
 
 
 def _interface(counts: pb.InterfaceCounts) -> Json:
     return {
-        f"{theirs}_{what}": getattr(counts, f"{ours}_{what}")
-        for theirs, ours in (("rx", "received"), ("tx", "sent"))
-        for what in ("bytes", "packets", "errors", "dropped")
+        f"{docker_prefix}_{counter}": getattr(counts, f"{prefix}_{counter}")
+        for docker_prefix, prefix in (("rx", "received"), ("tx", "sent"))
+        for counter in ("bytes", "packets", "errors", "dropped")
     }
 
 

@@ -25,7 +25,7 @@ _RAFT: Final = {
     "ElectionTick": 10,
     "HeartbeatTick": 1,
 }
-"""Docker's defaults, shown only. pyswarm's managers use sizes and config.toml instead."""
+"""Docker's defaults, which are only displayed. pyswarm's managers use sizes and config.toml instead."""
 
 FORCE_ROTATE: Final = "CAConfig.ForceRotate"
 EXTERNAL_CA_PATHS: Final = ("CAConfig.ExternalCAs", "CAConfig.ExternalCA")
@@ -42,7 +42,7 @@ _CLI_SUBNET_SIZE: Final = 24
 def cluster_json(cluster: Cluster, tls_info: Json) -> Json:
     """Return the cluster as shown in `/info`: without join tokens."""
     spec, root_ca = cluster.spec, cluster.root_ca
-    shown: Json = {
+    spec_json: Json = {
         "Name": _NAME,
         "Labels": dict(spec.labels),
         "Orchestration": {"TaskHistoryRetentionLimit": spec.task_history_retention_limit},
@@ -54,16 +54,15 @@ def cluster_json(cluster: Cluster, tls_info: Json) -> Json:
     }
     for path, text in spec.without_effect.items():
         part, _, name = path.partition(".")
-        shown.setdefault(part, {})[name] = msgspec.json.decode(text)
+        spec_json.setdefault(part, {})[name] = msgspec.json.decode(text)
     if root_ca.external_cas:
         # To Docker, `CACert` is the root that the server signs for.
-        shown["CAConfig"]["ExternalCAs"] = [
-            {"Protocol": each.protocol, "URL": each.url, "CACert": root_ca.certificate_pem}
-            for each in root_ca.external_cas
+        spec_json["CAConfig"]["ExternalCAs"] = [
+            {"Protocol": ca.protocol, "URL": ca.url, "CACert": root_ca.certificate_pem} for ca in root_ca.external_cas
         ]
     return {
         **meta_json(cluster),
-        "Spec": shown,
+        "Spec": spec_json,
         "TLSInfo": tls_info,
         "RootRotationInProgress": root_ca.rotation is not None,
         **_network_settings_json(spec),
@@ -88,31 +87,32 @@ def read_cluster(body: RecordingObject, stored: ClusterSpec | None = None) -> Cl
     that protects logs is refused, unless an earlier release has stored it: clients send back what they have read. The
     CA is read by ca_config.py and ca_update.py; only the `ForceRotate` counter is kept in the spec.
     """
-    before, authority = stored or ClusterSpec(), body.inner("CAConfig")
+    previous, ca_config = stored or ClusterSpec(), body.inner("CAConfig")
     if body.text("Name") not in ("", _NAME):
         raise InvalidArgument(f'swarm spec must be named "{_NAME}"', remedy="Leave the name out.")
     # The counter survives a client that omits it. Otherwise the next client that sends it would cause a rotation.
-    kept = {path: text for path, text in before.without_effect.items() if path == FORCE_ROTATE}
+    no_effect = {path: text for path, text in previous.without_effect.items() if path == FORCE_ROTATE}
     for path, value in _without_effect(body):
-        if _pruned(value) == _pruned(msgspec.json.decode(before.without_effect.get(path, "null"))):
-            kept[path] = before.without_effect[path]
+        if _pruned(value) == _pruned(msgspec.json.decode(previous.without_effect.get(path, "null"))):
+            no_effect[path] = previous.without_effect[path]
         elif path == _LOG_DRIVER and value.get("Name", "") not in _ON_NODE_LOG_DRIVERS:
             raise InvalidArgument(
                 f'{body.path_of(path)} "{value["Name"]}" is not supported: tasks would still log to their node\'s disk',
                 remedy=_LOG_DRIVER_REMEDY,
             )
         elif path not in EXTERNAL_CA_PATHS:
-            kept[path] = msgspec.json.encode(value, order="sorted").decode()
-    history = body.inner("Orchestration").integer_or("TaskHistoryRetentionLimit", before.task_history_retention_limit)
+            no_effect[path] = msgspec.json.encode(value, order="sorted").decode()
+    history = body.inner("Orchestration").integer_or("TaskHistoryRetentionLimit", previous.task_history_retention_limit)
     encryption = body.inner("EncryptionConfig")
     return replace(
-        before,
+        previous,
         labels=body.text_map("Labels"),
         task_history_retention_limit=history,
-        heartbeat_period_seconds=body.inner("Dispatcher").seconds("HeartbeatPeriod") or before.heartbeat_period_seconds,
-        node_cert_expiry_seconds=authority.seconds("NodeCertExpiry") or before.node_cert_expiry_seconds,
-        autolock=encryption.flag("AutoLockManagers") if "AutoLockManagers" in encryption else before.autolock,
-        without_effect=kept,
+        heartbeat_period_seconds=body.inner("Dispatcher").seconds("HeartbeatPeriod")
+        or previous.heartbeat_period_seconds,
+        node_cert_expiry_seconds=ca_config.seconds("NodeCertExpiry") or previous.node_cert_expiry_seconds,
+        autolock=encryption.flag("AutoLockManagers") if "AutoLockManagers" in encryption else previous.autolock,
+        without_effect=no_effect,
     )
 
 
@@ -125,10 +125,10 @@ def subnet_size_of(body: RecordingObject) -> int:
 def check_recovery(body: RecordingObject) -> None:
     """Raise InvalidArgument if a `ForceNewCluster` request is malformed, or asks for another CA."""
     ignored_in_recovery(body, ClusterSpec())  # reading the fields checks their types
-    authority = body.inner("Spec").inner("CAConfig")
+    ca_config = body.inner("Spec").inner("CAConfig")
     for name in ("SigningCACert", "SigningCAKey", "ExternalCAs", "ExternalCA"):
-        if authority.value(name):
-            raise authority.unsupported(name, f"Leave it out. {_CA_REMEDY}")
+        if ca_config.value(name):
+            raise ca_config.unsupported(name, f"Leave it out. {_CA_REMEDY}")
     read_enum(body, "Availability", Availability.ACTIVE)
     validate_cluster_spec(read_recovered_cluster(body, ClusterSpec()))
 
@@ -141,17 +141,17 @@ def read_recovered_cluster(body: RecordingObject, stored: ClusterSpec) -> Cluste
     spec = read_cluster(body.inner("Spec"), stored)
     autolock = stored.autolock or spec.autolock or body.flag("AutoLockManagers")
     # Docker's defaults are not stored, so a field that is set to its default must lose its stored value.
-    given = {f"Raft.{name}" for name in _RAFT if body.inner("Spec").inner("Raft").integer(name)}
-    omitted = {path: text for path, text in stored.without_effect.items() if path not in given}
+    sent_paths = {f"Raft.{name}" for name in _RAFT if body.inner("Spec").inner("Raft").integer(name)}
+    omitted = {path: text for path, text in stored.without_effect.items() if path not in sent_paths}
     tuning = {path: text for path, text in spec.without_effect.items() if path != FORCE_ROTATE}
     return replace(spec, labels=spec.labels or stored.labels, autolock=autolock, without_effect=omitted | tuning)
 
 
 def check_no_rotation(body: RecordingObject, stored: ClusterSpec) -> None:
     """Raise InvalidArgument if a `ForceNewCluster` request changes `ForceRotate`. Playbooks repeat the stored value."""
-    authority = body.inner("Spec").inner("CAConfig")
-    if authority.integer("ForceRotate") not in (0, int(stored.without_effect.get(FORCE_ROTATE, 0))):
-        raise InvalidArgument(f"{authority.path_of('ForceRotate')} has changed, but the root CA was not rotated")
+    ca_config = body.inner("Spec").inner("CAConfig")
+    if ca_config.integer("ForceRotate") not in (0, int(stored.without_effect.get(FORCE_ROTATE, 0))):
+        raise InvalidArgument(f"{ca_config.path_of('ForceRotate')} has changed, but the root CA was not rotated")
 
 
 def ignored_in_recovery(body: RecordingObject, stored: ClusterSpec) -> list[str]:
@@ -180,16 +180,16 @@ def _pruned(value: Any) -> Any:
 
 
 def _without_effect(body: RecordingObject) -> Iterator[tuple[str, Any]]:
-    raft, authority, log = body.inner("Raft"), body.inner("CAConfig"), body.inner("TaskDefaults").inner("LogDriver")
+    raft, ca_config, log = body.inner("Raft"), body.inner("CAConfig"), body.inner("TaskDefaults").inner("LogDriver")
     for name, default in _RAFT.items():
         if (number := raft.integer(name)) not in (0, default):
             yield f"Raft.{name}", number
-    if number := authority.integer("ForceRotate"):
+    if number := ca_config.integer("ForceRotate"):
         yield FORCE_ROTATE, number
-    if others := authority.each("ExternalCAs"):
-        yield "CAConfig.ExternalCAs", [_external(each) for each in others]
-    if authority.inner("ExternalCA"):  # docker-py's spelling below API 1.25
-        yield "CAConfig.ExternalCA", [_external(authority.inner("ExternalCA"))]
+    if external_cas := ca_config.each("ExternalCAs"):
+        yield "CAConfig.ExternalCAs", [_external(ca) for ca in external_cas]
+    if ca_config.inner("ExternalCA"):  # docker-py's spelling below API 1.25
+        yield "CAConfig.ExternalCA", [_external(ca_config.inner("ExternalCA"))]
     if any([log.text("Name"), log.text_map("Options")]):
         yield _LOG_DRIVER, log.recorded
 

@@ -85,10 +85,10 @@ _SELECTION_OPTIONS: Final = "aAxew"
 
 def top_json(processes: pb.TopContainerResponse, ps_args: str, now: float) -> dict[str, Any]:
     """Control characters are escaped, as `ps` hides them under dockerd. Raises InvalidArgument."""
-    columns = [_column(each) for each in _requested_columns(ps_args or "-ef")]
+    columns = [_column(name) for name in _requested_columns(ps_args or "-ef")]
     if len(columns) > COLUMNS_MAX:
         raise InvalidArgument(f"ps: more than {COLUMNS_MAX} columns")
-    rows = [_Row(each, now, processes.machine_memory_bytes) for each in processes.processes]
+    rows = [_Row(process, now, processes.machine_memory_bytes) for process in processes.processes]
     return {
         "Processes": [[escape_line(str(value(row))) for _, value in columns] for row in rows],
         "Titles": [title for title, _ in columns],
@@ -96,13 +96,13 @@ def top_json(processes: pb.TopContainerResponse, ps_args: str, now: float) -> di
 
 
 def _requested_columns(ps_args: str) -> list[str]:
-    named: list[str] = []
+    columns: list[str] = []
     preset = ""
     words = iter(ps_args.split())
     for word in words:
         for option, rest in _options(word):
             if option == "o":
-                named += (rest or next(words, "")).split(",")
+                columns += (rest or next(words, "")).split(",")
                 break
             if option in ("u", "f") and (option == "u" or word.startswith("-")):
                 preset = _FORMATS["u" if option == "u" else "-f"]
@@ -110,7 +110,7 @@ def _requested_columns(ps_args: str) -> list[str]:
                 raise InvalidArgument(
                     f"ps: the option {word!r} is not supported", remedy="Use -ef, aux, or -o with a list of columns."
                 )
-    return named or (preset or _FORMATS["-" if ps_args.lstrip().startswith("-") else ""]).split()
+    return columns or (preset or _FORMATS["-" if ps_args.lstrip().startswith("-") else ""]).split()
 
 
 def _options(word: str) -> Iterator[tuple[str, str]]:

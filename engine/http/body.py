@@ -33,7 +33,7 @@ class RequestReader:
         """Why reading the body failed. A gRPC call that was fed from the body fails with a different error."""
 
     async def head(self) -> h11.Request:
-        """Raises Refused."""
+        """Raises HttpError."""
         try:
             async with asyncio.timeout(HEAD_SECONDS):
                 head = await self._next_event()
@@ -46,7 +46,7 @@ class RequestReader:
         return head
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """Yield the rest of the body. Raises Refused if it is truncated."""
+        """Yield the rest of the body. Raises HttpError if it is truncated."""
         prefetched, self._prefetched = self._prefetched, b""
         if prefetched:
             yield prefetched

@@ -1,7 +1,4 @@
-"""Serve one HTTP connection: read a request, dispatch it to its route, repeat.
-
-response_writer.py writes the responses.
-"""
+"""Serve one HTTP connection: read each request and dispatch it to its route. See also response_writer.py."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -46,10 +43,10 @@ async def serve_connection(wire: Wire, router: Router, node: Node, dispatch: Dis
     """Serve requests until the connection ends, then close it."""
     try:
         # No idle timeout: the connection pools of Go and Python clients keep connections open indefinitely.
-        while first := await wire.read():
+        while data := await wire.read():
             # Some clients follow a body with a CRLF that is not counted in its length.
-            if begun := first.lstrip(b"\r\n"):
-                wire.unread(begun)
+            if request_start := data.lstrip(b"\r\n"):
+                wire.unread(request_start)
                 if not await _Exchange(wire, router, node, dispatch).run():
                     await _linger(wire)
                     break
@@ -136,12 +133,12 @@ class _Exchange:
 
     async def _discard_body(self) -> bool:
         """Discard the rest of the body; return whether the whole request has been read."""
-        left = DISCARD_BYTES_MAX
+        remaining = DISCARD_BYTES_MAX
         if not self._incoming.fully_received.is_set():
             with suppress(HttpError, TimeoutError):
                 async with asyncio.timeout(LINGER_SECONDS):
                     async for chunk in self._incoming.chunks():
-                        if (left := left - len(chunk)) < 0:
+                        if (remaining := remaining - len(chunk)) < 0:
                             break
         return self._incoming.fully_received.is_set()
 
@@ -151,7 +148,6 @@ def _headers(head: h11.Request) -> dict[str, str]:
     for name, value in head.headers:
         values.setdefault(name.decode(), []).append(value.decode("latin-1"))
     if "content-length" in values and "transfer-encoding" in values:
-        # Request smuggling: a proxy may have used the other header, and forwarded data that we would parse as a
-        # request.
+        # Request smuggling: a proxy that used the other header may have forwarded data that looks like a request.
         raise HttpError(400, "malformed HTTP request: it has both Content-Length and Transfer-Encoding")
-    return {name: ", ".join(each) for name, each in values.items()}
+    return {name: ", ".join(parts) for name, parts in values.items()}

@@ -20,7 +20,7 @@ class ClientDisconnected(Exception):
     """The connection is closed or unusable, so no response can be sent."""
 
 
-_STATUS_OF: Final[Mapping[type[SwarmError], int]] = {
+_STATUS_BY_ERROR: Final[Mapping[type[SwarmError], int]] = {
     errors.InvalidArgument: 400,
     errors.PermissionDenied: 403,
     errors.NotFound: 404,
@@ -38,8 +38,8 @@ def status_of(error: SwarmError, *, precondition: int = 409) -> int:
     if isinstance(error, HttpError):
         return error.status
     for kind in type(error).__mro__:
-        if kind in _STATUS_OF:
-            return _STATUS_OF[kind]
+        if kind in _STATUS_BY_ERROR:
+            return _STATUS_BY_ERROR[kind]
     return precondition if isinstance(error, errors.FailedPrecondition) else 500
 
 

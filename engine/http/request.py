@@ -36,7 +36,7 @@ class Request:
     """Keyed by lower-case name. Repeated values are joined by ", "."""
     incoming: RequestReader
     received_at: float
-    """When its head was read, which is before its route is imported."""
+    """When the request's headers were read, which is before its route module is imported."""
 
     def text(self, key: str, default: str = "") -> str:
         return self.query.get(key, [""])[0] or default
@@ -58,21 +58,19 @@ class Request:
         """Return seconds since the epoch; 0 when it is not given."""
         return parse_timestamp(self.text(key), what=key)
 
-    def filters(self, *known: str) -> Filters:
-        return parse_filters(self.text("filters"), known)
+    def filters(self, *allowed: str) -> Filters:
+        return parse_filters(self.text("filters"), allowed)
 
     def query_json(self, key: str) -> Any:
         """Return None when it is not given."""
         return parse_json(self.text(key), what=key) if self.text(key) else None
 
     def chunks(self) -> AsyncIterator[bytes]:
-        """Yield the body as it arrives, with no size limit. Raises Refused if it is truncated."""
+        """Yield the body as it arrives, with no size limit. Raises HttpError if it is truncated."""
         return self.incoming.chunks()
 
     async def large_chunks(self) -> AsyncIterator[bytes]:
-        """Yield the body in large chunks for a daemon: clients send a tar in tiny ones, and each message has a fixed
-        cost.
-        """
+        """Yield the body in large chunks for a daemon: clients send tiny chunks, and each message has a fixed cost."""
         buffer = bytearray()
         async for chunk in self.chunks():
             buffer += chunk

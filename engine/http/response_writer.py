@@ -42,10 +42,10 @@ class ResponseWriter:
         head = self._head(response.status, response.content_type, {**response.headers, **length})
         await self._wire.write(head if self._head_only else head + response.body)
 
-    async def stream(self, answer: Streamed) -> None:
-        async with aclosing(answer.chunks):
-            watches = (self._fail_on_disconnect,) if answer.on_disconnect is OnDisconnect.CANCEL else ()
-            await run_alongside(self._chunks(answer), *watches, *answer.feeders)
+    async def stream(self, response: Streamed) -> None:
+        async with aclosing(response.chunks):
+            watchers = (self._fail_on_disconnect,) if response.on_disconnect is OnDisconnect.CANCEL else ()
+            await run_alongside(self._chunks(response), *watchers, *response.feeders)
 
     async def hijack(self, response: Hijacked) -> None:
         self.keeps_alive, self.has_begun = False, True
@@ -91,29 +91,31 @@ class ResponseWriter:
 
     async def _fail_on_disconnect(self) -> None:
         await self._incoming.fully_received.wait()
-        if not (ahead := await self._wire.read()):
+        if not (data := await self._wire.read()):
             raise ClientDisconnected
         # A pipelined request. A disconnect of this client is detected by the next write.
-        self._wire.unread(ahead)
+        self._wire.unread(data)
 
     def _head(self, status: int, content_type: str, headers: Mapping[str, str], *, early: bool = False) -> bytes:
-        """`early`: the route may still read the body."""
+        """`early` means that the route may still read the request body."""
         self.has_begun = True
-        incoming, before = self._incoming, b""
+        incoming, interim = self._incoming, b""
         if incoming.awaits_continue and not incoming.fully_received.is_set():
             incoming.awaits_continue = False
             if early:
-                before = b"HTTP/1.1 100 Continue\r\n\r\n"
+                interim = b"HTTP/1.1 100 Continue\r\n\r\n"
             else:
                 # It is unknown whether the client will still send that body.
                 self.keeps_alive = False
         if incoming.failure is not None or status == 413:
             self.keeps_alive = False
-        typed = {"Content-Type": content_type} if content_type else {}
-        closing = {} if self.keeps_alive else {"Connection": "close"}
+        type_header = {"Content-Type": content_type} if content_type else {}
+        close_header = {} if self.keeps_alive else {"Connection": "close"}
         # Python 3.13 renamed 413; dockerd uses the earlier name.
         phrase = "Request Entity Too Large" if status == 413 else HTTPStatus(status).phrase
-        return before + _head(f"{status} {phrase}", {**self._default_headers, **typed, **headers, **closing})
+        return interim + _head(
+            f"{status} {phrase}", {**self._default_headers, **type_header, **headers, **close_header}
+        )
 
 
 def _head(status: str, headers: Mapping[str, str]) -> bytes:

@@ -92,11 +92,11 @@ def progress(
             async for each in messages:
                 yield b"" if each is None else json_line(each, b"\r\n")
 
-    def failed(message: str) -> bytes:
+    def format_error(message: str) -> bytes:
         # The CLI reads the first, docker-py the second.
         return json_line({"errorDetail": {"message": message}, "error": message}, b"\r\n")
 
-    return Streamed(lines(), JSON, on_disconnect=on_disconnect, format_error=failed)
+    return Streamed(lines(), JSON, on_disconnect=on_disconnect, format_error=format_error)
 
 
 def stream_type(version: tuple[int, int], *, tty: bool) -> str:
@@ -106,11 +106,14 @@ def stream_type(version: tuple[int, int], *, tty: bool) -> str:
 def log_response(chunks: AsyncGenerator[bytes, None], version: tuple[int, int], *, tty: bool, follow: bool) -> Streamed:
     """Return a log response. `chunks` must already be multiplexed frames, unless the container has a TTY."""
 
-    def failed(message: str) -> bytes:
+    def error_line(message: str) -> bytes:
         line = f"Error grabbing logs: {message}\n".encode()
         return line if tty else frame(FAILURE, line)
 
     content_type = stream_type(version, tty=tty) if version >= (1, 42) else ""
     return Streamed(
-        chunks, content_type, on_disconnect=OnDisconnect.CANCEL if follow else OnDisconnect.NOTICE, format_error=failed
+        chunks,
+        content_type,
+        on_disconnect=OnDisconnect.CANCEL if follow else OnDisconnect.NOTICE,
+        format_error=error_line,
     )

@@ -67,10 +67,10 @@ class Router:
                 return route, name
         return self.find("GET", path) if method == "HEAD" else None
 
-    def _routes(self, word: str) -> Sequence[Route]:
-        if word in self._modules and word not in self._loaded:
-            modules = [importlib.import_module(f"{self._package}.{name}") for name in self._modules[word]]
+    def _routes(self, segment: str) -> Sequence[Route]:
+        if segment in self._modules and segment not in self._loaded:
+            modules = [importlib.import_module(f"{self._package}.{name}") for name in self._modules[segment]]
             routes: list[Route] = [route for module in modules for route in module.routes.all]
             # Names may contain slashes, so try paths without a name first, then the longest suffix.
-            self._loaded[word] = sorted(routes, key=lambda route: (route.after is not None, -len(route.after or "")))
-        return self._loaded.get(word, ())
+            self._loaded[segment] = sorted(routes, key=lambda route: (route.after is not None, -len(route.after or "")))
+        return self._loaded.get(segment, ())

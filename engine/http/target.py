@@ -27,13 +27,13 @@ class Target:
 
 def read_target(target: str, newest: tuple[int, int]) -> Target:
     """A path without a version means the `newest`. Raises InvalidArgument."""
-    written, mark, query = target.partition("?")
-    if absolute := _ABSOLUTE.match(written):
-        written = written[absolute.end() :]
-    path = unquote(written)
+    raw_path, separator, query = target.partition("?")
+    if absolute := _ABSOLUTE.match(raw_path):
+        raw_path = raw_path[absolute.end() :]
+    path = unquote(raw_path)
     clean = posixpath.normpath("/" + path.lstrip("/"))
     if path not in (clean, clean.rstrip("/") + "/"):
-        return Target(newest, clean, {}, moved_to=quote(clean, safe="/:@") + mark + query)
+        return Target(newest, clean, {}, moved_to=quote(clean, safe="/:@") + separator + query)
     version = newest
     if versioned := _VERSIONED.match(clean):
         version, clean = (int(versioned[1]), int(versioned[2] or 0)), clean[versioned.end() :]

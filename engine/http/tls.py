@@ -29,7 +29,7 @@ HANDSHAKES_MAX: Final = 256
 """Concurrent handshakes. The oldest is dropped, so that idle connections cannot lock clients out."""
 
 REVOKED: Final = "docker-api/revoked"
-"""Beside config.toml."""
+"""Relative to the directory of config.toml."""
 
 _PLAIN_HTTP: Final = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 _HANDSHAKE_RECORD: Final = 22
@@ -151,7 +151,7 @@ class TlsAcceptor:
             return None
         finally:
             self._handshakes.pop(writer, None)
-        if self._trusts_cluster and self._is_of_another_cluster(_subject(certificate, "organizationName")):
+        if self._trusts_cluster and self._is_foreign_cluster(_subject(certificate, "organizationName")):
             log.warning("TLS client rejected", peer=peer, reason="the certificate belongs to another cluster")
             return None
         units = _subject(certificate, "organizationalUnitName")
@@ -165,7 +165,7 @@ class TlsAcceptor:
         wire.is_still_authorized = lambda: self._is_authorized(serial, peer) and self._is_trusted(der, roots, peer)
         return wire if wire.is_still_authorized() else None
 
-    def _is_of_another_cluster(self, organizations: list[str]) -> bool:
+    def _is_foreign_cluster(self, organizations: list[str]) -> bool:
         """Two clusters may have imported the same CA."""
         record = read_node_record(self._node_file)
         return record is not None and organizations != [record.cluster_id]
@@ -198,13 +198,13 @@ class TlsAcceptor:
 
     def _current_roots(self) -> bytes:
         authority = self._files[2]
-        state = _state_of(authority)
+        state = _change_stamp(authority)
         if self._cached_roots is None or self._cached_roots[0] != state:
             self._cached_roots = state, authority.read_bytes()
         return self._cached_roots[1]
 
     def _context(self) -> ssl.SSLContext:
-        state = [_state_of(file) for file in self._files]
+        state = [_change_stamp(file) for file in self._files]
         if self._cached_context is None or self._cached_context[0] != state:
             certificate, key, authority = self._files
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -240,7 +240,7 @@ def _host_and_port(peer: Any) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _state_of(file: Path) -> tuple[int, int]:
+def _change_stamp(file: Path) -> tuple[int, int]:
     file_stat = file.stat()
     return file_stat.st_ino, file_stat.st_ctime_ns
 
@@ -276,7 +276,7 @@ class RevokedFile:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._read: tuple[tuple[int, int, int], RevocationList] | None = None
+        self._cached: tuple[tuple[int, int, int], RevocationList] | None = None
 
     def current(self) -> RevocationList:
         """Without the file nothing is revoked. Raises OSError, InvalidArgument."""
@@ -285,6 +285,6 @@ class RevokedFile:
         except FileNotFoundError:
             return RevocationList()
         state = (file_stat.st_ino, file_stat.st_ctime_ns, file_stat.st_size)
-        if self._read is None or self._read[0] != state:
-            self._read = state, parse_revoked(self.path.read_text(errors="replace"))
-        return self._read[1]
+        if self._cached is None or self._cached[0] != state:
+            self._cached = state, parse_revoked(self.path.read_text(errors="replace"))
+        return self._cached[1]

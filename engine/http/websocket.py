@@ -25,8 +25,8 @@ def accept_key(key: str) -> str:
 def message(opcode: int, data: bytes) -> bytes:
     if len(data) <= _SHORT_MAX:
         return bytes([_FINAL | opcode, len(data)]) + data
-    mark = 126 if len(data) < 1 << 16 else 127
-    return bytes([_FINAL | opcode, mark]) + len(data).to_bytes(_LENGTH_BYTES[mark]) + data
+    length_code = 126 if len(data) < 1 << 16 else 127
+    return bytes([_FINAL | opcode, length_code]) + len(data).to_bytes(_LENGTH_BYTES[length_code]) + data
 
 
 def close_frame(code: int) -> bytes:
@@ -40,7 +40,7 @@ class Reader:
         self.close_code = 0
         """The close code to send, once the client has closed or violated the protocol."""
         self._partial_frame = b""
-        self._left = 0
+        self._remaining = 0
         self._mask = b""
 
     def feed(self, data: bytes) -> tuple[bytes, bytes]:
@@ -48,11 +48,14 @@ class Reader:
         rest = memoryview(self._partial_frame + data)
         payloads, pongs = [], []
         while rest and not self.close_code:
-            if self._left:
-                chunk, rest = rest[: self._left], rest[self._left :]
+            if self._remaining:
+                chunk, rest = rest[: self._remaining], rest[self._remaining :]
                 payloads.append(_unmasked(chunk, self._mask))
                 rotation = len(chunk) % 4
-                self._left, self._mask = self._left - len(chunk), self._mask[rotation:] + self._mask[:rotation]
+                self._remaining, self._mask = (
+                    self._remaining - len(chunk),
+                    self._mask[rotation:] + self._mask[:rotation],
+                )
                 continue
             if len(rest) < 2:
                 break
@@ -67,7 +70,7 @@ class Reader:
                 break
             self._mask = bytes(rest[start - 4 : start])
             if not is_control:
-                self._left = length if length <= _SHORT_MAX else int.from_bytes(rest[2 : start - 4])
+                self._remaining = length if length <= _SHORT_MAX else int.from_bytes(rest[2 : start - 4])
             elif opcode == _PING:
                 pongs.append(message(_PONG, _unmasked(rest[start:end], self._mask)))
             elif opcode == _CLOSE:
@@ -78,5 +81,5 @@ class Reader:
 
 
 def _unmasked(data: memoryview, mask: bytes) -> bytes:
-    whole = (mask * (len(data) // 4 + 1))[: len(data)]
-    return (int.from_bytes(data) ^ int.from_bytes(whole)).to_bytes(len(data))
+    full_mask = (mask * (len(data) // 4 + 1))[: len(data)]
+    return (int.from_bytes(data) ^ int.from_bytes(full_mask)).to_bytes(len(data))

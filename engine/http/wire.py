@@ -95,7 +95,7 @@ class Wire:
     def end_writing(self) -> None:
         """Half-close: the client reads EOF after everything that was written."""
         if not self._writer.is_closing():
-            with suppress(OSError):  # it is gone
+            with suppress(OSError):  # the client has disconnected
                 self._writer.write_eof()
 
     def close(self) -> None:
@@ -105,7 +105,7 @@ class Wire:
     def abort(self) -> None:
         """Close both directions now, and discard what is not yet sent."""
         # Closing the descriptor is not enough while `until_closed` holds a duplicate.
-        with suppress(OSError):  # it is gone
+        with suppress(OSError):  # the client has disconnected
             self._writer.get_extra_info("socket").shutdown(socket.SHUT_RDWR)
         self._writer.transport.abort()
 

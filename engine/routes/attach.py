@@ -92,16 +92,16 @@ async def _prepare_attach(
     if request.flag("stream"):
         if not config.restartable:
             require_running(container)
-        first = pb.AttachConfig(container=container.id, stdin=input_options.is_read)
-        call = ProcessCall(node.runtime.AttachContainer, pb.ExecInput(attach=first))
+        attach_config = pb.AttachConfig(container=container.id, stdin=input_options.is_read)
+        call = ProcessCall(node.runtime.AttachContainer, pb.ExecInput(attach=attach_config))
         since = (await call.first()).attached or SYSTEM_CLOCK.now()
 
     async def handler(wire: Wire) -> None:
         client = make_stream(wire)
         try:
             if request.flag("logs"):
-                past = pb.ReadLogsRequest(id=container.id, tail=-1, until=since, in_pieces=True, joined=True)
-                async for record in node.runtime.ReadLogs(past):
+                logs_request = pb.ReadLogsRequest(id=container.id, tail=-1, until=since, in_pieces=True, joined=True)
+                async for record in node.runtime.ReadLogs(logs_request):
                     await client.write(log_bytes(record, client.streams, framed=client.framed))
             if call is not None:
                 relay = Relay(call, client, input_options)

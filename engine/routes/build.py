@@ -29,7 +29,7 @@ from pyswarm.proto.v1 import local_pb2, types_pb2
 routes = Routes()
 
 _NETWORK_SECONDS = 60.0
-_QUESTIONS_MAX = 256
+_QUERIES_MAX = 256
 _UNSUPPORTED = ("squash", "cgroupparent", "outputs")
 
 
@@ -64,8 +64,8 @@ def _build_request(request: Request) -> pb.BuildRequest:
         extra_hosts=[extra_host(text) for text in request.texts("extrahosts") if text],
         shm_bytes=max(0, request.integer("shmsize") or 0),
         ulimits=[
-            types_pb2.Ulimit(name=each.name, soft=each.soft, hard=each.hard)
-            for each in typed_query(request, "ulimits", list[Ulimit])
+            types_pb2.Ulimit(name=u.name, soft=u.soft, hard=u.hard)
+            for u in typed_query(request, "ulimits", list[Ulimit])
         ],
         limits=limits,
         tuning=tuning,
@@ -82,8 +82,8 @@ async def _lines(request: Request, rpc_request: pb.BuildRequest) -> AsyncGenerat
         async with aclosing(_outputs(request, rpc_request)) as outputs:
             async for output in outputs:
                 if output.HasField("result"):
-                    for last in _end(output.result, warnings, is_quiet=is_quiet):
-                        yield last
+                    for final_line in _final_lines(output.result, warnings, is_quiet=is_quiet):
+                        yield final_line
                     continue
                 for line in (
                     [{"stream": f"[WARNING]: {output.warning}\n"}] if output.warning else lines.lines_for(output.news)
@@ -99,7 +99,7 @@ async def _lines(request: Request, rpc_request: pb.BuildRequest) -> AsyncGenerat
         yield lines.error_line(error)
 
 
-def _end(result: pb.BuildResult, warnings: list[str], *, is_quiet: bool) -> list[dict[str, Any]]:
+def _final_lines(result: pb.BuildResult, warnings: list[str], *, is_quiet: bool) -> list[dict[str, Any]]:
     if is_quiet:
         return [{"stream": f"{result.image_id}\n"}]
     tagged = [{"stream": f"Successfully tagged {parse_reference(name).familiar}\n"} for name in result.names]
@@ -113,44 +113,44 @@ def _warning_lines(warnings: list[str]) -> list[dict[str, Any]]:
 
 
 async def _outputs(request: Request, rpc_request: pb.BuildRequest) -> AsyncGenerator[pb.BuildOutput, None]:
-    questions: asyncio.Queue[pb.SessionQuery | None] = asyncio.Queue(_QUESTIONS_MAX)
+    queries: asyncio.Queue[pb.SessionQuery | None] = asyncio.Queue(_QUERIES_MAX)
 
     async def inputs() -> AsyncIterator[pb.BuildInput]:
         yield pb.BuildInput(request=rpc_request)
-        while (question := await questions.get()) is not None:
+        while (query := await queries.get()) is not None:
             try:
-                async for answer in _answers(request, question, calls):
-                    answer.number = question.number
-                    yield pb.BuildInput(answer=answer)
+                async for reply in _replies(request, query, calls):
+                    reply.number = query.number
+                    yield pb.BuildInput(answer=reply)
             except (SwarmError, HttpError, TimeoutError) as error:
                 reason = str(error) or "the worker did not provide a network for the build"
-                yield pb.BuildInput(answer=pb.SessionReply(number=question.number, error=reason))
+                yield pb.BuildInput(answer=pb.SessionReply(number=query.number, error=reason))
 
-    def end() -> None:
+    def end_input() -> None:
         """End the input stream; otherwise gRPC would wait for the next input forever."""
-        while not questions.empty():
-            questions.get_nowait()
-        questions.put_nowait(None)
+        while not queries.empty():
+            queries.get_nowait()
+        queries.put_nowait(None)
 
     with streaming_heap_thresholds(), ExitStack() as calls:
-        calls.callback(end)
+        calls.callback(end_input)
         call = request.node.builder.BuildImage(inputs())
         calls.callback(call.cancel)
         async for output in call:
             if output.HasField("question"):
-                await questions.put(output.question)
+                await queries.put(output.question)
             else:
                 yield output
 
 
-async def _answers(request: Request, question: pb.SessionQuery, calls: ExitStack) -> AsyncIterator[pb.SessionReply]:
-    match question.WhichOneof("kind"):
+async def _replies(request: Request, query: pb.SessionQuery, calls: ExitStack) -> AsyncIterator[pb.SessionReply]:
+    match query.WhichOneof("kind"):
         case "archive":
             async for chunk in request.large_chunks():
                 yield pb.SessionReply(data=chunk)
             yield pb.SessionReply(is_last=True)
         case "login":
-            login = logins_of(request.headers.get("x-registry-config", "")).get(question.login)
+            login = logins_of(request.headers.get("x-registry-config", "")).get(query.login)
             yield pb.SessionReply(login=login, missing=login is None)
         case "network":
             network = request.text("networkmode")
@@ -168,7 +168,7 @@ async def _answers(request: Request, question: pb.SessionQuery, calls: ExitStack
 async def cancel(request: Request) -> Response:
     """Only version 2 builds have an id. Cancelling a finished build is not an error."""
     if not request.text("id"):
-        raise InvalidArgument("build ID not provided", remedy="Give id.")
+        raise InvalidArgument("build ID not provided", remedy="Pass it as ?id.")
     if (job := request.node.buildkit.builds.entries.get(request.text("id"))) is not None:
         job.end()
     return empty(200)
@@ -183,5 +183,5 @@ async def prune(request: Request) -> Response:
         now=SYSTEM_CLOCK.now(),
     )
     removed = (await request.node.builder.PruneBuildCache(rpc_request, timeout=FOREVER_SECONDS)).records
-    freed = sum(each.size_bytes for each in removed if not each.is_shared)
-    return json_response({"CachesDeleted": [each.id for each in removed] or None, "SpaceReclaimed": freed})
+    freed = sum(record.size_bytes for record in removed if not record.is_shared)
+    return json_response({"CachesDeleted": [record.id for record in removed] or None, "SpaceReclaimed": freed})

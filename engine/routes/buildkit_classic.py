@@ -51,7 +51,7 @@ async def build(request: Request) -> Response:
     async def solve() -> None:
         job.result = await solver.run(frontend_request)
 
-    async def work() -> None:
+    async def run_job() -> None:
         try:
             with request.node.buildkit.builds.registered(solve_request.Ref, job):
                 await run_alongside(solve(), job.fail_when_over)
@@ -64,9 +64,9 @@ async def build(request: Request) -> Response:
     async def lines() -> AsyncGenerator[dict[str, Any] | None, None]:
         yield None
         async with aclosing(job.follow()) as updates:
-            async for each in updates:
+            async for update in updates:
                 if not request.flag("q"):
-                    yield {"id": "moby.buildkit.trace", "aux": _with_warnings_as_logs(each).SerializeToString()}
+                    yield {"id": "moby.buildkit.trace", "aux": _with_warnings_as_logs(update).SerializeToString()}
         await has_ended.wait()
         if failures:
             yield {"errorDetail": {"message": failures[0]}, "error": failures[0]}
@@ -75,7 +75,7 @@ async def build(request: Request) -> Response:
             if request.flag("q"):
                 yield {"stream": f"{image_id}\n"}
 
-    return replace(progress(lines()), feeders=(work,))
+    return replace(progress(lines()), feeders=(run_job,))
 
 
 def _with_warnings_as_logs(status: buildkit.StatusResponse) -> buildkit.StatusResponse:
@@ -98,8 +98,8 @@ def _solve_request(request: Request) -> buildkit.SolveRequest:
     if request.flag("squash"):
         raise InvalidArgument("squash is not supported for builds", remedy="Leave it out.")
     exporters = []
-    for each in typed_query(request, "outputs", list[_Output]) or [_Output("moby")]:
-        exporters.append(buildkit.Exporter(Type="" if each.type == "cacheonly" else each.type, Attrs=each.attrs))
+    for output in typed_query(request, "outputs", list[_Output]) or [_Output("moby")]:
+        exporters.append(buildkit.Exporter(Type="" if output.type == "cacheonly" else output.type, Attrs=output.attrs))
         if any(request.texts("t")):
             exporters[-1].Attrs["name"] = ",".join(request.texts("t"))
     return buildkit.SolveRequest(

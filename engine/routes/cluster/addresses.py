@@ -15,12 +15,12 @@ def parse_addresses(
     body: JsonObject, addresses: Sequence[InterfaceAddress], default_address: str = ""
 ) -> dict[str, Any]:
     """Return the address arguments for pyswarmd. `default_address` is advertised if the request implies no other."""
-    wanted = body.text("ListenAddr") or "0.0.0.0"
-    host, _, digits = wanted.rpartition(":")
+    requested = body.text("ListenAddr") or "0.0.0.0"
+    host, _, digits = requested.rpartition(":")
     if digits == "0" and (":" not in host or host.endswith("]")):
-        wanted = f"{host}:{_free_port()}"
-    listens, port = _split_host_port(wanted, API_PORT)
-    listens = listen_address(listens, addresses)
+        requested = f"{host}:{_free_port()}"
+    listen_host, port = _split_host_port(requested, API_PORT)
+    listen_host = listen_address(listen_host, addresses)
     advertised, advertised_port = (
         _split_host_port(body.text("AdvertiseAddr"), port) if body.text("AdvertiseAddr") else ("", port)
     )
@@ -29,8 +29,8 @@ def parse_addresses(
             f"a node cannot listen on port {port} and advertise port {advertised_port}",
             remedy="Use the same port for both.",
         )
-    if not advertised and not unmapped_address(listens).is_unspecified:
-        advertised = listens
+    if not advertised and not unmapped_address(listen_host).is_unspecified:
+        advertised = listen_host
     # A machine without a network can still be a single-node cluster.
     advertised = advertised or default_address or ("" if candidates_of(addresses) else "127.0.0.1")
     advertised = advertise_address(advertised, addresses)
@@ -39,7 +39,7 @@ def parse_addresses(
             "advertise address must be a non-zero IP address or network interface (with optional port number)",
             remedy="Name the address at which other nodes reach this one.",
         )
-    return {"advertise_addr": advertised, "listen_addr": listens, "port": port}
+    return {"advertise_addr": advertised, "listen_addr": listen_host, "port": port}
 
 
 def _free_port() -> int:

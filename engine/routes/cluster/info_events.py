@@ -40,7 +40,7 @@ async def swarm_info(node: Node) -> tuple[Json, list[str]]:
             "NodeAddr": record.advertise_addr,
             "LocalNodeState": "pending" if record.bootstrap is not None else "active",
             "ControlAvailable": record.is_manager and record.bootstrap is None,
-            "RemoteManagers": [{"NodeID": each.node_id, "Addr": each.addr} for each in record.managers],
+            "RemoteManagers": [{"NodeID": peer.node_id, "Addr": peer.addr} for peer in record.managers],
         }
         return swarm, await _add_cluster(node, swarm) if swarm["ControlAvailable"] else []
     except Locked as error:
@@ -70,7 +70,7 @@ async def _add_cluster(node: Node, swarm: Json) -> list[str]:
     if cluster.root_ca.external_cas:
         from pyswarm.common.clients.ca_status import external_ca_warnings
 
-        warnings += [f"WARNING: {each}" for each in await external_ca_warnings(node.channel(node.paths.manager_socket))]
+        warnings += [f"WARNING: {text}" for text in await external_ca_warnings(node.channel(node.paths.manager_socket))]
     return warnings
 
 
@@ -79,8 +79,8 @@ async def cluster_events(node: Node, since: float, until: float) -> AsyncGenerat
 
     Ends by itself only if `until` is in the past; otherwise the caller must close it.
     """
-    began = SYSTEM_CLOCK.now()
-    is_past = 0 < until <= began
+    started_at = SYSTEM_CLOCK.now()
+    is_past = 0 < until <= started_at
     while True:
         call = None
         try:
@@ -92,7 +92,7 @@ async def cluster_events(node: Node, since: float, until: float) -> AsyncGenerat
                     since = event.at + 1e-6
                     yield _with_docker_attributes(cluster_event_json(event))
         except (NotAManager, Unavailable):
-            since = since or began
+            since = since or started_at
         finally:
             if call is not None:
                 call.cancel()

@@ -41,9 +41,9 @@ async def of_service(request: Request) -> Response:
 @routes.on("GET", "/tasks/{name}/logs")
 async def of_task(request: Request) -> Response:
     request.node.require_manager()
-    listed = await one_task(request.node, request.name)
-    tty = any(revision.task_template.container_spec.tty for revision in listed.revisions)
-    return _response(request, _Source(listed.tasks[0].service_id, tty, listed.tasks[0].id))
+    response = await one_task(request.node, request.name)
+    tty = any(revision.task_template.container_spec.tty for revision in response.revisions)
+    return _response(request, _Source(response.tasks[0].service_id, tty, response.tasks[0].id))
 
 
 def _response(request: Request, source: _Source) -> Response:
@@ -61,11 +61,11 @@ def _response(request: Request, source: _Source) -> Response:
 
 async def _chunks(request: Request, source: _Source, options: LogOptions) -> AsyncGenerator[bytes, None]:
     logs = LogsStub(request.node.channel(request.node.paths.manager_socket))
-    named = {"task_ids": [source.task_id]} if source.task_id else {"service_ids": [source.service_id]}
+    selector = {"task_ids": [source.task_id]} if source.task_id else {"service_ids": [source.service_id]}
     calls: list[Any] = []
 
     def open_stream(log_options: LogOptions) -> AsyncIterator[LogMessage]:
-        calls[:] = [logs.SubscribeLogs(SubscribeLogsRequest(options=log_options, **named))]
+        calls[:] = [logs.SubscribeLogs(SubscribeLogsRequest(options=log_options, **selector))]
         return aiter(calls[0])
 
     yield b""
@@ -101,8 +101,8 @@ def _lines(request: Request, source: _Source, message: LogMessage) -> bytes:
     lines = []
     for chunk in chunks_of(message):
         if request.flag(chunk.stream):
-            head = (f"{rfc3339(chunk.timestamp)} {details}" if request.flag("timestamps") else details).encode()
+            prefix = (f"{rfc3339(chunk.timestamp)} {details}" if request.flag("timestamps") else details).encode()
             stream = STDERR if chunk.stream == "stderr" else STDOUT
-            whole = (head + line + b"\n" for line in chunk.data.split(b"\n"))
-            lines += list(whole) if source.tty else [frame(stream, line) for line in whole]
+            prefixed = (prefix + line + b"\n" for line in chunk.data.split(b"\n"))
+            lines += list(prefixed) if source.tty else [frame(stream, line) for line in prefixed]
     return b"".join(lines)

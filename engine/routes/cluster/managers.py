@@ -107,7 +107,7 @@ def docker_not_found(kind: str, *names: str) -> Iterator[None]:
 
 
 def requested_version(request: Request, kind: str) -> int:
-    """Return the version that an update is based on. To the managers 0 means any; to Docker, an outdated one."""
+    """Return the version that an update is based on. The managers read 0 as "any", but Docker rejects it as stale."""
     version = request.integer("version")
     if version is None or version < 0:
         raise InvalidArgument(

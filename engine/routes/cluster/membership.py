@@ -57,7 +57,7 @@ async def init(request: Request) -> Response:
 async def join(request: Request) -> Response:
     body = RecordingObject((await request.json()).sent)
     _require_no_swarm(request.node)
-    remotes = [with_port(each) for each in body.texts("RemoteAddrs")[:_REMOTES_MAX]]
+    remotes = [with_port(address) for address in body.texts("RemoteAddrs")[:_REMOTES_MAX]]
     if not remotes:
         raise InvalidArgument("at least 1 RemoteAddr is required to join", remedy="Name a manager.")
     for attempt, remote in enumerate(remotes, start=1):

@@ -31,7 +31,7 @@ routes = Routes()
 async def nodes(request: Request) -> Response:
     filters = request.filters(*NODE_FILTERS)
     check_filter_values(filters)
-    all_nodes = (from_message(each, Node) for each in (await list_nodes(request.node)).nodes)
+    all_nodes = (from_message(message, Node) for message in (await list_nodes(request.node)).nodes)
     return json_response(await _responses(request, [node for node in all_nodes if node_matches(node, filters)]))
 
 
@@ -66,8 +66,8 @@ async def _find_node(request: Request) -> Node:
 async def _responses(request: Request, nodes: Sequence[Node]) -> list[Json]:
     """Nodes trust different roots only during a root rotation. Workers get no reports, and show their own roots."""
     if not any(node.trust for node in nodes):
-        trusted = tls_info(read_certificates(request.node.paths.certificates).root.decode())
-        return [node_response(node, trusted) for node in nodes]
+        info = tls_info(read_certificates(request.node.paths.certificates).root.decode())
+        return [node_response(node, info) for node in nodes]
     async with manager(request.node) as control:
         root_ca = from_message(await control.GetCluster(pb.GetClusterRequest(omit_join_tokens=True)), Cluster).root_ca
     return [node_response(node, node_tls_info(root_ca, node)) for node in nodes]

@@ -39,7 +39,7 @@ _DEFAULT_LISTEN_ADDRESSES: Final = ("", "0.0.0.0", "0.0.0.0:2377")
 
 
 async def force_new_cluster(node: Node, record: NodeRecord, body: RecordingObject, *, timeout_seconds: float) -> str:
-    """Return the node's id. The cluster keeps the settings, and the node the addresses, that the request leaves out."""
+    """Return the node's id. Settings and addresses that the request omits keep their current values."""
     check_recovery(body)
     addresses = _addresses(body, record)
     if await _has_quorum_with_others(node):
@@ -61,8 +61,8 @@ async def force_new_cluster(node: Node, record: NodeRecord, body: RecordingObjec
 def _addresses(body: RecordingObject, record: NodeRecord) -> dict[str, Any]:
     addresses, current = machine_addresses(), with_port(record.listen_addr, record.port)
     listen = current if body.text("ListenAddr") in _DEFAULT_LISTEN_ADDRESSES else body.text("ListenAddr")
-    wanted = JsonObject({"ListenAddr": listen, "AdvertiseAddr": body.text("AdvertiseAddr")})
-    parsed = parse_addresses(wanted, addresses, default_address=record.advertise_addr)
+    requested = JsonObject({"ListenAddr": listen, "AdvertiseAddr": body.text("AdvertiseAddr")})
+    parsed = parse_addresses(requested, addresses, default_address=record.advertise_addr)
     if (parsed["listen_addr"], parsed["port"]) != (record.listen_addr, record.port):
         raise InvalidArgument(
             f"ListenAddr cannot be changed with ForceNewCluster: this node listens on {current}", remedy="Leave it out."

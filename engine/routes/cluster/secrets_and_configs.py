@@ -23,7 +23,7 @@ routes = Routes()
 
 async def _list(kind: str, request: Request) -> Response:
     filters = request.filters(*PAYLOAD_FILTERS)
-    return json_response([payload_json(each) for each in await _fetch(kind, request) if payload_matches(each, filters)])
+    return json_response([payload_json(item) for item in await _fetch(kind, request) if payload_matches(item, filters)])
 
 
 async def _inspect(kind: str, request: Request) -> Response:
@@ -83,9 +83,9 @@ async def _fetch(kind: str, request: Request, *ids: str) -> list[Secret | Config
         with docker_not_found(kind, *ids):
             if kind == "secret":
                 secrets = await control.ListSecrets(pb.ListSecretsRequest(ids=ids))
-                return [from_message(each, Secret) for each in secrets.secrets]
+                return [from_message(message, Secret) for message in secrets.secrets]
             configs = await control.ListConfigs(pb.ListConfigsRequest(ids=ids))
-            return [from_message(each, Config) for each in configs.configs]
+            return [from_message(message, Config) for message in configs.configs]
 
 
 @contextmanager
@@ -98,8 +98,10 @@ def _docker_errors(kind: str, name: str) -> Iterator[None]:
     except FailedPrecondition as error:
         if error.reason != Reason.IN_USE_BY_SERVICES:
             raise
-        what, _, users = error.message.partition(" is in use by the following services: ")
-        message = f"{kind} '{what.partition(' ')[2]}' is in use by the following service{'s' * (',' in users)}: {users}"
+        subject, _, users = error.message.partition(" is in use by the following services: ")
+        message = (
+            f"{kind} '{subject.partition(' ')[2]}' is in use by the following service{'s' * (',' in users)}: {users}"
+        )
         raise InvalidArgument(f"rpc error: code = InvalidArgument desc = {message}", remedy=error.remedy) from error
 
 
