@@ -29,9 +29,8 @@ def _libc() -> Any:
 @contextmanager
 def streaming_heap_thresholds() -> Iterator[None]:
     """Raise the thresholds for the duration of the block. Does nothing without those variables, or without glibc."""
-    if not all(os.environ.get(name, "").isdecimal() for name in _STREAMING_THRESHOLDS) or not hasattr(
-        _libc(), "malloc_trim"
-    ):
+    is_configured = all(os.environ.get(name, "").isdecimal() for name in _STREAMING_THRESHOLDS)
+    if not is_configured or not hasattr(_libc(), "malloc_trim"):
         yield
         return
     _users.add(user := object())

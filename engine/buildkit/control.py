@@ -117,11 +117,8 @@ class Control:
         result = job.result
         # Use the image id for both, as Docker does without the containerd store: `docker run` accepts it.
         exporter_response = {"containerimage.digest": result.image_id, "containerimage.config.digest": result.image_id}
-        return buildkit.SolveResponse(
-            ExporterResponse={
-                k: v for k, v in (exporter_response | {"image.name": ",".join(result.names)}).items() if v
-            }
-        )
+        exporter_response["image.name"] = ",".join(result.names)
+        return buildkit.SolveResponse(ExporterResponse={k: v for k, v in exporter_response.items() if v})
 
     async def _run_build(
         self, job: Job, solve_request: buildkit.SolveRequest, frontend_request: buildkit.GatewaySolveRequest

@@ -169,11 +169,9 @@ def _warnings(solve_request: buildkit.SolveRequest, frontend_request: buildkit.G
         for name in frontend_request.FrontendOpt
         if name.partition(":")[0] not in _KNOWN_ATTRS and name not in _UNSUPPORTED_ATTRS
     ]
+    exports = {cache.Type for cache in solve_request.Cache.Exports}
     return (
-        *(
-            f"--cache-to type={kind} {no_effect}"
-            for kind in sorted({cache.Type for cache in solve_request.Cache.Exports})
-        ),
+        *(f"--cache-to type={kind} {no_effect}" for kind in sorted(exports)),
         *(f"--cache-from type={kind} {no_effect}" for kind in sorted(imports)),
         *([f"--cache-from {no_effect}"] if frontend_request.FrontendOpt.get("cache-from") else []),
         *(f"unknown option {name} is ignored" for name in sorted(unknown)),

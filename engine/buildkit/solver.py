@@ -74,9 +74,8 @@ class Solver:
                 if isinstance(error, SwarmError)
                 else ResourceExhausted(f"failed to store the build output: {error}", remedy=DISK_FULL_REMEDY)
             )
-            raise SolveFailed(
-                status_of_error(cause, self._request.dockerfile, self._request.dockerfile_text)
-            ) from error
+            failure = status_of_error(cause, self._request.dockerfile, self._request.dockerfile_text)
+            raise SolveFailed(failure) from error
 
     async def _prepare(self, options: SolveOptions, session: Session) -> BuildInputs:
         directories = {name: await self._directory(source) for name, source in options.directories.items()}

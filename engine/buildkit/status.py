@@ -47,11 +47,8 @@ class Vertexes:
         if (vertex := self._open.get(update.step)) is None:
             return None
         if update.kind == _Update.OUTPUT:
-            return buildkit.StatusResponse(
-                logs=[
-                    buildkit.VertexLog(vertex=vertex.digest, timestamp=at, stream=1 + update.is_stderr, msg=update.data)
-                ]
-            )
+            entry = buildkit.VertexLog(vertex=vertex.digest, timestamp=at, stream=1 + update.is_stderr, msg=update.data)
+            return buildkit.StatusResponse(logs=[entry])
         if update.kind == _Update.STATUS:
             # Clients append " done" themselves.
             text = update.text.removesuffix(" done")

@@ -57,8 +57,7 @@ class PullLines:
 
     def of(self, step: pb.PullProgress) -> list[Json]:
         lines: list[Json] = []
-        is_header = not step.layer and step.status.startswith("Pulling from")
-        if is_header:
+        if not step.layer and step.status.startswith("Pulling from"):
             return lines  # sent with the next line: a missing image must be an HTTP status, before any output
         if not self._header_sent:
             self._header_sent = True

@@ -18,8 +18,7 @@ def check_removal(name: str, image: pb.Image, users: Sequence[pb.Container], *, 
         if containers and is_last and not force:
             raise FailedPrecondition(
                 f'conflict: unable to remove repository reference "{name}" (must force) - '
-                f"container {containers[0].id[:12]} "
-                f"is using its referenced image {short_id}",
+                f"container {containers[0].id[:12]} is using its referenced image {short_id}",
                 remedy="",
             )
         return

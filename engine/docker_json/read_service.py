@@ -71,11 +71,8 @@ def _template(body: RecordingObject) -> TaskSpec:
     for name in ("PluginSpec", "NetworkAttachmentSpec"):
         if name in body:
             raise body.unsupported(name, "Only container services are supported: set ContainerSpec.")
-    container, resources, log = (
-        read_container(body.inner("ContainerSpec")),
-        body.inner("Resources"),
-        body.inner("LogDriver"),
-    )
+    container = read_container(body.inner("ContainerSpec"))
+    resources, log = body.inner("Resources"), body.inner("LogDriver")
     if (swappiness := resources.integer_or("MemorySwappiness", -1)) != -1:
         container = replace(container, tuning=Tuning(swappiness=str(swappiness)))
     return TaskSpec(

@@ -10,11 +10,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 def login_of(header: str) -> pb.RegistryLogin:
     """Return the login in the header. As in Docker, an unreadable header means no login."""
-    try:
-        auth_config = msgspec.json.decode(base64.urlsafe_b64decode(header.strip() + "=="))
-    except (ValueError, msgspec.DecodeError, RecursionError):
-        return pb.RegistryLogin()
-    return login_in(auth_config) if isinstance(auth_config, dict) else pb.RegistryLogin()
+    return login_in(_decode(header))
 
 
 def login_in(auth_config: Mapping[str, object]) -> pb.RegistryLogin:
@@ -29,13 +25,17 @@ def login_in(auth_config: Mapping[str, object]) -> pb.RegistryLogin:
 
 def logins_of(header: str) -> dict[str, pb.RegistryLogin]:
     """Return the logins in a build's `X-Registry-Config`, keyed by the registry's name in image references."""
-    try:
-        auth_config = msgspec.json.decode(base64.urlsafe_b64decode(header.strip() + "=="))
-    except (ValueError, msgspec.DecodeError, RecursionError):
-        return {}
     logins = {}
-    for server, login in auth_config.items() if isinstance(auth_config, dict) else ():
+    for server, login in _decode(header).items():
         host = server.rpartition("://")[2].partition("/")[0]
         if isinstance(login, dict):
             logins["docker.io" if host in ("index.docker.io", "registry-1.docker.io") else host] = login_in(login)
     return logins
+
+
+def _decode(header: str) -> Mapping[str, object]:
+    try:
+        decoded = msgspec.json.decode(base64.urlsafe_b64decode(header.strip() + "=="))
+    except (ValueError, msgspec.DecodeError, RecursionError):
+        return {}
+    return decoded if isinstance(decoded, dict) else {}

@@ -58,11 +58,9 @@ class RequestReader:
         try:
             while not self.fully_received.is_set():
                 async with self._read_lock:
-                    data = (
-                        b""
-                        if self.fully_received.is_set()
-                        else self._body_data(await self._next_event()) + self._buffered()
-                    )
+                    if self.fully_received.is_set():
+                        break
+                    data = self._body_data(await self._next_event()) + self._buffered()
                 if data:
                     yield data
         except HttpError as error:

@@ -14,33 +14,16 @@ MODULES: Final[Mapping[str, tuple[str, ...]]] = {
     "info": ("info",),
     "events": ("events",),
     "system": ("disk_usage",),
-    # Containers, with their streams and files.
-    "containers": (
-        "containers",
-        "containers_lifecycle",
-        "attach",
-        "commit",
-        "exec",
-        "files",
-        "logs",
-        "usage",
-    ),
+    "containers": ("containers", "containers_lifecycle", "attach", "commit", "exec", "files", "logs", "usage"),
     "exec": ("exec",),
-    # Images and builds.
-    "images": (
-        "images",
-        "images_transfer",
-    ),
+    "images": ("images", "images_transfer"),
     "build": ("build",),
     "grpc": ("buildkit",),
     "session": ("buildkit",),
     "commit": ("commit",),
     "distribution": ("images_transfer",),
-    # Volumes.
     "volumes": ("volumes",),
-    # Networks.
     "networks": ("networks",),
-    # The cluster.
     "swarm": ("cluster.swarm", "cluster.membership"),
     "nodes": ("cluster.nodes",),
     "services": ("cluster.services", "cluster.logs"),

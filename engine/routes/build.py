@@ -85,9 +85,8 @@ async def _lines(request: Request, rpc_request: pb.BuildRequest) -> AsyncGenerat
                     for final_line in _final_lines(output.result, warnings, is_quiet=is_quiet):
                         yield final_line
                     continue
-                for line in (
-                    [{"stream": f"[WARNING]: {output.warning}\n"}] if output.warning else lines.lines_for(output.news)
-                ):
+                warning = {"stream": f"[WARNING]: {output.warning}\n"}
+                for line in [warning] if output.warning else lines.lines_for(output.news):
                     has_begun = True
                     yield None if is_quiet else line
     except SwarmError as error:
@@ -122,7 +121,7 @@ async def _outputs(request: Request, rpc_request: pb.BuildRequest) -> AsyncGener
                 async for reply in _replies(request, query, calls):
                     reply.number = query.number
                     yield pb.BuildInput(answer=reply)
-            except (SwarmError, HttpError, TimeoutError) as error:
+            except (SwarmError, TimeoutError) as error:
                 reason = str(error) or "the worker did not provide a network for the build"
                 yield pb.BuildInput(answer=pb.SessionReply(number=query.number, error=reason))
 

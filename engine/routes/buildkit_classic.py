@@ -41,10 +41,8 @@ async def build(request: Request) -> Response:
     name = request.text("buildid")
     if name.startswith(f"{_UPLOAD}:"):
         return await _register_upload(request, name.removeprefix(f"{_UPLOAD}:"))
-    solve_request, frontend_request = (
-        _solve_request(request),
-        buildkit.GatewaySolveRequest(Frontend="dockerfile.v0", FrontendOpt=await _options(request)),
-    )
+    solve_request = _solve_request(request)
+    frontend_request = buildkit.GatewaySolveRequest(Frontend="dockerfile.v0", FrontendOpt=await _options(request))
     job, failures, has_ended = Job(solve_request), list[str](), asyncio.Event()
     solver = Solver(request.node, solve_request, job.publish, lambda: _archive(request))
 

@@ -76,12 +76,9 @@ class SshProvider:
 
     def _address(self, shell: SshShell) -> str:
         """Return the machine's end of the ssh connection. This runs without sudo, which would drop the variable."""
-        output = (
-            shell.run_as_user("sh", "-c", f'echo "{_OUTPUT_PREFIX}$SSH_CONNECTION"')
-            .output.rpartition(_OUTPUT_PREFIX)[2]
-            .split()
-        )
-        return node_address(shell.destination, output[2] if len(output) > 2 else "")
+        result = shell.run_as_user("sh", "-c", f'echo "{_OUTPUT_PREFIX}$SSH_CONNECTION"')
+        fields = result.output.rpartition(_OUTPUT_PREFIX)[2].split()
+        return node_address(shell.destination, fields[2] if len(fields) > 2 else "")
 
     def _cluster_id(self) -> str:
         record = records.read(self._context.directory)

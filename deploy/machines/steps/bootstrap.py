@@ -42,8 +42,7 @@ def _check_single_cluster(deployment: Deployment, info: dict[Machine, MachineInf
     own_id = deployment.record.cluster_id or next((m.cluster_id for m in info.values() if m.cluster_id), "")
     if others := [machine.id for machine, m in info.items() if m.cluster_id not in ("", own_id)]:
         raise DeployError(
-            f"already in another cluster: {', '.join(others)}",
-            remedy="Run `pyswarm leave` on them first.",
+            f"already in another cluster: {', '.join(others)}", remedy="Run `pyswarm leave` on them first."
         )
     if own_id and len(info) == len(deployment.provider.machines()) and not any(m.is_manager for m in info.values()):
         raise DeployError(

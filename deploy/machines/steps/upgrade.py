@@ -31,9 +31,7 @@ def upgrade(
     if loss := next((warning for warning in warnings if isinstance(warning, DataLossWarning)), None):
         raise DeployError(
             f"{desired.name} cannot be upgraded in its current state: on any change, {loss}",
-            remedy=(
-                f"Make a backup, then recreate it with `pyswarm deploy up {before.provider} --name {desired.name}`."
-            ),
+            remedy=f"Make a backup, then recreate it with `pyswarm deploy up {before.provider} --name {desired.name}`.",
         )
     for warning in warnings:
         report(f"Warning: {warning}")
@@ -154,11 +152,9 @@ def _wait_until_rejoined(
         }:
             return pending
         cluster_state = cluster.state()
-        return (
-            {"a manager": cluster_state.query_error}
-            if cluster_state.query_error
-            else _not_at_version(cluster_state, versions)
-        )
+        if cluster_state.query_error:
+            return {"a manager": cluster_state.query_error}
+        return _not_at_version(cluster_state, versions)
 
     wait_until(deployment, get_pending)
     for machine in machines:

@@ -46,9 +46,8 @@ async def swarm_info(node: Node) -> tuple[Json, list[str]]:
     except Locked as error:
         return swarm | {"LocalNodeState": "locked", "ControlAvailable": False, "Error": error.message}, []
     except SwarmError as error:
-        return swarm | {"Error": escape_message(error.message)} | (
-            {} if swarm["NodeID"] else {"LocalNodeState": "error"}
-        ), []
+        state = swarm["LocalNodeState"] if swarm["NodeID"] else "error"
+        return swarm | {"Error": escape_message(error.message), "LocalNodeState": state}, []
 
 
 async def _add_cluster(node: Node, swarm: Json) -> list[str]:

@@ -71,13 +71,12 @@ async def _chunks(request: Request, source: _Source, options: LogOptions) -> Asy
     yield b""
     missing: dict[str, None] = {}
     try:
-        async for message in (
-            follow_logs(open_stream, options)
-            if options.follow
-            else open_stream(options)
-            if source.task_id
-            else in_timestamp_order(open_stream(options))
-        ):
+        messages: AsyncIterator[LogMessage]
+        if options.follow:
+            messages = follow_logs(open_stream, options)
+        else:
+            messages = open_stream(options) if source.task_id else in_timestamp_order(open_stream(options))
+        async for message in messages:
             if message.note:
                 missing[message.note] = None
             elif lines := _lines(request, source, message):

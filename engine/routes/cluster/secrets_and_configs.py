@@ -46,10 +46,8 @@ async def _create(kind: str, request: Request) -> Response:
 
 async def _update(kind: str, request: Request) -> Response:
     async with manager(request.node) as control:
-        version, sent = (
-            requested_version(request, kind),
-            read_payload(RecordingObject((await request.json()).sent), ConfigSpec),
-        )
+        version = requested_version(request, kind)
+        sent = read_payload(RecordingObject((await request.json()).sent), ConfigSpec)
         (stored,) = await _fetch(kind, request, request.name)
         check_version(stored.version, version)
         spec = stored.spec
