@@ -248,7 +248,7 @@ def bind_port(protocol: str, number: int, host: str = "") -> socket.socket:
     """Return a socket that holds an IPv4 port, and listens if it is TCP. Raises AlreadyExists.
 
     `create_server` sets SO_REUSEADDR except on Windows, where it would let two programs share the port. SO_EXCLUSIVEADDRUSE
-    is not set there either: the port could not be opened again while an earlier connection drains.
+    is not set there either: it would keep the port from being reopened while an earlier connection drains.
     """
     try:
         if protocol == "tcp":

@@ -77,8 +77,8 @@ def _problem(faults: Sequence[Fault], own: Peer, port: int) -> NetworkTrouble:
             lower_mtu = f"Set the MTU of the interface that has {own.address} to the path MTU between the nodes"
             is_mesh = any(fault.tunnel is Tunnel.MESH for fault in faults)
             return NetworkTrouble(
-                f"only small packets pass from {own.hostname} to {names} on udp {port}: packets of {packet_bytes} bytes "
-                "are lost",
+                f"only small packets pass from {own.hostname} to {names} on udp {port}: packets of {packet_bytes} "
+                "bytes are lost",
                 f"{lower_mtu}, and restart pyswarmd"
                 + ("." if is_mesh else f"; or create the networks with a lower `--opt {MTU_OPTION}=BYTES`."),
             )

@@ -44,7 +44,7 @@ class Guard:
         await self._run(lambda: self._converge(views))
 
     async def follow(self, views: Views, changes: Changes) -> None:
-        if changes.peers or changes.place or any(each.settings.old != each.settings.new for each in changes.networks):
+        if changes.peers or changes.place or any(net.settings.old != net.settings.new for net in changes.networks):
             await self._run(lambda: self._follow(views, changes))
 
     async def run(self) -> None:
@@ -77,61 +77,64 @@ class Guard:
 
     def _converge(self, views: Views) -> None:
         self._peers = _addresses(views.peers.values())
-        self._ports = self._ports_of(views) if self._peers else None
-        self._compare()
+        self._ports = self._desired_ports(views) if self._peers else None
+        self._reconcile()
 
     def _follow(self, views: Views, changes: Changes) -> None:
         if self._ports is None:
             if views.peers:
                 self._converge(views)
             return
-        came, went = _addresses(delta.new for delta in changes.peers), _addresses(delta.old for delta in changes.peers)
-        added = [address for address in came if address not in self._peers]
-        self._peers.update(came)
-        self._peers.subtract(went)
-        removed = [address for address in went if self._peers[address] <= 0]
+        new_addresses, old_addresses = (
+            _addresses(delta.new for delta in changes.peers),
+            _addresses(delta.old for delta in changes.peers),
+        )
+        added = [address for address in new_addresses if address not in self._peers]
+        self._peers.update(new_addresses)
+        self._peers.subtract(old_addresses)
+        removed = [address for address in old_addresses if self._peers[address] <= 0]
         for address in removed:
             del self._peers[address]
         scripts = [*guard_rules.elements("add", added), *guard_rules.elements("delete", removed)]
-        if changes.place or any(each.settings.old != each.settings.new for each in changes.networks):
-            before, self._ports = self._ports, self._ports_of(views)
-            scripts += [guard_rules.table(self._ports)] if self._ports != before else []
+        if changes.place or any(net.settings.old != net.settings.new for net in changes.networks):
+            old_ports, self._ports = self._ports, self._desired_ports(views)
+            scripts += [guard_rules.table(self._ports)] if self._ports != old_ports else []
         try:
             for script in scripts:
                 self._filter.run(script)
         except Internal:
-            self._compare()  # another program has removed the table since the last resync
+            self._reconcile()  # another program has removed the table since the last resync
 
-    def _ports_of(self, views: Views) -> Ports:
+    def _desired_ports(self, views: Views) -> Ports:
         is_encrypted = any(view.settings.is_encrypted for view in views.networks.values())
         return Ports(views.place.port, is_encrypted, guard_rules.address_of(self._data_path.address))
 
     def _resync(self) -> None:
         if not self._peers:
             self._ports = None
-            self._compare()
+            self._reconcile()
         elif (generation := self._filter.generation()) != self._checked_generation:
             # Rules are compared by their comments, so an inserted rule or a changed policy is not detected.
             was_changed = TABLE in self._filter.take_foreign_changes().tables
-            if self._compare(rewrites_rules=was_changed):
+            if self._reconcile(rewrites_rules=was_changed):
                 log_restored([f"nftables table {TABLE}"])
             self._checked_generation = generation
         if "_filter" in vars(self):
             self._filter.release_idle_cache()
 
-    def _compare(self, *, rewrites_rules: bool = False) -> bool:
+    def _reconcile(self, *, rewrites_rules: bool = False) -> bool:
         """Apply the differences between the kernel's table and the desired one. Return whether there were any."""
         exists = TABLE in dumps.tables()
         if self._ports is None:
             scripts = [removal(TABLE)] if exists else []
         else:
             listing = self._filter.run(f"list table {TABLE}") if exists else ""
-            present = guard_rules.addresses_in(listing)
+            existing = guard_rules.addresses_in(listing)
             keeps_rules = not rewrites_rules and guard_rules.has_rules(listing, self._ports)
             scripts = [
                 *([] if keeps_rules else [guard_rules.table(self._ports)]),
-                *guard_rules.elements("add", (each for each in self._peers if each not in present)),
-                *guard_rules.elements("delete", (each for each in present if each not in self._peers)),
+                *guard_rules.elements("add", (address for address in self._peers if address not in existing)),
+                *guard_rules.elements("delete", (address for address in existing if address not in self._peers)),
             ]
         for script in scripts:
             self._filter.run(script)

@@ -1,8 +1,8 @@
 """The nftables rules that admit only the node's peers to the data path port (pure).
 
-VXLAN identifies a sender only by its source address. So containers must not be able to send with their host's address,
-which masquerading gives them, nor with a peer's, which they could forge. Docker in swarm mode shares the port: packets
-with other VNIs than ours are not filtered. Packets between peers are not tracked, because each direction of each inner
+VXLAN identifies a sender only by its source address, so containers must not be able to send from their host's address,
+which masquerading gives them, or from a peer's, which they could forge. Docker in swarm mode shares the port, so
+packets with foreign VNIs are not filtered. Packets between peers are not tracked, because each direction of each inner
 connection would be a conntrack entry that is never answered.
 """
 
@@ -32,12 +32,12 @@ assert (OVERLAY_VNI + 1, OVERLAY_VNI + 2) == (MESH_VNI, ENCRYPTED_VNI), "the VNI
 
 _LOCAL_LINKS = ("lo", BRIDGE, "docker0", "docker_gwbridge", "podman0")
 _FAMILIES = (("ip", "peers4"), ("ip6", "peers6"))
-_ELEMENTS_AT_ONCE = 500
+_BATCH_SIZE = 500
 """libnftables takes 16 MiB to read 10,000 elements in one script."""
 
 
 class Ports(Struct, frozen=True):
-    """`is_encrypted`: the port after `port` is WireGuard's, at the node's `address`. Otherwise it is not guarded."""
+    """With `is_encrypted`, `port + 1` is guarded too: WireGuard uses it, at the node's `address`."""
 
     port: int
     is_encrypted: bool = False
@@ -62,38 +62,36 @@ def table(ports: Ports) -> str:
     for chain, (hook, rules) in _chains(ports).items():
         lines.append(f"add chain {TABLE} {chain}" + (f" {{ type filter hook {hook}; policy accept; }}" if hook else ""))
         lines.append(f"flush chain {TABLE} {chain}")
-        lines += [f'add rule {TABLE} {chain} {rule} comment "{why}"' for rule, why in rules]
+        lines += [f'add rule {TABLE} {chain} {rule} comment "{comment}"' for rule, comment in rules]
     return "\n".join(lines) + "\n"
 
 
 def elements(verb: str, addresses: Iterable[Address]) -> Iterable[str]:
     """Yield the scripts that `add` or `delete` these peers' addresses."""
-    left = iter(addresses)
-    while part := list(islice(left, _ELEMENTS_AT_ONCE)):
+    remaining = iter(addresses)
+    while batch := list(islice(remaining, _BATCH_SIZE)):
         yield "".join(
-            scripts.elements(verb, TABLE, f"peers{version}", (str(each) for each in part if each.version == version))
+            scripts.elements(verb, TABLE, f"peers{version}", (str(ip) for ip in batch if ip.version == version))
             for version in (4, 6)
         )
 
 
 def has_rules(listing: str, ports: Ports) -> bool:
-    """Whether nft's listing of the table has these rules in force. They are identified by their comments, which every
-    version of nft prints the same way.
-    """
-    wanted = [why for _, rules in _chains(ports).values() for _, why in rules]
-    return sorted(re.findall(r'comment "([^"]*)"', listing)) == sorted(wanted) and "dormant" not in listing
+    """Whether nft's listing has these rules active. Compares comments, which all nft versions print alike."""
+    expected = [comment for _, rules in _chains(ports).values() for _, comment in rules]
+    return sorted(re.findall(r'comment "([^"]*)"', listing)) == sorted(expected) and "dormant" not in listing
 
 
 def addresses_in(listing: str) -> Collection[Address]:
     """Return the peers' addresses in nft's listing of the table."""
-    listed = re.findall(r"elements = \{([^}]*)\}", listing)
-    return {ip_address(nft_name.strip()) for each in listed for nft_name in each.split(",")}
+    blocks = re.findall(r"elements = \{([^}]*)\}", listing)
+    return {ip_address(address.strip()) for block in blocks for address in block.split(",")}
 
 
 def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
-    """Return hook and rules of each chain, each rule with its comment."""
+    """Return each chain's hook and its (rule, comment) pairs."""
     port, to_port = ports.port, f"udp dport {ports.port}"
-    ours = f"{to_port} {_VNI} {_OUR_VNIS}"
+    our_vxlan = f"{to_port} {_VNI} {_OUR_VNIS}"
     links = ", ".join(f'"{name}"' for name in _LOCAL_LINKS)
     source_checks = [
         (f"iifname {{ {links} }} drop", "containers and this machine are no peers"),
@@ -102,7 +100,7 @@ def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
         ("drop", "from a stranger"),
     ]
     # A fragment too short to show its VNI does not match the first rule, and is checked.
-    arriving = [
+    inbound = [
         (f"{to_port} {_VNI} != {_OUR_VNIS} accept", "of another program"),
         (f"{to_port} goto judge", f"for {port}"),
     ]
@@ -110,24 +108,24 @@ def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
         # Fast path for nearly all packets: one rule decides, without a route lookup.
         family, name = _FAMILIES[ports.address.version == 6]
         fast_path = (
-            f"{ours} {family} daddr {ports.address} {family} saddr @{name} iifname != {{ {links} }} notrack accept"
+            f"{our_vxlan} {family} daddr {ports.address} {family} saddr @{name} iifname != {{ {links} }} notrack accept"
         )
-        arriving.insert(0, (fast_path, f"for {ports.address}"))
-    leaving = [
+        inbound.insert(0, (fast_path, f"for {ports.address}"))
+    outbound = [
         # This excludes the mesh: its packets carry the socket of the program whose connection they belong to.
         (f"{to_port} {_VNI} {OVERLAY_VNI} meta skuid != 0 drop", "forged by a user"),
-        *((f"{ours} {family} daddr @{name} notrack accept", f"to {name}") for family, name in _FAMILIES),
+        *((f"{our_vxlan} {family} daddr @{name} notrack accept", f"to {name}") for family, name in _FAMILIES),
     ]
     if ports.is_encrypted:
-        arriving.append((f"udp dport {port + 1} fib daddr type local goto judge", f"for {port + 1}"))
+        inbound.append((f"udp dport {port + 1} fib daddr type local goto judge", f"for {port + 1}"))
     if ports.is_encrypted and ports.address is not None:
         # WireGuard cannot be bound to an address, and the kernel may choose a source that the peers do not accept.
         family, name = _FAMILIES[ports.address.version == 6]
         encrypted = f"udp sport {port + 1} udp dport {port + 1} {family} daddr @{name}"
-        leaving.append((f"{encrypted} notrack {family} saddr set {ports.address}", f"encrypted by {ports.address}"))
+        outbound.append((f"{encrypted} notrack {family} saddr set {ports.address}", f"encrypted by {ports.address}"))
     return {
         "judge": ("", source_checks),
-        "prerouting": ("prerouting priority raw", arriving),
-        "output": ("output priority raw", leaving),
-        "postrouting": ("postrouting priority srcnat + 10", [(f"ct status snat {ours} drop", "masqueraded")]),
+        "prerouting": ("prerouting priority raw", inbound),
+        "output": ("output priority raw", outbound),
+        "postrouting": ("postrouting priority srcnat + 10", [(f"ct status snat {our_vxlan} drop", "masqueraded")]),
     }

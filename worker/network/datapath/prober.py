@@ -1,7 +1,7 @@
 """Probe the node's peers through each tunnel, answer their probes, and report what does not get through.
 
 It makes only one change to the data path: if only packets with offloaded checksums are lost, it turns checksum offload
-off for that tunnel. That costs much throughput, so it is undone if it does not help.
+off for that tunnel. That reduces throughput a lot, so it is undone if it does not help.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ TICK_SECONDS = 1.0
 
 _LOGGED_MAX = 10
 
-_LOST = (errno.EAGAIN, errno.ENOBUFS)
+_FRAME_LOST_ERRNOS = (errno.EAGAIN, errno.ENOBUFS)
 """Errors that affect one frame. After any other, the tap is reopened."""
 
 
@@ -75,7 +75,7 @@ class DataPathProber:
         self._has_changes = asyncio.Event()
         self._tunnels: frozenset[Tunnel] = frozenset()
         self._taps: dict[Tunnel, Tap] = {}
-        self._tapping = asyncio.Lock()
+        self._taps_lock = asyncio.Lock()
         self._tapped_namespace = 0
         self._rounds = Rounds()
         self._offload_trials: dict[Tunnel, PeerPath] = {}
@@ -92,16 +92,16 @@ class DataPathProber:
         self._views = views
         if changes_paths(changes):
             self._has_changes.set()
-        if any(each.settings.new is None for each in changes.networks):
+        if any(net.settings.new is None for net in changes.networks):
             await self._close_taps()  # the overlay namespace may be about to be removed
 
     async def run(self) -> None:
         """Probe the peers until cancelled."""
         await repair_periodically(
-            self._tick_once_there_are_peers, interval_seconds=TICK_SECONDS, part="the data path to other nodes"
+            self._tick_if_needed, interval_seconds=TICK_SECONDS, part="the data path to other nodes"
         )
 
-    async def _tick_once_there_are_peers(self) -> None:
+    async def _tick_if_needed(self) -> None:
         if not self._tunnels:
             await self._has_changes.wait()
         await self.tick()
@@ -113,8 +113,8 @@ class DataPathProber:
             self._tunnels = tunnels_of(self._views)
             self._rounds.set_paths(paths_of(self._views, self._data_path), self._clock.monotonic())
             self._reachability.retain(self._rounds.paths())
-        async with self._tapping:
-            await self._tap_tunnels()
+        async with self._taps_lock:
+            await self._open_taps()
             for tunnel in list(self._taps):
                 self._receive(tunnel)
                 await self._repair_checksums(tunnel)
@@ -149,20 +149,20 @@ class DataPathProber:
 
     # -- taps
 
-    async def _tap_tunnels(self) -> None:
+    async def _open_taps(self) -> None:
         namespace = self._paths.overlay_namespace
-        tapped, self._tapped_namespace = self._tapped_namespace, 0
+        old_inode, self._tapped_namespace = self._tapped_namespace, 0
         with suppress(FileNotFoundError):
             self._tapped_namespace = namespace.stat().st_ino
         for tunnel in list(self._taps):
-            if tunnel not in self._tunnels or (tunnel is not Tunnel.MESH and tapped != self._tapped_namespace):
-                self._untap(tunnel)
+            if tunnel not in self._tunnels or (tunnel is not Tunnel.MESH and old_inode != self._tapped_namespace):
+                self._close_tap(tunnel)
         loop = asyncio.get_running_loop()
         for tunnel in sorted(self._tunnels - self._taps.keys()):
-            make = partial(tap, tunnel)
+            open_tap = partial(tap, tunnel)
             try:
                 new_tap = await loop.run_in_executor(
-                    self._thread, make if tunnel is Tunnel.MESH else partial(namespaces.within, namespace, make)
+                    self._thread, open_tap if tunnel is Tunnel.MESH else partial(namespaces.within, namespace, open_tap)
                 )
             except OSError as error:
                 log.debug("failed to open a packet socket on a tunnel", tunnel=tunnel.name, reason=str(error))
@@ -172,28 +172,28 @@ class DataPathProber:
                 loop.add_reader(new_tap.fileno(), self._receive, tunnel)
 
     async def _close_taps(self) -> None:
-        async with self._tapping:
+        async with self._taps_lock:
             for tunnel in list(self._taps):
-                self._untap(tunnel)
+                self._close_tap(tunnel)
 
-    def _untap(self, tunnel: Tunnel) -> None:
-        if (closing := self._taps.pop(tunnel, None)) is not None:
-            asyncio.get_running_loop().remove_reader(closing.fileno())
-            closing.close()
+    def _close_tap(self, tunnel: Tunnel) -> None:
+        if (old_tap := self._taps.pop(tunnel, None)) is not None:
+            asyncio.get_running_loop().remove_reader(old_tap.fileno())
+            old_tap.close()
 
     def _send(self, tunnel: Tunnel, probe: Probe, full_bytes: int = 0) -> None:
         try:
             if tunnel in self._taps:
                 self._taps[tunnel].send(probe, full_bytes=full_bytes)
         except OSError as error:
-            if error.errno not in _LOST:
-                self._untap(tunnel)
+            if error.errno not in _FRAME_LOST_ERRNOS:
+                self._close_tap(tunnel)
 
     def _receive(self, tunnel: Tunnel) -> None:
         try:
             received = list(self._taps[tunnel].received()) if tunnel in self._taps else []
         except OSError:
-            self._untap(tunnel)
+            self._close_tap(tunnel)
             return
         for probe in received:
             if probe.receiver != self._views.place.number:
@@ -236,16 +236,16 @@ class DataPathProber:
                 del self._offload_trials[tunnel]
             if verdict not in (None, Verdict.OPEN, Verdict.ONLY_SMALL):
                 self._offload_not_at_fault.add(tunnel)
-                await self._offload(tunnel, is_on=True)
+                await self._set_offload(tunnel, is_on=True)
         elif not corrupted:
             self._offload_not_at_fault.discard(tunnel)
         elif tunnel in self._taps and self._taps[tunnel].offloads and tunnel not in self._offload_not_at_fault:
             self._offload_trials[tunnel] = corrupted[0]
-            await self._offload(tunnel, is_on=False)
+            await self._set_offload(tunnel, is_on=False)
             for path in corrupted:
                 self._rounds.restart(path, self._clock.monotonic())
 
-    async def _offload(self, tunnel: Tunnel, *, is_on: bool) -> None:
+    async def _set_offload(self, tunnel: Tunnel, *, is_on: bool) -> None:
         try:
             if tunnel in self._taps:
                 switch = partial(self._taps[tunnel].offload, is_on=is_on)

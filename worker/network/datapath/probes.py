@@ -19,15 +19,15 @@ GROUP_AT = 30
 
 _PORT = 1021
 _UDP = 17
-_MARK = b"pyswarm probe"
+_MAGIC = b"pyswarm probe"
 
 _OFFLOAD = struct.Struct("=BBHHHH")
-_CHECKSUM_IS_LEFT = 1
+_NEEDS_CSUM = 1
 _ETHERNET = struct.Struct("!6s6sH")
 _IP = struct.Struct("!BBHHHBBH4s4s")
 _DATAGRAM = struct.Struct("!HHHH")
-_CHECKSUM_AT = 6
-_BODY = struct.Struct(f"!{len(_MARK)}sB?")
+_CHECKSUM_OFFSET = 6
+_BODY = struct.Struct(f"!{len(_MAGIC)}sB?")
 _SMALL_BYTES = _IP.size + _DATAGRAM.size + _BODY.size
 
 
@@ -56,7 +56,7 @@ def encode(probe: Probe, *, full_bytes: int = 0) -> bytes:
     kind = Kind.SMALL if probe.is_answer else probe.kind
     length = max(_SMALL_BYTES, full_bytes if kind is Kind.FULL else 0)
     source = IPv4Address(tunnel_address(probe.sender)).packed
-    body = _BODY.pack(_MARK, probe.kind, probe.is_answer) + bytes(length - _SMALL_BYTES)
+    body = _BODY.pack(_MAGIC, probe.kind, probe.is_answer) + bytes(length - _SMALL_BYTES)
 
     def ip_header(checksum: int) -> bytes:
         return _IP.pack(0x45, 0, length, 0, 0, 1, _UDP, checksum, source, GROUP.packed)
@@ -66,7 +66,7 @@ def encode(probe: Probe, *, full_bytes: int = 0) -> bytes:
 
     pseudo = _pseudo_header(source, length - _IP.size)
     if kind is Kind.OFFLOADED:
-        offload = _OFFLOAD.pack(_CHECKSUM_IS_LEFT, 0, 0, 0, _ETHERNET.size + _IP.size, _CHECKSUM_AT)
+        offload = _OFFLOAD.pack(_NEEDS_CSUM, 0, 0, 0, _ETHERNET.size + _IP.size, _CHECKSUM_OFFSET)
         checksum = _sum(pseudo)
     else:
         offload = bytes(_OFFLOAD.size)
@@ -84,11 +84,11 @@ def decode(received: bytes) -> Probe | None:
     receiver, sender, _ = _ETHERNET.unpack_from(frame)
     _, _, length, *_, source, _ = _IP.unpack_from(packet)
     datagram = packet[_IP.size : length]
-    mark, kind, is_answer = _BODY.unpack_from(packet, _IP.size + _DATAGRAM.size)
-    if mark != _MARK or kind not in tuple(Kind) or not _SMALL_BYTES <= length <= len(packet):
+    magic, kind, is_answer = _BODY.unpack_from(packet, _IP.size + _DATAGRAM.size)
+    if magic != _MAGIC or kind not in tuple(Kind) or not _SMALL_BYTES <= length <= len(packet):
         return None
-    # Between virtual machines or namespaces of one host it is never computed, and the kernel requires none.
-    if not received[0] & _CHECKSUM_IS_LEFT and _sum(_pseudo_header(source, len(datagram)) + datagram) != 0xFFFF:
+    # Between VMs or namespaces of one host, the checksum is never computed, and the kernel does not require it.
+    if not received[0] & _NEEDS_CSUM and _sum(_pseudo_header(source, len(datagram)) + datagram) != 0xFFFF:
         return None
     return Probe(Kind(kind), int.from_bytes(sender[2:]), int.from_bytes(receiver[2:]), is_answer)
 
@@ -102,5 +102,5 @@ def _pseudo_header(source: bytes, length: int) -> bytes:
 
 
 def _sum(data: bytes) -> int:
-    """Return the ones' complement sum of words of 16 bits (RFC 1071), which is the whole number modulo 65535."""
+    """Return the ones' complement sum of 16-bit words (RFC 1071), which equals the whole number modulo 65535."""
     return int.from_bytes(data + bytes(len(data) % 2)) % 0xFFFF or 0xFFFF

@@ -24,7 +24,7 @@ ROUND_SECONDS = 5.0
 
 ATTEMPT_SECONDS = 2.0
 ATTEMPTS_AT_ONCE = 64
-"""Per second. Half are reserved for retries: with more paths than that allows, rounds are less frequent."""
+"""Half are reserved for retries. If there are more paths than that allows, rounds are less frequent."""
 
 _PROPAGATION_SECONDS = 10.0
 _ANSWERS_FOR_A_VERDICT = 8
@@ -90,8 +90,8 @@ def changes_paths(changes: Changes) -> bool:
     if changes.peers or changes.mesh_peers or changes.place or any(None in delta for delta in changes.shares):
         return True
     return any(
-        each.settings.old != each.settings.new or any(None in delta for delta in each.endpoints)
-        for each in changes.networks
+        net.settings.old != net.settings.new or any(None in delta for delta in net.endpoints)
+        for net in changes.networks
     )
 
 
@@ -129,8 +129,8 @@ class Rounds:
         """The peers whose last verdict in the mesh's tunnel was OPEN, even if they are no longer probed."""
 
     def set_paths(self, paths: Mapping[PeerPath, Target], now: float) -> None:
-        """Probe these paths from now on. The state of one whose target has changed is reset."""
-        for path in [path for path, known in self._rounds.items() if paths.get(path) != known.target]:
+        """Probe these paths from now on. A path whose target has changed is reset."""
+        for path in [path for path, state in self._rounds.items() if paths.get(path) != state.target]:
             del self._rounds[path]
             self.faults.pop(path, None)
         for path, target in paths.items():
@@ -151,45 +151,44 @@ class Rounds:
         return self._rounds[path].verdict
 
     def restart(self, path: PeerPath, now: float) -> None:
-        """Reset the state of a path."""
         self._begin(path, self._rounds[path].target, None, at=now)
 
     def attempts(self, now: float) -> Iterator[tuple[PeerPath, list[Kind]]]:
         """Yield what must be sent now, and conclude the rounds that have used up their attempts."""
-        left = ATTEMPTS_AT_ONCE
-        while left and self._schedule and self._schedule[0][0] <= now:
+        budget = ATTEMPTS_AT_ONCE
+        while budget and self._schedule and self._schedule[0][0] <= now:
             _, ticket, path = heapq.heappop(self._schedule)
-            known = self._rounds.get(path)
-            if known is None or known.ticket != ticket:
+            state = self._rounds.get(path)
+            if state is None or state.ticket != ticket:
                 continue
-            if known.attempts >= self._max_attempts():
-                self._begin(path, known.target, _verdict_on_timeout(known), at=now)
+            if state.attempts >= self._max_attempts():
+                self._begin(path, state.target, _verdict_on_timeout(state), at=now)
                 continue
-            left -= 1
-            known.attempts += 1
+            budget -= 1
+            state.attempts += 1
             heapq.heappush(self._schedule, (now + ATTEMPT_SECONDS, ticket, path))
-            yield path, sorted(known.missing | {Kind.SMALL})
+            yield path, sorted(state.missing | {Kind.SMALL})
 
     def record_peer_probe(self, path: PeerPath) -> None:
-        """Record the peer's own probe. It counts only after a failed attempt, since the path may have closed since."""
+        """Record the peer's own probe. It counts only after a failed attempt, as the path may have just closed."""
         if path in self._rounds and self._rounds[path].attempts > 1:
             self._rounds[path].has_peer_probe = True
 
     def answered(self, path: PeerPath, kind: Kind, now: float) -> None:
-        known = self._rounds.get(path)
-        if known is None or not known.attempts:
+        state = self._rounds.get(path)
+        if state is None or not state.attempts:
             return
-        known.missing.discard(kind)
-        known.small_answers += kind is Kind.SMALL
-        if known.verdict in (Verdict.PEER_SILENT, Verdict.NO_ANSWERS):
-            known.verdict = None
+        state.missing.discard(kind)
+        state.small_answers += kind is Kind.SMALL
+        if state.verdict in (Verdict.PEER_SILENT, Verdict.NO_ANSWERS):
+            state.verdict = None
             del self.faults[path]
-        if not known.missing:
+        if not state.missing:
             pause = max(ROUND_SECONDS, 2 * len(self._rounds) / ATTEMPTS_AT_ONCE)
-            self._begin(path, known.target, Verdict.OPEN, at=now + pause)
-        elif known.small_answers > _ANSWERS_FOR_A_VERDICT:
-            verdict = Verdict.CHECKSUMS if Kind.OFFLOADED in known.missing else Verdict.ONLY_SMALL
-            self._begin(path, known.target, verdict, at=now + ATTEMPT_SECONDS)
+            self._begin(path, state.target, Verdict.OPEN, at=now + pause)
+        elif state.small_answers > _ANSWERS_FOR_A_VERDICT:
+            verdict = Verdict.CHECKSUMS if Kind.OFFLOADED in state.missing else Verdict.ONLY_SMALL
+            self._begin(path, state.target, verdict, at=now + ATTEMPT_SECONDS)
 
     def _begin(self, path: PeerPath, target: Target, verdict: Verdict | None, *, at: float) -> None:
         ticket = next(self._tickets)
@@ -205,11 +204,10 @@ class Rounds:
             self.reached_in_mesh.discard(path.number)
 
     def _max_attempts(self) -> float:
-        """Return how many attempts a round has."""
         return (_PROPAGATION_SECONDS + 2 * grace_seconds(period_seconds(1.0, len(self._rounds)))) / ATTEMPT_SECONDS
 
 
-def _verdict_on_timeout(over: _Round) -> Verdict | None:
-    if len(over.missing) < len(Kind):
-        return over.verdict  # too few were answered to judge the other kinds
-    return Verdict.NO_ANSWERS if over.has_peer_probe else Verdict.PEER_SILENT
+def _verdict_on_timeout(state: _Round) -> Verdict | None:
+    if len(state.missing) < len(Kind):
+        return state.verdict  # too few were answered to judge the other kinds
+    return Verdict.NO_ANSWERS if state.has_peer_probe else Verdict.PEER_SILENT

@@ -24,7 +24,7 @@ _BUFFER_BYTES = 2 << 20
 """Probes to dead machines count against the buffer while the kernel tries to resolve their addresses."""
 
 _FRAME_BYTES = 1 << 16
-_FRAMES_AT_ONCE = 512
+_BATCH_SIZE = 512
 
 _LOAD_WORD, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
 _FILTER = (
@@ -36,9 +36,9 @@ _FILTER = (
 
 
 def tap(vni: int) -> "Tap | None":
-    """Return a tap of the tunnel with that identifier in the calling thread's namespace, if one is up there."""
+    """Return a tap on the tunnel with this VNI in the calling thread's namespace, or None unless it is up."""
     with RtnetlinkSocket() as rtnl:
-        link = next((each for each in rtnl.links() if each.vxlan and each.vxlan.vni == vni and each.is_up), None)
+        link = next((dev for dev in rtnl.links() if dev.vxlan and dev.vxlan.vni == vni and dev.is_up), None)
     return Tap(link) if link is not None else None
 
 
@@ -48,11 +48,11 @@ class Tap:
     def __init__(self, link: Link) -> None:
         self.name = link.name
         self._mtu = link.mtu
-        with ExitStack() as unless_made:
-            self._socket = unless_made.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0))
+        with ExitStack() as cleanup:
+            self._socket = cleanup.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0))
             program = array("B", b"".join(struct.pack("=HBBI", *step) for step in _FILTER))
-            described = struct.pack("HP", len(_FILTER), program.buffer_info()[0])
-            self._socket.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, described)
+            sock_fprog = struct.pack("HP", len(_FILTER), program.buffer_info()[0])
+            self._socket.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, sock_fprog)
             for option in (_FORCE_SEND_BUFFER, _FORCE_RECEIVE_BUFFER):
                 self._socket.setsockopt(socket.SOL_SOCKET, option, _BUFFER_BYTES)
             for option in (_WITH_OFFLOAD_HEADER, _IGNORE_OUTGOING):
@@ -61,7 +61,7 @@ class Tap:
             self._socket.setblocking(False)
             self.offloads = bool(ethtool.ioctl(self._socket, self.name, ethtool.GET_CHECKSUM_OFFLOAD))
             """Whether checksum offload was on when it was last read or set."""
-            unless_made.pop_all()
+            cleanup.pop_all()
 
     def fileno(self) -> int:
         return self._socket.fileno()
@@ -71,7 +71,7 @@ class Tap:
 
     def received(self) -> Iterator[Probe]:
         """Yield the queued probes."""
-        for _ in range(_FRAMES_AT_ONCE):
+        for _ in range(_BATCH_SIZE):
             try:
                 frame = self._socket.recv(_FRAME_BYTES)
             except BlockingIOError:

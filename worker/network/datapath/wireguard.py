@@ -27,7 +27,7 @@ DEVICE = "pswwg"
 
 _TUNNEL_ADDRESS_PREFIX_LENGTH = 8
 _GENERIC_NETLINK = 16
-_ANSWER_BYTES = 64 * 1024
+_RESPONSE_BYTES = 64 * 1024
 
 
 class WireGuard:
@@ -35,26 +35,25 @@ class WireGuard:
 
     def __init__(self, paths: NodePaths) -> None:
         self._paths = paths
-        self._set_up: tuple[Path, LocalNodeInfo] | None = None
+        self._target: tuple[Path, LocalNodeInfo] | None = None
 
     def converge(self, *, namespace: Path, place: LocalNodeInfo, peers: Collection[Peer], mtu: int) -> list[str]:
         """Ensure that the device is up in `namespace` with these peers. `mtu` applies to the inner packets.
 
-        Returns what was changed. Raises FailedPrecondition when the kernel has no WireGuard or another program has the
-        port.
+        Returns what was changed. Raises FailedPrecondition if the kernel has no WireGuard or the port is in use.
         """
         private_key = keys.private_key(self._paths)
         changed = []
         with namespaces.within(namespace, RtnetlinkSocket) as rtnl:
-            link = rtnl.link(DEVICE) or _create(rtnl, namespace)
-            with closing(namespaces.within(namespace, _Control)) as control:
-                present = control.read()
+            link = rtnl.link(DEVICE) or _create_device(rtnl, namespace)
+            with closing(namespaces.within(namespace, _ControlSocket)) as control:
+                current = control.read()
                 try:
-                    if (present.public_key, present.port) != (keys.public_key(private_key), place.port + 1):
+                    if (current.public_key, current.port) != (keys.public_key(private_key), place.port + 1):
                         control.request(messages.set_device(DEVICE, private_key=private_key, port=place.port + 1))
                         changed.append(f"{DEVICE} key and port")
-                    if present.wg_peers != (wg_peers := _wireguard_peers(peers, place)):
-                        control.change(present.wg_peers, wg_peers)
+                    if current.wg_peers != (wg_peers := _wireguard_peers(peers, place)):
+                        control.change(current.wg_peers, wg_peers)
                         changed.append(f"{DEVICE} peers")
                     if not link.is_up or link.mtu != mtu:
                         rtnl.execute([rtnetlink.set_link(DEVICE, up=True, mtu=mtu)])
@@ -64,35 +63,33 @@ class WireGuard:
                         raise
                     raise _port_in_use(place.port + 1) from error
             _set_address(rtnl, link, tunnel_address(place.number))
-        self._set_up = namespace, place
+        self._target = namespace, place
         return changed
 
     def follow(self, deltas: Iterable[Delta[Peer]]) -> None:
         """Apply added, removed and changed peers. Call `converge` first."""
-        assert self._set_up is not None, "converge() must be called first"
-        namespace, place = self._set_up
-        listed = list(deltas)
-        previous, wanted = (
-            _wireguard_peers((delta.old for delta in listed), place),
-            _wireguard_peers((delta.new for delta in listed), place),
-        )
-        if previous != wanted:
-            with closing(namespaces.within(namespace, _Control)) as control:
-                control.change(previous, wanted)
+        assert self._target is not None, "converge() must be called first"
+        namespace, place = self._target
+        deltas = list(deltas)
+        previous = _wireguard_peers((delta.old for delta in deltas), place)
+        desired = _wireguard_peers((delta.new for delta in deltas), place)
+        if previous != desired:
+            with closing(namespaces.within(namespace, _ControlSocket)) as control:
+                control.change(previous, desired)
 
     def remove(self, namespace: Path) -> None:
         """Remove the device and its UDP socket, if it exists."""
-        self._set_up = None
+        self._target = None
         if namespaces.is_pinned(namespace):
             with namespaces.within(namespace, RtnetlinkSocket) as rtnl:
                 rtnl.execute([rtnetlink.del_link(DEVICE)], accept=GONE)
 
     def close(self) -> None:
         """Stop following changes. The device stays."""
-        self._set_up = None
+        self._target = None
 
 
-class _Control:
+class _ControlSocket:
     """A generic netlink socket for the device, in the namespace of the thread that created it."""
 
     def __init__(self) -> None:
@@ -102,16 +99,16 @@ class _Control:
     def read(self) -> WireGuardDevice:
         return messages.decode_device(self.request(messages.get_device(DEVICE), netlink.DUMP))
 
-    def change(self, previous: dict[bytes, WireGuardPeer], wanted: dict[bytes, WireGuardPeer]) -> None:
-        put = [wg_peer for key, wg_peer in wanted.items() if previous.get(key) != wg_peer]
-        for body in messages.set_peers(DEVICE, put=put, removed=sorted(previous.keys() - wanted.keys())):
+    def change(self, previous: dict[bytes, WireGuardPeer], desired: dict[bytes, WireGuardPeer]) -> None:
+        put = [wg_peer for key, wg_peer in desired.items() if previous.get(key) != wg_peer]
+        for body in messages.set_peers(DEVICE, put=put, removed=sorted(previous.keys() - desired.keys())):
             self.request(body)
 
     def request(self, body: bytes, flags: int = netlink.ACK) -> list[bytes]:
-        """Return the answers. Raises OSError."""
+        """Return the responses. Raises OSError."""
         if not self._family:
-            (answer,) = self._exchange(messages.CONTROLLER, netlink.ACK, messages.get_family())
-            self._family = messages.decode_family(answer)
+            (response,) = self._exchange(messages.CONTROLLER, netlink.ACK, messages.get_family())
+            self._family = messages.decode_family(response)
         return self._exchange(self._family, flags, body)
 
     def close(self) -> None:
@@ -119,15 +116,15 @@ class _Control:
 
     def _exchange(self, family: int, flags: int, body: bytes) -> list[bytes]:
         self._socket.send(netlink.message(family, netlink.REQUEST | flags, 1, body))
-        answers: list[bytes] = []
+        responses: list[bytes] = []
         while True:
-            for kind, _, answer in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
+            for kind, _, response in netlink.messages(self._socket.recv(_RESPONSE_BYTES)):
                 if kind not in (netlink.ERROR, netlink.DONE):
-                    answers.append(answer)
-                elif code := netlink.error_code(answer):
+                    responses.append(response)
+                elif code := netlink.error_code(response):
                     raise OSError(code, f"WireGuard netlink request failed: {os.strerror(code)}")
                 else:
-                    return answers
+                    return responses
 
 
 def _wireguard_peers(peers: Iterable[Peer | None], place: LocalNodeInfo) -> dict[bytes, WireGuardPeer]:
@@ -137,10 +134,10 @@ def _wireguard_peers(peers: Iterable[Peer | None], place: LocalNodeInfo) -> dict
     return {wg_peer.key: wg_peer for wg_peer in candidates if wg_peer is not None}
 
 
-def _create(rtnl: RtnetlinkSocket, namespace: Path) -> Link:
-    with RtnetlinkSocket() as machine, namespace.open("rb") as opened:
+def _create_device(rtnl: RtnetlinkSocket, namespace: Path) -> Link:
+    with RtnetlinkSocket() as host, namespace.open("rb") as file:
         try:
-            machine.execute([rtnetlink.new_link(DEVICE, "wireguard", namespace=opened.fileno())])
+            host.execute([rtnetlink.new_link(DEVICE, "wireguard", namespace=file.fileno())])
         except OSError as error:
             if error.errno != errno.EOPNOTSUPP:
                 raise
@@ -153,9 +150,9 @@ def _create(rtnl: RtnetlinkSocket, namespace: Path) -> Link:
 
 def _set_address(rtnl: RtnetlinkSocket, link: Link, address: str) -> None:
     """Make this the device's only IPv4 address, and add the route to all tunnel addresses."""
-    present = [each for each in rtnl.addresses() if each.link == link.ifindex and ":" not in each.address]
-    requests = [rtnetlink.del_address(*each) for each in present if each.address != address]
-    if len(requests) == len(present):
+    existing = [entry for entry in rtnl.addresses() if entry.link == link.ifindex and ":" not in entry.address]
+    requests = [rtnetlink.del_address(*entry) for entry in existing if entry.address != address]
+    if len(requests) == len(existing):
         requests.append(rtnetlink.new_address(link.ifindex, address, 32))
     # Adding an existing route is a no-op for the kernel.
     rtnl.execute(

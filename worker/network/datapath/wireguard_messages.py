@@ -18,7 +18,7 @@ from pyswarm.worker.network.tunnel_addressing import tunnel_address
 CONTROLLER = 0x10
 """The generic netlink family that resolves the ids of the others."""
 
-_HEAD = struct.Struct("=BBxx")
+_HEADER = struct.Struct("=BBxx")
 _GET_FAMILY, _FAMILY_ID, _FAMILY_NAME = 3, 1, 2
 _GET_DEVICE, _SET_DEVICE, _VERSION = 0, 1, 1
 _NAME, _PRIVATE_KEY, _PUBLIC_KEY, _PORT, _PEERS = 2, 3, 4, 6, 8
@@ -26,7 +26,7 @@ _PEER_KEY, _PEER_FLAGS, _PEER_ENDPOINT, _PEER_ALLOWED = 1, 3, 4, 9
 _REMOVE, _REPLACE_ALLOWED = 1, 2
 _ALLOWED_FAMILY, _ALLOWED_ADDRESS, _ALLOWED_LENGTH = 1, 2, 3
 _KEY_BYTES = 32
-_PEERS_AT_ONCE = 256
+_PEERS_PER_MESSAGE = 256
 """An attribute holds 64 KiB, and a peer takes 112 bytes."""
 
 
@@ -53,55 +53,53 @@ def to_wireguard_peer(peer: Peer, port: int) -> WireGuardPeer | None:
         key, address = base64.b64decode(peer.public_key, validate=True), ip_address(ip_address(peer.address).packed)
     except ValueError:
         return None
-    return (
-        WireGuardPeer(key, str(address), port, ((tunnel_address(peer.number), 32),)) if len(key) == _KEY_BYTES else None
-    )
+    allowed = ((tunnel_address(peer.number), 32),)
+    return WireGuardPeer(key, str(address), port, allowed) if len(key) == _KEY_BYTES else None
 
 
 def get_family() -> bytes:
-    return _HEAD.pack(_GET_FAMILY, _VERSION) + text(_FAMILY_NAME, "wireguard")
+    return _HEADER.pack(_GET_FAMILY, _VERSION) + text(_FAMILY_NAME, "wireguard")
 
 
 def decode_family(body: bytes) -> int:
-    return int(struct.unpack("=H", attributes(body[_HEAD.size :])[_FAMILY_ID])[0])
+    return int(struct.unpack("=H", attributes(body[_HEADER.size :])[_FAMILY_ID])[0])
 
 
 def get_device(name: str) -> bytes:
-    return _HEAD.pack(_GET_DEVICE, _VERSION) + text(_NAME, name)
+    return _HEADER.pack(_GET_DEVICE, _VERSION) + text(_NAME, name)
 
 
 def set_device(name: str, *, private_key: bytes, port: int) -> bytes:
-    return _setting(name, attribute(_PRIVATE_KEY, private_key), attribute(_PORT, struct.pack("=H", port)))
+    return _set_request(name, attribute(_PRIVATE_KEY, private_key), attribute(_PORT, struct.pack("=H", port)))
 
 
 def set_peers(name: str, *, put: Sequence[WireGuardPeer], removed: Sequence[bytes]) -> Iterator[bytes]:
     """Yield the messages that add or change some peers and remove others by key. Sessions with the rest continue."""
     entries = [nested(0, attribute(_PEER_KEY, key), wire.number(_PEER_FLAGS, _REMOVE)) for key in removed]
     entries += map(_encode_peer, put)
-    for start in range(0, len(entries), _PEERS_AT_ONCE):
-        yield _setting(name, nested(_PEERS, *entries[start : start + _PEERS_AT_ONCE]))
+    for start in range(0, len(entries), _PEERS_PER_MESSAGE):
+        yield _set_request(name, nested(_PEERS, *entries[start : start + _PEERS_PER_MESSAGE]))
 
 
 def decode_device(bodies: Iterable[bytes]) -> WireGuardDevice:
     """Merge the messages of a dump: a peer may be continued in the next one."""
-    own: dict[int, bytes] = {}
+    device: dict[int, bytes] = {}
     wg_peers: dict[bytes, WireGuardPeer] = {}
     for body in bodies:
-        attrs = attributes(body[_HEAD.size :])
-        own |= attrs
+        attrs = attributes(body[_HEADER.size :])
+        device |= attrs
         for entry in _entries(attrs.get(_PEERS, b"")):
             key = entry[_PEER_KEY]
-            begun = wg_peers.get(key) or WireGuardPeer(key, *_decode_endpoint(entry.get(_PEER_ENDPOINT, b"")), ())
+            peer = wg_peers.get(key) or WireGuardPeer(key, *_decode_endpoint(entry.get(_PEER_ENDPOINT, b"")), ())
             allowed = _entries(entry.get(_PEER_ALLOWED, b""))
-            more = tuple((wire.read_address(each[_ALLOWED_ADDRESS]), each[_ALLOWED_LENGTH][0]) for each in allowed)
-            wg_peers[key] = begun._replace(allowed=begun.allowed + more)
-    return WireGuardDevice(
-        base64.b64encode(own.get(_PUBLIC_KEY, b"")).decode(), struct.unpack("=H", own[_PORT])[0], wg_peers
-    )
+            ips = tuple((wire.read_address(ip[_ALLOWED_ADDRESS]), ip[_ALLOWED_LENGTH][0]) for ip in allowed)
+            wg_peers[key] = peer._replace(allowed=peer.allowed + ips)
+    public_key = base64.b64encode(device.get(_PUBLIC_KEY, b"")).decode()
+    return WireGuardDevice(public_key, struct.unpack("=H", device[_PORT])[0], wg_peers)
 
 
-def _setting(name: str, *settings: bytes) -> bytes:
-    return _HEAD.pack(_SET_DEVICE, _VERSION) + text(_NAME, name) + b"".join(settings)
+def _set_request(name: str, *settings: bytes) -> bytes:
+    return _HEADER.pack(_SET_DEVICE, _VERSION) + text(_NAME, name) + b"".join(settings)
 
 
 def _encode_peer(wg_peer: WireGuardPeer) -> bytes:
@@ -133,10 +131,10 @@ def _decode_endpoint(value: bytes) -> tuple[str, int]:
     return wire.read_address(value[8:24] if len(value) > 16 else value[4:8]), int.from_bytes(value[2:4])
 
 
-def _entries(row: bytes) -> Iterator[dict[int, bytes]]:
+def _entries(data: bytes) -> Iterator[dict[int, bytes]]:
     """Yield the payload of each attribute in a list; they all have the same type."""
-    at = 0
-    while at + 4 <= len(row):
-        (length,) = struct.unpack_from("=H", row, at)
-        yield attributes(row[at + 4 : at + length])
-        at += max(aligned(length), 4)
+    offset = 0
+    while offset + 4 <= len(data):
+        (length,) = struct.unpack_from("=H", data, offset)
+        yield attributes(data[offset + 4 : offset + length])
+        offset += max(aligned(length), 4)

@@ -1,7 +1,7 @@
 """The node's firewall: other machines reach containers only at published ports, and cannot route through the node.
 
     rules.py            the nftables table (pure)
-    firewall.py         keeps that table and the tc filter in force
+    firewall.py         installs and repairs that table and the tc filter
     fail_closed.py      the tc filter that drops routed packets while the table is missing
     ip_forwarding.py    who enabled IP forwarding, which decides whether the machine is meant to be a router
     ruleset_monitor.py  triggers a repair as soon as a table is deleted

@@ -1,4 +1,4 @@
-"""Keep the firewall's table and its tc filter in force. Methods block briefly: call them from one thread."""
+"""Install and repair the firewall's table and its tc filter. Methods block briefly: call them from one thread."""
 
 from collections.abc import Collection
 from ipaddress import IPv4Network, ip_address
@@ -104,7 +104,7 @@ class Firewall:
         """Remove the table, once the bridge is gone.
 
         The machine would then route for its neighbours, so forwarding that pyswarm enabled is disabled again, unless
-        there is an interface of other software that may have come to depend on it.
+        other software has an interface that may depend on it.
         """
         others = [link.name for link in self._rtnetlink.links() if link.kind in rules.GUEST_LINK_KINDS]
         if others:
@@ -126,7 +126,7 @@ class Firewall:
     def _converge_table(self) -> None:
         if (policy := self._policy) is None:
             return
-        old, new = self._members, self._wanted_members()
+        old, new = self._members, self._desired_members()
         if old == new:
             return
         self._members = None
@@ -137,11 +137,10 @@ class Firewall:
             self._rule_counts = dumps.RuleCounts([TABLE, CLOUD_TABLE] if cloud_rules else [TABLE])
         self._members = new
 
-    def _wanted_members(self) -> Members:
+    def _desired_members(self) -> Members:
         if not self._bound_ports:
             return Members()
-        bound_ports = rules.interface_bound(self._bound_ports, self._rtnetlink.addresses(), self._rtnetlink.links())
-        return Members(bound_ports)
+        return Members(rules.interface_bound(self._bound_ports, self._rtnetlink.addresses(), self._rtnetlink.links()))
 
     def _update_sets(self, old: Members, new: Members) -> bool:
         try:
@@ -178,6 +177,6 @@ class Firewall:
         if family == IPV4:
             return True
         links = self._rtnetlink.links()
-        own = {link.ifindex for link in links if link.name in (BRIDGE, MESH) or link.group == LOCAL_BRIDGE_GROUP}
-        addresses = (ip_address(each.address) for each in self._rtnetlink.addresses() if each.link in own)
+        own_links = {link.ifindex for link in links if link.name in (BRIDGE, MESH) or link.group == LOCAL_BRIDGE_GROUP}
+        addresses = (ip_address(entry.address) for entry in self._rtnetlink.addresses() if entry.link in own_links)
         return any(address.version == 6 and not address.is_link_local for address in addresses)

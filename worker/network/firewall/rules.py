@@ -124,7 +124,7 @@ def table(name: Table, policy: Policy, members: Members) -> str:
         ],
     }
     body = "".join(
-        f"  {head} {{\n" + "".join(f"    {line}\n" for line in lines) + "  }\n" for head, lines in blocks.items()
+        f"  {header} {{\n" + "".join(f"    {line}\n" for line in lines) + "  }\n" for header, lines in blocks.items()
     )
     return f"table {name} {{\n{body}}}\n" + update(name, old=Members(), new=members)
 
@@ -148,7 +148,7 @@ def interface_bound(
     interfaces, where either one may answer ARP.
     """
     routed_to = {link.ifindex for link in links if link.name == "lo" or link.kind == "dummy"}
-    interfaces = [(each.link, ip_interface((each.address, each.prefix_length))) for each in addresses]
+    interfaces = [(addr.link, ip_interface((addr.address, addr.prefix_length))) for addr in addresses]
 
     def is_on_one_interface(address: str) -> bool:
         own = [interface.ip for _, interface in interfaces if str(interface.ip) == address]

@@ -15,7 +15,7 @@ from pyswarm.worker.network.kernel import netfilter, netlink, nftnetlink
 log = get_logger(__name__)
 
 PAUSE_SECONDS = 0.1
-"""After each repair, so that a program that flushes in a loop cannot keep the worker busy."""
+"""The pause after each repair, so that a program that flushes in a loop cannot keep the worker busy."""
 
 _NFNLGRP_NFTABLES = 7
 
@@ -29,7 +29,7 @@ async def repair_on_table_deletion(*repairs: Callable[[], Awaitable[None]]) -> N
         return
     with monitor:
         while True:
-            await _table_deletion(monitor)
+            await _wait_for_deletion(monitor)
             for repair in repairs:
                 try:
                     await repair()
@@ -51,7 +51,7 @@ def _subscribe() -> socket.socket:
     return monitor
 
 
-async def _table_deletion(monitor: socket.socket) -> None:
+async def _wait_for_deletion(monitor: socket.socket) -> None:
     """Return once a table was deleted, with all notifications up to then consumed."""
     loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(monitor, is_readable.set)
@@ -76,6 +76,4 @@ def _drain(monitor: socket.socket) -> bool:
                 raise
             is_deleted = True
         else:
-            is_deleted = is_deleted or any(
-                kind == nftnetlink.TABLE_DELETED for kind, _, _ in netlink.messages(datagram)
-            )
+            is_deleted |= any(kind == nftnetlink.TABLE_DELETED for kind, _, _ in netlink.messages(datagram))

@@ -1,11 +1,10 @@
-"""Persist each task's bridge address and how it is joined, across restarts of this process.
+"""Persist each task's bridge address and attachment options across restarts of this process.
 
-A line is appended for each change: rewriting and renaming the file for each new task makes the file system flush it at
-once, which took longer than attaching the task. It is never synced, since a machine crash ends the tasks' namespaces
-too.
+Each change appends a line: rewriting and renaming the file forces a flush, which takes longer than attaching the task.
+The file is never synced, since a machine crash destroys the tasks' namespaces too.
 
-A line is a JSON object of addresses by task id, with null for a removed task. A task that is not joined in the plain
-way has a pair: the address, which may be "", and the `Joining`. Standalone containers have their own files.
+A line is a JSON object of addresses by task id, with null for a removed task. A task with non-default options has a
+pair instead: the address, which may be "", and the `Joining`. Standalone containers have their own files.
 """
 
 import errno
@@ -37,7 +36,7 @@ class Addresses:
         self._file = -1
         self._lines = 0
         self._entries = _read(file) if file is not None else {}
-        self._held = {task_id: each if isinstance(each, str) else each[0] for task_id, each in self._entries.items()}
+        self._held = {id: entry if isinstance(entry, str) else entry[0] for id, entry in self._entries.items()}
         if file is None:
             return
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -52,14 +51,14 @@ class Addresses:
         return self._held
 
     def joining_of(self, task_id: str) -> Joining:
-        """Return how a task is joined. An unknown task is joined in the plain way."""
+        """Return a task's attachment options, or the defaults for an unknown task."""
         entry = self._entries.get(task_id, "")
         return PLAIN if isinstance(entry, str) else entry[1]
 
     def assign(self, task_id: str, address: str, joining: Joining = PLAIN) -> None:
         """Raises OSError if the write fails; the address is then not assigned."""
         entry = address if joining == PLAIN else (address, joining)
-        self._add(task_id, entry)
+        self._append(task_id, entry)
         self._held[task_id], self._entries[task_id] = address, entry
 
     def release(self, task_id: str) -> None:
@@ -67,7 +66,7 @@ class Addresses:
         if self._held.pop(task_id, None) is not None:
             del self._entries[task_id]
             try:
-                self._add(task_id, None)
+                self._append(task_id, None)
             except OSError as error:
                 log.warning("failed to record a released address", task=task_id, reason=error)
 
@@ -81,7 +80,7 @@ class Addresses:
         if path is not None:
             path.unlink(missing_ok=True)
 
-    def _add(self, task_id: str, entry: _Entry | None) -> None:
+    def _append(self, task_id: str, entry: _Entry | None) -> None:
         if self._path is None or is_standalone_id(task_id):
             return
         if self._lines >= LINES_MAX:
@@ -95,19 +94,19 @@ class Addresses:
 
     def _compact(self) -> int:
         assert self._path is not None, "compaction requires a file"
-        entries = {id: each for id, each in self._entries.items() if not is_standalone_id(id)}
+        entries = {id: entry for id, entry in self._entries.items() if not is_standalone_id(id)}
         atomic_write(self._path, msgspec.json.encode(entries), sync=Sync.NONE)
         return os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
 
 
 def _read(file: Path) -> dict[str, _Entry]:
     """Return the entries by task id. A corrupt line, torn by a power cut, is logged and skipped."""
-    held: dict[str, _Entry | None] = {}
+    entries: dict[str, _Entry | None] = {}
     if not path_exists(file):
         return {}
     for number, line in enumerate(file.read_text(errors="replace").splitlines(), start=1):
         try:
-            held |= msgspec.json.decode(line, type=dict[str, _Entry | None]) if line else {}
+            entries |= msgspec.json.decode(line, type=dict[str, _Entry | None]) if line else {}
         except msgspec.DecodeError as error:
             log.warning("skipping a corrupt line in the address file", file=file, line=number, error=error)
-    return {task_id: entry for task_id, entry in held.items() if entry is not None}
+    return {task_id: entry for task_id, entry in entries.items() if entry is not None}

@@ -21,7 +21,7 @@ log = get_logger(__name__)
 
 
 class Bridge:
-    """Created or adopted in the calling thread's namespace. `subnet` None: choose one that shadows no route."""
+    """Created or adopted in the calling thread's namespace. The default `subnet` is one that shadows no route."""
 
     def __init__(self, directory: Path, subnet: IPv4Network | None) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -34,16 +34,13 @@ class Bridge:
         self.subnets = frozenset(route.network for route in routes() if route.link == BRIDGE) | {self.subnet}
         """The current subnet, and those of earlier settings for as long as tasks have addresses in them."""
         self._index = 0
-        """The index of the bridge known to have all veth pairs. It may have been deleted while no worker ran.
-
-        It may have been recreated while no worker ran.
-        """
+        """The index of the bridge known to have all veth pairs. A bridge may be recreated while no worker runs."""
         self._hardware_address = self._links.rtnl.existing_link(BRIDGE).hardware_address
-        """Containers have it in their ARP caches."""
+        """Must stay the same, because containers have it in their ARP caches."""
 
     def repair(self) -> None:
         """Restore the bridge with its sysctls, addresses and routes. A new bridge also gets its ports back."""
-        gateways = [(gateway_of(each), each.prefixlen) for each in (self.subnet, *self.subnets - {self.subnet})]
+        gateways = [(gateway_of(net), net.prefixlen) for net in (self.subnet, *self.subnets - {self.subnet})]
         if self._links.bridge() is None:
             # A bridge that was renamed would keep the addresses and routes.
             for link in self._links.rtnl.links():
@@ -84,7 +81,7 @@ class Bridge:
         self.veths.adopt(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), joining))
 
     def adopt(self, task_id: str, address: str, joining: Joining) -> None:
-        """Keep the veth pair that a previous worker created intact, unless the machine was rebooted since."""
+        """Maintain the veth pair that a previous worker created, unless the machine has been rebooted since."""
         namespace = self._directory / task_id
         subnet = self.subnet_of(address) if address else None
         if subnet is not None and namespaces.is_pinned(namespace):
@@ -107,12 +104,12 @@ class Bridge:
 
     def release_unused_subnets(self, addresses: Collection[str]) -> bool:
         """Release previous subnets that contain none of these addresses, and return whether there were any."""
-        former = self.subnets - {self.subnet, *(self.subnet_of(address) for address in addresses if address)}
-        for subnet in former:
+        unused = self.subnets - {self.subnet, *(self.subnet_of(address) for address in addresses if address)}
+        for subnet in unused:
             self._links.remove_bridge_address(gateway_of(subnet), subnet.prefixlen)
             log.info("removed a previous subnet from the bridge: no container uses it", subnet=subnet)
-        self.subnets -= former
-        return bool(former)
+        self.subnets -= unused
+        return bool(unused)
 
     def remove(self) -> None:
         self.sweep()
@@ -123,9 +120,9 @@ class Bridge:
         self._links.close()
 
 
-def _choose_subnet(present: Sequence[Route]) -> IPv4Network:
-    own = next((route.network for route in present if route.link == BRIDGE), None)
-    subnet = choose_subnet(own, [route.network for route in present])
+def _choose_subnet(host_routes: Sequence[Route]) -> IPv4Network:
+    current = next((route.network for route in host_routes if route.link == BRIDGE), None)
+    subnet = choose_subnet(current, [route.network for route in host_routes])
     if subnet != SUBNETS[0]:
         log.info("containers use another subnet: the host has a route into the default one", subnet=subnet)
     return subnet
@@ -153,9 +150,9 @@ class Veths(VethRepair[Veth]):
         super().__init__(links.rtnl)
         self._links = links
 
-    def _restore_ports(self, present: Iterable[tuple[Veth, Link]]) -> None:
+    def _restore_ports(self, existing: Iterable[tuple[Veth, Link]]) -> None:
         bridge = self._rtnl.existing_state(BRIDGE).ifindex
-        for veth, link in present:
+        for veth, link in existing:
             log_restored(self._links.restore_port(link, bridge), container=veth.container_id)
 
     def _recreate(self, pair: Veth) -> None:

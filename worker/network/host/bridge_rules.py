@@ -22,7 +22,7 @@ from pyswarm.worker.network.kernel.scripts import Table
 
 log = get_logger(__name__)
 
-_ALL = (*map(ports.table_of, FAMILIES), *isolation.TABLES)
+_ALL_TABLES = (*map(ports.table_of, FAMILIES), *isolation.TABLES)
 
 
 class BridgeRules:
@@ -34,29 +34,29 @@ class BridgeRules:
         self.open_ports = OpenPorts()
         self.families: tuple[Family, ...] = (IPV4,)
         self._filter = packet_filter
-        self._others = OtherFirewalls(packet_filter, BRIDGE)
+        self._other_firewalls = OtherFirewalls(packet_filter, BRIDGE)
         self._subnets = subnets
         self._resolver_file = resolver_file
         self._resolver = ""
         """The host's loopback address to which the current rules redirect containers' DNS queries."""
         self._isolated: dict[str, IsolatedContainer] = {}
-        self._has_isolation = self._has_answering = False
+        self._has_isolation = self._has_reply_only = False
         self._needs_rewrite = True
-        self._written = dumps.RuleCounts()
+        self._rule_counts = dumps.RuleCounts()
 
     def start(self, opened: Opened, isolated: Mapping[str, IsolatedContainer], *, has_ipv6: bool) -> None:
         """Replace the previous worker's rules with ones for the same ports, so that no traffic is interrupted."""
         self.open_ports.change(removed=frozenset(), added=opened)
         self._isolated, self._has_isolation = dict(isolated), bool(isolated)
-        self._has_answering = not all(each.may_call_out for each in isolated.values())
+        self._has_reply_only = not all(container.may_call_out for container in isolated.values())
         self.families = FAMILIES if has_ipv6 else (IPV4,)
-        self._others.add_rules(self.families)
+        self._other_firewalls.add_rules(self.families)
         self.rewrite()
 
     def ensure_ipv6(self) -> None:
         if self.families != FAMILIES:
             self.families = FAMILIES
-            self._others.add_rules(self.families)
+            self._other_firewalls.add_rules(self.families)
             self.rewrite()
 
     def change_ports(self, *, removed: Opened, added: Opened) -> None:
@@ -67,49 +67,47 @@ class BridgeRules:
         previous = self._isolated.pop(task_id, None)
         if isolated is not None:
             self._isolated[task_id] = isolated
-            self._needs_rewrite |= not self._has_isolation or not (isolated.may_call_out or self._has_answering)
+            self._needs_rewrite |= not self._has_isolation or not (isolated.may_call_out or self._has_reply_only)
             self._has_isolation = True
-            self._has_answering |= not isolated.may_call_out
+            self._has_reply_only |= not isolated.may_call_out
         if previous != isolated:
             self._change(partial(self._filter.commit, isolation.change(removed=previous, added=isolated)))
 
     def rewrite(self) -> None:
         """Replace all tables."""
         self._needs_rewrite, self._resolver = True, self._host_resolver()
-        listed, wanted = dumps.tables(), self._wanted()
-        steps = [
-            step for table, table_script in wanted.items() for step in scripts.replacement(table, table_script, listed)
-        ]
-        steps.append(scripts.removal_with_shadows([table for table in _ALL if table not in wanted], listed))
+        existing, desired = dumps.tables(), self._desired_tables()
+        steps = [step for table, script in desired.items() for step in scripts.replacement(table, script, existing)]
+        steps.append(scripts.removal_with_shadows([table for table in _ALL_TABLES if table not in desired], existing))
         for step in filter(None, steps):
             self._filter.run(step)
-        self._needs_rewrite, self._written = False, dumps.RuleCounts(wanted)
+        self._needs_rewrite, self._rule_counts = False, dumps.RuleCounts(desired)
 
     def resync(self, *, have_rules_changed: bool) -> bool:
         """Restore removed rules, and follow a change of the host's resolver. Return whether anything changed."""
         is_stale = self._needs_rewrite or self._host_resolver() != self._resolver
-        if have_rules_changed and not self._written.is_intact():
+        if have_rules_changed and not self._rule_counts.is_intact():
             log.warning("the node's nftables rules were removed: restoring them")
             is_stale = True
         if is_stale:
             self.rewrite()
         if have_rules_changed:
-            self._others.add_rules(self.families)
+            self._other_firewalls.add_rules(self.families)
         return is_stale
 
     def remove_everything(self) -> None:
-        if script := scripts.removal_with_shadows(_ALL, dumps.tables()):
+        if script := scripts.removal_with_shadows(_ALL_TABLES, dumps.tables()):
             self._filter.run(script)
-        self._others.remove_rules()
+        self._other_firewalls.remove_rules()
 
-    def _wanted(self) -> dict[Table, Callable[[Table], str]]:
+    def _desired_tables(self) -> dict[Table, Callable[[Table], str]]:
         tables: dict[Table, Callable[[Table], str]] = {}
         for family in self.families:
             chains = plan.chains(family, self._subnets(), resolver=self._resolver)
             tables[ports.table_of(family)] = partial(self.open_ports.table_script, family=family, chains=chains)
         if self._has_isolation:
             table_script = partial(
-                isolation.table_script, containers=self._isolated.values(), has_answering=self._has_answering
+                isolation.table_script, containers=self._isolated.values(), has_answering=self._has_reply_only
             )
             tables |= dict.fromkeys(isolation.TABLES, table_script)
         return tables

@@ -1,8 +1,8 @@
 """Make the host's other firewalls (Docker, ufw, firewalld) forward containers' traffic.
 
 A packet must pass every firewall of a host. Docker and ufw drop forwarded packets that none of their rules accept, so
-no container would reach the outside, and no client a published port. Our rules at the end of their chain accept what no
-earlier rule has decided: what their own rules reject stays rejected. The rules are written with `iptables`, which knows
+no container would reach the outside, and no client a published port. Our rules are appended to their chain and accept
+only undecided packets: what their own rules reject stays rejected. The rules are written with `iptables`, which knows
 where and in which form these firewalls keep theirs.
 
 firewalld rejects traffic from unknown interfaces, even between containers, and has no chain for others to append to. So
@@ -23,32 +23,32 @@ from pyswarm.worker.network.kernel.scripts import Table
 
 log = get_logger(__name__)
 
-_OF_BRIDGE = (
+_BRIDGE_RULES = (
     ("FORWARD", "-i", BRIDGE, "-j", "ACCEPT"),
     # Replies and published ports; nothing else is reachable through this host.
     ("FORWARD", "-o", BRIDGE, "-m", "conntrack", "--ctstate", "RELATED,ESTABLISHED,DNAT", "-j", "ACCEPT"),
 )
-_OF_RESOLVER = ("INPUT", "-i", BRIDGE, "-d", "127.0.0.0/8", "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT")
+_RESOLVER_RULE = ("INPUT", "-i", BRIDGE, "-d", "127.0.0.0/8", "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT")
 """DNS queries, which our rules redirect to the host's resolver."""
 
-_OF_MESH = tuple(
+_MESH_RULES = tuple(
     ("FORWARD", path, MESH, "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT") for path in ("-i", "-o")
 )
-_OF_LOCAL_BRIDGES = tuple(
+_LOCAL_BRIDGE_RULES = tuple(
     # Our own table decides what may enter them, and these match all of them without a rule for each.
-    ("FORWARD", "-m", "devgroup", group, str(LOCAL_BRIDGE_GROUP), *more, "-j", "ACCEPT")
-    for group, more in (
+    ("FORWARD", "-m", "devgroup", group, str(LOCAL_BRIDGE_GROUP), *matches, "-j", "ACCEPT")
+    for group, matches in (
         ("--src-group", ()),
         ("--dst-group", ("-m", "conntrack", "--ctstate", "RELATED,ESTABLISHED,DNAT")),
     )
 )
 _RULES = {
-    (BRIDGE, IPV4): (*_OF_BRIDGE, _OF_RESOLVER),
-    (BRIDGE, IPV6): _OF_BRIDGE,
-    (MESH, IPV4): _OF_MESH,
-    (MESH, IPV6): _OF_MESH,
+    (BRIDGE, IPV4): (*_BRIDGE_RULES, _RESOLVER_RULE),
+    (BRIDGE, IPV6): _BRIDGE_RULES,
+    (MESH, IPV4): _MESH_RULES,
+    (MESH, IPV6): _MESH_RULES,
 }
-_SECONDS_MAX = 10
+_LOCK_WAIT_SECONDS = 10
 """How long to wait for the xtables lock."""
 
 _FIREWALLD = Table("inet", "firewalld")
@@ -61,36 +61,35 @@ class OtherFirewalls:
     def __init__(self, packet_filter: PacketFilter, link: str) -> None:
         self._filter = packet_filter
         self._link = link
-        self._refused = ""
+        self._refused_rules = ""
         """The rules of a firewalld that refused to trust the link; it is asked again once they change."""
 
     def add_rules(self, families: Iterable[Family]) -> None:
         """Add any missing rules that let containers' packets through."""
         for family in families:
             _add_missing(family, _RULES.get((self._link, family), ()))
-        rules = self._rules_of_firewalld()
-        if rules and not self._is_named_in(rules) and rules != self._refused:
+        rules = self._firewalld_rules()
+        if rules and not self._is_named_in(rules) and rules != self._refused_rules:
             is_done = _run("firewall-cmd", _ZONE, f"--add-interface={self._link}")
-            self._refused = "" if is_done else rules
+            self._refused_rules = "" if is_done else rules
 
     def remove_rules(self) -> None:
-        """Remove the rules that were added."""
         for family in FAMILIES:
             _remove_present(family, _RULES.get((self._link, family), ()))
-        if self._is_named_in(self._rules_of_firewalld()):
+        if self._is_named_in(self._firewalld_rules()):
             _run("firewall-cmd", _ZONE, f"--remove-interface={self._link}", may_fail=True)
 
     def _is_named_in(self, rules: str) -> bool:
         """nft quotes interface names. A bridge's name may also be part of another's, or of a zone's."""
         return f'"{self._link}"' in rules
 
-    def _rules_of_firewalld(self) -> str:
+    def _firewalld_rules(self) -> str:
         """Return firewalld's rules, or "" if it is not running."""
         return self._filter.run(f"list table {_FIREWALLD}") if _FIREWALLD in self._filter.tables() else ""
 
 
 class LocalBridgeFirewalls:
-    """The same for the bridges of local networks. iptables, which is slow to run, is needed only for the first."""
+    """`OtherFirewalls` for the bridges of local networks. iptables is slow, and only runs for the first bridge."""
 
     def __init__(self, packet_filter: PacketFilter) -> None:
         self._filter = packet_filter
@@ -104,7 +103,7 @@ class LocalBridgeFirewalls:
         if recheck:
             self._families.clear()
         for family in set(families) - self._families if bridges else ():
-            _add_missing(family, _OF_LOCAL_BRIDGES)
+            _add_missing(family, _LOCAL_BRIDGE_RULES)
             self._families.add(family)
         for name in bridges:
             if recheck or name not in self._zones:
@@ -113,19 +112,19 @@ class LocalBridgeFirewalls:
     def remove_rules(self) -> None:
         self.update((), (), recheck=True)
         for family in FAMILIES:
-            _remove_present(family, _OF_LOCAL_BRIDGES)
+            _remove_present(family, _LOCAL_BRIDGE_RULES)
 
 
 def allow_marked_connections(mark: int) -> None:
     """Make the firewalls forward the mesh's connections to Docker Engine nodes. firewalld does so anyway."""
-    _add_missing(IPV4, [_of_marked(mark)])
+    _add_missing(IPV4, [_mark_rule(mark)])
 
 
 def disallow_marked_connections(mark: int) -> None:
-    _remove_present(IPV4, [_of_marked(mark)])
+    _remove_present(IPV4, [_mark_rule(mark)])
 
 
-def _of_marked(mark: int) -> tuple[str, ...]:
+def _mark_rule(mark: int) -> tuple[str, ...]:
     is_marked = ("-m", "connmark", "--mark", f"{mark:#x}/{mark:#x}")
     return ("FORWARD", *is_marked, "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT")
 
@@ -143,20 +142,20 @@ def _remove_present(family: Family, rules: Iterable[Sequence[str]]) -> None:
 
 
 def _iptables(family: Family, action: str, rule: Sequence[str], *, may_fail: bool = False) -> bool:
-    return _run(f"{family.nft_name}tables", "-w", str(_SECONDS_MAX), action, *rule, may_fail=may_fail)
+    return _run(f"{family.nft_name}tables", "-w", str(_LOCK_WAIT_SECONDS), action, *rule, may_fail=may_fail)
 
 
 def _run(name: str, *arguments: str, may_fail: bool = False) -> bool:
-    """Return whether the command succeeded, which for a check means yes."""
+    """Return whether the command succeeded. For `iptables -C`, that means that the rule exists."""
     program = shutil.which(name)
     if program is None:
         return False
     command = [program, *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode != 0 and not may_fail:
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    if result.returncode != 0 and not may_fail:
         log.warning(
             "failed to update the host's firewall; it may drop container traffic",
             command=" ".join(command),
-            reason=done.stderr,
+            reason=result.stderr,
         )
-    return done.returncode == 0
+    return result.returncode == 0

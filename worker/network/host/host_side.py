@@ -43,12 +43,12 @@ from pyswarm.worker.network.standalone.sandbox import Sandbox
 if TYPE_CHECKING:
     from pyswarm.worker.network.local_bridges.local_bridges import LocalBridges
 
-_NONE: Opened = frozenset()
+_NO_PORTS: Opened = frozenset()
 _BRIDGE_TABLES = (*map(table_of, FAMILIES), *isolation.TABLES)
 
 
 class HostSettings(NamedTuple):
-    """`subnet` None: choose one that shadows no route. `mark` is the mesh's bit, as a mask."""
+    """If `subnet` is None, one that shadows no route is chosen. `mark` is the mesh's bit, as a mask."""
 
     namespaces_directory: Path
     subnet: IPv4Network | None
@@ -66,7 +66,7 @@ class Member(NamedTuple):
     joining: Joining
 
     def opens(self, ports: Ports) -> Opened:
-        return opened(ports, self.address, has_ipv6=self.joining.has_ipv6) if self.address else _NONE
+        return opened(ports, self.address, has_ipv6=self.joining.has_ipv6) if self.address else _NO_PORTS
 
     def isolation(self, task_id: str) -> IsolatedContainer | None:
         if not self.joining.is_isolated:
@@ -100,8 +100,8 @@ class HostSide:
         self._local_bridges: LocalBridges | None = None
         self._opened: dict[str, Opened] = {}
         self._data_address = settings.data_path.address
-        self._once_opened: dict[str, Opened] = {}
-        """Connections to a task outlast its ports."""
+        self._last_opened: dict[str, Opened] = {}
+        """Kept until the task is detached, because connections to it outlast its open ports."""
         self._checked_generation = 0
         """The generation of the host's ruleset that is known to let containers' packets through."""
 
@@ -124,15 +124,15 @@ class HostSide:
     def start(self, members: Mapping[str, Member], ports: Mapping[str, Ports]) -> None:
         """Take over the previous worker's tasks and their open ports."""
         self._firewall.converge(self.bridge.subnets)
-        can_ipv6 = sysctls.has_ipv6()  # the machine may since have booted without IPv6
-        members = {task_id: each for task_id, each in members.items() if can_ipv6 or not each.joining.has_ipv6}
+        has_kernel_ipv6 = sysctls.has_ipv6()  # the machine may since have booted without IPv6
+        members = {id: member for id, member in members.items() if has_kernel_ipv6 or not member.joining.has_ipv6}
         has_ipv6 = any(member.address and member.joining.has_ipv6 for member in members.values())
         if has_ipv6:
             self.bridge.ensure_ipv6()
         self._opened = {task_id: members[task_id].opens(ports[task_id]) for task_id in members.keys() & ports.keys()}
-        self._once_opened = dict(self._opened)
-        isolated = {task_id: each for task_id, member in members.items() if (each := member.isolation(task_id))}
-        self._rules.start(_NONE.union(*self._opened.values()), isolated, has_ipv6=has_ipv6)
+        self._last_opened = dict(self._opened)
+        isolated = {task_id: rules for task_id, member in members.items() if (rules := member.isolation(task_id))}
+        self._rules.start(_NO_PORTS.union(*self._opened.values()), isolated, has_ipv6=has_ipv6)
         self.bridge.repair()
         for task_id, member in members.items():
             self.bridge.adopt(task_id, member.address, member.joining)
@@ -140,7 +140,7 @@ class HostSide:
 
     def start_standalone(self, sandboxes: Collection[Sandbox]) -> None:
         """Take over the local bridges and the published ports of these standalone containers."""
-        if any(each.is_of_node for sandbox in sandboxes for each in sandbox.attachments) or _has_local_network_state():
+        if any(link.is_of_node for sandbox in sandboxes for link in sandbox.attachments) or _has_local_network_state():
             self.local_bridges.start(sandboxes)
         self.host_access.start({sandbox.id: access_of(sandbox) for sandbox in sandboxes})
 
@@ -160,29 +160,29 @@ class HostSide:
             if not self._rules.open_ports.targets(Port(IPV4, protocol, number)):
                 listeners.probe(protocol, number)
 
-    def open(self, task_id: str, wanted: Opened) -> None:
+    def open(self, task_id: str, desired: Opened) -> None:
         """Set a task's open ports to exactly these."""
-        previous = self._opened.pop(task_id, _NONE)
-        if wanted:
-            self._opened[task_id] = self._once_opened[task_id] = wanted
-        removed, added = previous - wanted, wanted - previous
+        previous = self._opened.pop(task_id, _NO_PORTS)
+        if desired:
+            self._opened[task_id] = self._last_opened[task_id] = desired
+        removed, added = previous - desired, desired - previous
         if not removed and not added:
             return
         targets = self._rules.open_ports.targets
         # The mesh stops routing connections to this node before a port is closed, and starts only once it is open.
-        left = {port: len(targets(port)) for port, _ in removed}
+        remaining = {port: len(targets(port)) for port, _ in removed}
         for port, _ in removed:
-            left[port] -= 1
-        self.mesh.set_local_tasks(left)
+            remaining[port] -= 1
+        self.mesh.set_local_tasks(remaining)
         self._rules.change_ports(removed=removed, added=added)
         self.mesh.set_local_tasks({port: len(targets(port)) for port, _ in added})
         self._flush_stale_flows({port for port, _ in removed | added})
 
     def detach(self, task_id: str) -> None:
-        self.open(task_id, _NONE)
+        self.open(task_id, _NO_PORTS)
         self.bridge.detach(task_id)
         self._rules.set_isolation(task_id, None)
-        self._flows.delete_connections_to(self._once_opened.pop(task_id, _NONE))
+        self._flows.delete_connections_to(self._last_opened.pop(task_id, _NO_PORTS))
 
     def release_unused_subnets(self, addresses: Collection[str]) -> None:
         if self.bridge.release_unused_subnets(addresses):
@@ -259,5 +259,5 @@ def _has_local_network_state() -> bool:
     """Whether a previous worker left links or rules of local networks in the kernel."""
     with RtnetlinkSocket() as rtnl:
         links = rtnl.links()
-    is_any_link = any(link.group == LOCAL_BRIDGE_GROUP or link.name == FORMER_GATEWAYS_LINK for link in links)
-    return is_any_link or LOCAL_BRIDGES_TABLE in dumps.tables()
+    has_links = any(link.group == LOCAL_BRIDGE_GROUP or link.name == FORMER_GATEWAYS_LINK for link in links)
+    return has_links or LOCAL_BRIDGES_TABLE in dumps.tables()

@@ -32,21 +32,21 @@ def gateway_of(subnet: ipaddress.IPv4Network) -> str:
 
 
 def choose_subnet(
-    own: ipaddress.IPv4Network | None, routed: Collection[ipaddress.IPv4Network]
+    current: ipaddress.IPv4Network | None, routed: Collection[ipaddress.IPv4Network]
 ) -> ipaddress.IPv4Network:
-    """Return the subnet of a node that has none configured: its `own` if it already has containers in one.
+    """Return the subnet of a node that has none configured: `current`, if it already has containers in it.
 
     Otherwise the first that overlaps none of the host's routes, which the bridge would shadow.
     """
-    if own is not None:
-        return own
+    if current is not None:
+        return current
     free = (subnet for subnet in SUBNETS if not any(subnet.overlaps(other) for other in routed))
     return next(free, SUBNETS[0])
 
 
-def claim(subnet: ipaddress.IPv4Network, taken: Mapping[str, str] | Collection[str]) -> str:
+def claim(subnet: ipaddress.IPv4Network, allocated: Mapping[str, str] | Collection[str]) -> str:
     """Return the lowest free address. Raises ResourceExhausted when the subnet is full."""
-    used = {_number_of(a) for a in (taken.values() if isinstance(taken, Mapping) else taken) if a}
+    used = {_number_of(a) for a in (allocated.values() if isinstance(allocated, Mapping) else allocated) if a}
     candidate = int(subnet.network_address) + 2
     while candidate in used:
         candidate += 1

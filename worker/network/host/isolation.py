@@ -106,7 +106,7 @@ _INPUT = f"""\
     ip6 saddr @answering6 jump refuse
   }}
 """
-"""This chain costs time for every packet to the host, including those of tunnels, and few nodes need it."""
+"""This chain is optional: it slows down every packet to the host, including tunnel packets, and few nodes need it."""
 
 
 class IsolatedContainer(NamedTuple):
@@ -133,7 +133,7 @@ def table_script(table: Table, containers: Iterable[IsolatedContainer], *, has_a
     for container in containers:
         for name, parts in _elements(container)[table.family].items():
             members.setdefault(name, []).append(" . ".join(part.text for part in parts))
-    lines = (elements("add", table, name, some) for name, some in members.items())
+    lines = (elements("add", table, name, values) for name, values in members.items())
     chains = _CHAINS[table.family] + (_INPUT if has_answering and table == PACKETS else "")
     return f"table {table} {{\n{chains}}}\n" + "".join(lines)
 
@@ -158,11 +158,11 @@ class _Value(NamedTuple):
 
 def _elements(container: IsolatedContainer) -> dict[str, dict[str, tuple[_Value, ...]]]:
     """Return a container's element in each set, by the family of the table."""
-    own, own6 = IPv4Address(container.address), address6_of(container.address)
+    ipv4, ipv6 = IPv4Address(container.address), address6_of(container.address)
     mac = container.hardware_address or hardware_address_of(container.address)
     link = _Value(f'"{container.link}"', container.link.encode().ljust(_LINK_NAME_BYTES, b"\0"))
     hardware = _Value(mac, bytes.fromhex(mac.replace(":", "")))
-    address, address6 = _Value(container.address, own.packed), _Value(own6, IPv6Address(own6).packed)
+    address, address6 = _Value(container.address, ipv4.packed), _Value(ipv6, IPv6Address(ipv6).packed)
     kinds = ("apart",) if container.may_call_out else ("apart", "answering")
     return {
         FRAMES.family: {
@@ -174,5 +174,5 @@ def _elements(container: IsolatedContainer) -> dict[str, dict[str, tuple[_Value,
             "own": (link, address),
             "own6": (link, address6),
         },
-        PACKETS.family: {name: (each,) for kind in kinds for name, each in ((kind, address), (f"{kind}6", address6))},
+        PACKETS.family: {name: (ip,) for kind in kinds for name, ip in ((kind, address), (f"{kind}6", address6))},
     }

@@ -4,10 +4,10 @@ from msgspec import Struct
 
 
 class Joining(Struct, frozen=True, omit_defaults=True):
-    """`link` is the container's name for its link to the gateway; with "" it has only loopback, and no address.
+    """`link` names the container's link to the gateway. If it is "", the container has only loopback.
 
-    With `is_apart`, it reaches the node's other containers only at published ports. Without `may_call_out`, it can only
-    reply. Without a `hardware_address`, one is derived from its address.
+    With `is_apart`, it reaches the node's other containers only at published ports. Without `may_call_out`, it cannot
+    open outbound connections. `hardware_address` defaults to one derived from its IP address.
     """
 
     link: str = "eth0"

@@ -33,7 +33,7 @@ from pyswarm.worker.network.rtnetlink import (
 
 log = get_logger(__name__)
 
-_INSIDE_INDEX = 1000
+_INNER_INDEX = 1000
 """Fixed, so that the following requests can be sent in one batch; above the indexes of a namespace's built-in links."""
 
 _CARRIER_SECONDS = 2.0
@@ -76,7 +76,7 @@ class Links:
         _set_ipv6_sysctls()
         index = socket.if_nametoindex(BRIDGE)
         self._rtnl.execute(
-            [rtnetlink.new_address(index, each, SUBNET6.prefixlen) for each in _IPV6_GATEWAYS], accept=EXISTS
+            [rtnetlink.new_address(index, gateway, SUBNET6.prefixlen) for gateway in _IPV6_GATEWAYS], accept=EXISTS
         )
 
     def bridge(self) -> Link | None:
@@ -98,15 +98,15 @@ class Links:
         if has_ipv6:
             restored += _set_ipv6_sysctls()
             route = prefix_route(str(SUBNET6.network_address), SUBNET6.prefixlen, GATEWAY6)
-            addresses = tuple((each, SUBNET6.prefixlen) for each in _IPV6_GATEWAYS)
+            addresses = tuple((gateway, SUBNET6.prefixlen) for gateway in _IPV6_GATEWAYS)
             restored += restore_link(self._rtnl, BRIDGE, LinkState(addresses=addresses, routes=(route,)))
-        routes = tuple(_subnet_route(*each) for each in gateways)
+        routes = tuple(_subnet_route(*gateway) for gateway in gateways)
         restored += restore_link(self._rtnl, BRIDGE, LinkState(addresses=tuple(gateways), routes=routes))
         return restored + restore_local_routes(self._rtnl, BRIDGE, [address for address, _ in gateways])
 
     def restore_uplink_forwarding(self, data_address: str) -> list[str]:
         """Enable IPv4 forwarding on the links with a default route or the data address, and on no others."""
-        indexes = [each.link for each in self._rtnl.addresses(family=socket.AF_INET) if each.address == data_address]
+        indexes = [addr.link for addr in self._rtnl.addresses(family=socket.AF_INET) if addr.address == data_address]
         restored = []
         for name in sorted({*default_route_links(), *map(socket.if_indextoname, indexes)}):
             with suppress(FileNotFoundError):  # the link was deleted since
@@ -123,24 +123,24 @@ class Links:
             "hairpin on": link.has_hairpin or not is_port,
             "isolated off": not link.is_isolated,
         }
-        restored = [f"{name} {setting}" for setting, is_right in checks.items() if not is_right]
+        restored = [f"{name} {setting}" for setting, is_correct in checks.items() if not is_correct]
         if restored:
             resize = rtnetlink.set_link(name, mtu=max(link.mtu, ETHERNET_MTU))
-            requests = [resize, *_as_port(name, bridge), rtnetlink.port_isolated(name, is_isolated=False)]
+            requests = [resize, *_port_requests(name, bridge), rtnetlink.port_isolated(name, is_isolated=False)]
             self._rtnl.execute(requests, accept=GONE)
         return restored
 
     def delete_inner_end(self, namespace: Path) -> None:
         """Delete a container's end of its veth pair, which is still there if the host end was renamed or moved."""
         with namespaces.visit(namespace, RtnetlinkSocket) as rtnl:
-            ends = [link.name for link in rtnl.links() if link.ifindex == _INSIDE_INDEX and link.kind == "veth"]
+            ends = [link.name for link in rtnl.links() if link.ifindex == _INNER_INDEX and link.kind == "veth"]
             rtnl.execute(list(map(rtnetlink.del_link, ends)), accept=GONE)
 
     def add_bridge_ports(self, names: Iterable[str]) -> None:
         """Add these links to the bridge, skipping those that do not exist."""
         bridge, existing = socket.if_nametoindex(BRIDGE), {link.name for link in self._rtnl.links()}
         for name in existing.intersection(names):
-            self._rtnl.execute(_as_port(name, bridge), accept=GONE)
+            self._rtnl.execute(_port_requests(name, bridge), accept=GONE)
 
     def remove_bridge_address(self, address: str, prefix_length: int) -> None:
         """Remove an address from the node's bridge, with the route to its subnet."""
@@ -156,23 +156,23 @@ class Links:
         """
         bridge = socket.if_nametoindex(BRIDGE)
         state = container_link_state(address, prefix_length, gateway, joining)
-        inside = [
+        requests = [
             rtnetlink.new_veth(
                 joining.link,
                 state.hardware_address,
-                index=_INSIDE_INDEX,
+                index=_INNER_INDEX,
                 peer=name,
                 peer_namespace=self._namespace,
             ),
             rtnetlink.link_up(LOOPBACK_INDEX),
-            *setup_requests(state, _INSIDE_INDEX, add_route=rtnetlink.new_route),
+            *setup_requests(state, _INNER_INDEX, add_route=rtnetlink.new_route),
         ]
         with namespaces.create_and_run_here(namespace, RtnetlinkSocket) as rtnl:
-            rtnl.execute(inside, accept=EXISTS)
-            self._rtnl.execute(_as_port(name, bridge))
+            rtnl.execute(requests, accept=EXISTS)
+            self._rtnl.execute(_port_requests(name, bridge))
             # The address's previous owner may have had another hardware address.
-            former = rtnetlink.Neighbour(bridge, address, hardware_address_of(address))
-            self._rtnl.execute([rtnetlink.del_neighbour(former)], accept=GONE)
+            stale_neighbour = rtnetlink.Neighbour(bridge, address, hardware_address_of(address))
+            self._rtnl.execute([rtnetlink.del_neighbour(stale_neighbour)], accept=GONE)
             await_carrier((rtnl, joining.link), (self._rtnl, name), (self._rtnl, BRIDGE))
             if joining.has_ipv6:
                 await_ipv6_address(rtnl, address6_of(address))
@@ -237,7 +237,7 @@ def _set_ipv6_sysctls() -> list[str]:
     return sysctls.forward_ipv6() + sysctls.set_of_link("ipv6", BRIDGE, accept_ra=0, disable_ipv6=0)
 
 
-def _as_port(name: str, bridge: int) -> list[Request]:
+def _port_requests(name: str, bridge: int) -> list[Request]:
     # With Docker's br_netfilter, the bridge itself applies the packet filter's rules, including the one that sends a
     # task's packet for a published port back to the same task.
     return [rtnetlink.port_up(name, bridge=bridge), rtnetlink.port_hairpin(name)]

@@ -38,10 +38,10 @@ def _ports(protocol: str) -> Iterator[int]:
 def probe(protocol: str, port: int) -> None:
     """Raise AlreadyExists when a process of this machine listens on the port."""
     kind = socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM
-    with socket.socket(socket.AF_INET, kind) as trial:
-        trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    with socket.socket(socket.AF_INET, kind) as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            trial.bind(("0.0.0.0", port))
+            sock.bind(("0.0.0.0", port))
         except OSError as error:
             raise AlreadyExists(
                 f"port {port}/{protocol} is in use on this node: {error.strerror}",
@@ -50,15 +50,15 @@ def probe(protocol: str, port: int) -> None:
 
 
 def bind_error(protocol: str, address: str, port: int) -> str:
-    """Return why no process could listen there now, "" if one could. Raises InvalidArgument for a foreign address."""
+    """Return why the port cannot be bound, or "" if it can. Raises InvalidArgument for a non-local address."""
     kind = socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM
-    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind) as trial:
+    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind) as sock:
         # For TCP this option only ignores closed connections, but two UDP sockets with it would share the port.
-        trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol != "udp")
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol != "udp")
         if ":" in address:
-            trial.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         try:
-            trial.bind((address, port if protocol != "sctp" else 0))
+            sock.bind((address, port if protocol != "sctp" else 0))
         except OSError as error:
             if error.errno == errno.EADDRNOTAVAIL:
                 raise InvalidArgument(
@@ -71,9 +71,9 @@ def bind_error(protocol: str, address: str, port: int) -> str:
 
 def is_local_address(address: str) -> bool:
     """Whether an address is one of this machine's: only those can be bound."""
-    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as trial:
+    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as sock:
         try:
-            trial.bind((address, 0))
+            sock.bind((address, 0))
         except OSError as error:
             # The second errno is for a link-local address without an interface.
             if error.errno not in (errno.EADDRNOTAVAIL, errno.EINVAL):

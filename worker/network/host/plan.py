@@ -1,6 +1,6 @@
 """Link names on the host side of a node's network, and the static nftables chains of its bridge (pure).
 
-What changes with tasks is in maps and sets: ports.py has those of published ports, isolation.py those of isolated
+Per-task state is kept in maps and sets: see ports.py for published ports, and isolation.py for isolated
 containers. The mesh has its own tables.
 """
 
@@ -50,7 +50,7 @@ def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = 
     is clamped to the uplink's MTU when a connection opens.
     """
     ip, is_ipv4 = family.nft_name, family == IPV4
-    inside = f"{{ {', '.join(map(str, collapse_addresses(subnets)))} }}" if is_ipv4 else SUBNET6
+    bridge_subnets = f"{{ {', '.join(map(str, collapse_addresses(subnets)))} }}" if is_ipv4 else SUBNET6
     return f"""\
 {_LOOPBACK if is_ipv4 else ""}\
   chain forward {{
@@ -69,9 +69,9 @@ def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = 
   }}
   chain postrouting {{
     type nat hook postrouting priority srcnat; policy accept;
-    {ip} saddr {inside} oifname != "{BRIDGE}" masquerade
+    {ip} saddr {bridge_subnets} oifname != "{BRIDGE}" masquerade
     oifname "{BRIDGE}" ct status dnat fib saddr type local masquerade
-    oifname "{BRIDGE}" {ip} saddr {inside} ct status dnat masquerade
+    oifname "{BRIDGE}" {ip} saddr {bridge_subnets} ct status dnat masquerade
   }}
 """
 

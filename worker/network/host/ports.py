@@ -51,10 +51,10 @@ Opened = frozenset[tuple[Port, Target]]
 
 def check_ports(ports: Ports) -> None:
     """Raise InvalidArgument for an invalid port: protocols and numbers are inserted into scripts unescaped."""
-    for protocol, outside, inside in ports:
-        if protocol not in PROTOCOLS or not (0 <= outside <= 0xFFFF and 0 <= inside <= 0xFFFF):
+    for protocol, published, target in ports:
+        if protocol not in PROTOCOLS or not (0 <= published <= 0xFFFF and 0 <= target <= 0xFFFF):
             raise InvalidArgument(
-                f"invalid port {outside}:{inside}/{protocol}",
+                f"invalid port {published}:{target}/{protocol}",
                 remedy="Use port numbers up to 65535, and tcp, udp or sctp.",
             )
 
@@ -62,9 +62,9 @@ def check_ports(ports: Ports) -> None:
 def opened(ports: Ports, address: str, *, has_ipv6: bool) -> Opened:
     """Return the targets for the ports of a task at `address` on the bridge."""
     return frozenset(
-        (Port(family, protocol, outside), Target(address if family == IPV4 else address6_of(address), inside))
+        (Port(family, protocol, published), Target(address if family == IPV4 else address6_of(address), target))
         for family in (FAMILIES if has_ipv6 else (IPV4,))
-        for protocol, outside, inside in ports
+        for protocol, published, target in ports
     )
 
 
@@ -72,17 +72,17 @@ def is_stale(
     entry: ConntrackEntry,
     targets: Collection[Target],
     subnets: Collection[IPv4Network],
-    is_own: Callable[[str], bool],
+    is_local: Callable[[str], bool],
 ) -> bool:
     """Whether a flow goes to a task that is gone, or to the host itself although there are `targets`.
 
     The latter happens to clients that kept sending while no task had the port.
     """
     if not entry.is_dnat:
-        return bool(targets) and is_own(entry.address)
+        return bool(targets) and is_local(entry.address)
     address = ip_address(entry.backend_address)
-    is_inside = address in SUBNET6 or any(address in subnet for subnet in subnets)
-    return is_inside and Target(entry.backend_address, entry.backend_port) not in targets
+    is_container = address in SUBNET6 or any(address in subnet for subnet in subnets)
+    return is_container and Target(entry.backend_address, entry.backend_port) not in targets
 
 
 def table_of(family: Family) -> Table:
@@ -90,7 +90,7 @@ def table_of(family: Family) -> Table:
 
 
 class OpenPorts:
-    """The targets of each port that has any."""
+    """The targets of each open port."""
 
     def __init__(self) -> None:
         self._targets: dict[Port, frozenset[Target]] = {}
@@ -104,13 +104,13 @@ class OpenPorts:
 
     def change(self, *, removed: Opened, added: Opened) -> str:
         """Remove and add targets, and return the script that applies the same change to the tables."""
-        before = {port: self.targets(port) for port, _ in sorted(removed | added)}
+        old_targets = {port: self.targets(port) for port, _ in sorted(removed | added)}
         for port, target in removed:
             self._targets[port] = self.targets(port) - {target}
         for port, target in added:
             self._targets[port] = self.targets(port) | {target}
         lines = []
-        for port, previous in before.items():
+        for port, previous in old_targets.items():
             table = table_of(port.family)
             if len(previous) > 1 and len(self._targets[port]) > 1:
                 # Reuse the chain, so that no packet finds it empty.

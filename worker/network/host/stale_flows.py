@@ -28,19 +28,19 @@ class TrackedFlows:
     def __init__(self) -> None:
         self._conntrack = Conntrack()
 
-    def flush_stale_udp(self, ports: Iterable[Port], own: OpenPorts, subnets: Collection[IPv4Network]) -> None:
+    def flush_stale_udp(self, ports: Iterable[Port], open_ports: OpenPorts, subnets: Collection[IPv4Network]) -> None:
         """Delete UDP flows to `ports` whose task is gone, so that they are load-balanced again."""
-        is_own = cache(listeners.is_local_address)
+        is_local = cache(listeners.is_local_address)
         self.delete_flows(
             [port for port in ports if port.protocol == "udp"],
-            lambda port, entry: is_stale(entry, own.targets(port), subnets, is_own),
+            lambda port, entry: is_stale(entry, open_ports.targets(port), subnets, is_local),
         )
 
     def delete_connections_to(self, removed: Opened) -> None:
-        """Delete the connections to a removed task, so that their next packet reaches one that resets them."""
+        """Delete the connections to a removed task, so that their next packet is answered with a reset."""
         self.delete_flows(
             [port for port, _ in removed if port.protocol != "udp"],
-            lambda port, each: each.is_dnat and (port, Target(each.backend_address, each.backend_port)) in removed,
+            lambda port, flow: flow.is_dnat and (port, Target(flow.backend_address, flow.backend_port)) in removed,
         )
 
     def delete_flows(

@@ -10,7 +10,7 @@ from pathlib import Path
 from pyswarm.proto.errors import FailedPrecondition
 
 _ROOT = Path("/proc/sys/net")
-_AS_HOST, _AS_ROUTER_TOO = "1", "2"
+_RA_UNLESS_FORWARDING, _RA_ALWAYS = "1", "2"
 """Values of `accept_ra`."""
 
 
@@ -69,6 +69,6 @@ def forward_ipv6() -> list[str]:
     for link in links.iterdir():
         with suppress(FileNotFoundError):  # the link was deleted meanwhile
             is_host = (link / "forwarding").read_text().strip() == "0"
-            if is_host and link.name != "all" and (link / "accept_ra").read_text().strip() == _AS_HOST:
-                (link / "accept_ra").write_text(_AS_ROUTER_TOO)
+            if is_host and link.name != "all" and (link / "accept_ra").read_text().strip() == _RA_UNLESS_FORWARDING:
+                (link / "accept_ra").write_text(_RA_ALWAYS)
     return set_sysctls({"ipv6/conf/all/forwarding": 1})

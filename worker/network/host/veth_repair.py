@@ -44,7 +44,7 @@ class VethRepair(ABC, Generic[P]):
         self._pins = NamespacePins(rtnl)
         self._needs_comparison = True
         self._pairs: dict[str, P] = {}
-        """By the name of the host end."""
+        """Keyed by the name of the host end."""
 
     def adopt(self, pair: P) -> None:
         """Keep a pair intact from now on. Its namespace must be pinned."""
@@ -76,7 +76,7 @@ class VethRepair(ABC, Generic[P]):
         self._container_ends.close()
 
     @abstractmethod
-    def _restore_ports(self, present: Iterable[tuple[P, Link]]) -> None:
+    def _restore_ports(self, existing: Iterable[tuple[P, Link]]) -> None:
         """Restore the settings of the host ends that exist."""
 
     @abstractmethod
@@ -91,10 +91,10 @@ class VethRepair(ABC, Generic[P]):
         links = {link.name: link for link in self._rtnl.links()} if self._pairs else {}
         self._restore_ports((pair, links[name]) for name, pair in self._pairs.items() if name in links)
         missing = [pair for name, pair in self._pairs.items() if name not in links]
-        if failures := [failure for pair in missing if (failure := self._try_recreating(pair))]:
+        if failures := [failure for pair in missing if (failure := self._try_recreate(pair))]:
             raise FailedPrecondition(failures[0], remedy="Restart the container, or remove it.")
 
-    def _try_recreating(self, pair: P) -> str:
+    def _try_recreate(self, pair: P) -> str:
         """Return the reason for a failure, or "" on success."""
         try:
             self._recreate(pair)
@@ -131,17 +131,17 @@ class NamespacePins:
 
     def restore(self) -> list[str]:
         """Return the links whose namespaces were destroyed because no process kept them alive."""
-        return [link for link, pin in self._pins.items() if not _is_intact(pin) and not self._pin_again(link, pin)]
+        return [link for link, pin in self._pins.items() if not _is_intact(pin) and not self._repin(link, pin)]
 
-    def _pin_again(self, link: str, pin: _Pin) -> bool:
+    def _repin(self, link: str, pin: _Pin) -> bool:
         for process in processes_in(pin.inode):
             with (
                 suppress(FileNotFoundError, ProcessLookupError),
-                closing(namespaces.NamespaceHandle(process / "ns/net")) as held,
+                closing(namespaces.NamespaceHandle(process / "ns/net")) as handle,
             ):
                 # The kernel reuses the inode number of a namespace that has ended, but then the pair has ended too.
                 if self._rtnl.state(link) is not None:
-                    held.pin(pin.path)
+                    handle.pin(pin.path)
                     log_restored([f"bind mount {pin.path}"], container=pin.container_id)
                     return True
         return False
