@@ -104,8 +104,8 @@ class ManyIndex(NamedTuple):
 class Claims(NamedTuple):
     """A uniqueness constraint: no other object of any kind may hold an address or subnet that `of` returns.
 
-    `member` reads the field that they come from. It is checked first, in C, because most writes are task updates and may
-    have none.
+    `member` reads the field that they come from. It is checked first, in C, because most writes are task updates and
+    may have none.
     """
 
     member: Callable[[Any], object]

@@ -42,7 +42,7 @@ class RunningTally:
         self._open = _Interval()
 
     def record(self, events: tuple[Event, ...], state: State, *, is_wanted: bool = False) -> None:
-        """Record an entry's events and the resulting state. With `is_wanted`, `count` will return that state's tally."""
+        """Record an entry's events and the resulting state. With `is_wanted`, `count` returns that state's tally."""
         interval = self._open
         before = interval.before
         old_count = sum(map(len, before.values()))

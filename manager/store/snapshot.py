@@ -27,12 +27,8 @@ SORT_BATCH_SIZE: Final = 1024
 _SLOT_ORDER = attrgetter("slot", "job_iteration", "attempt", "created_at", "id")
 """A group is re-sorted when a task's slot or creation time changes (kinds.py); its iteration and attempt never do."""
 
-_NODES, _SERVICES, _TASKS, _REVISIONS = (
-    position_of("node"),
-    position_of("service"),
-    position_of("task"),
-    position_of("revision"),
-)
+_NODES, _SERVICES = position_of("node"), position_of("service")
+_TASKS, _REVISIONS = position_of("task"), position_of("revision")
 _TASKS_BY_SERVICE, _TASKS_BY_NODE = position_of_index("task", "service"), position_of_index("task", "node")
 _RUNNING = position_of_index("task", "running")
 """Looked up once, because deciders read these for every task."""
@@ -77,19 +73,19 @@ class Snapshot:
     def all(self, record: type[Stored]) -> Iterator[Stored]:
         """Return every object of a kind, by id. Sorting costs n log n, so use this only if all are needed."""
         objects = self.tables.of(KIND_OF[record].name)
-        return (objects[id] for id in _in_order(objects))
+        return (objects[id] for id in _sorted_in_batches(objects))
 
     def find(self, record: type[Stored], id: str) -> Stored | None:
         result: Stored | None = self.tables.get(KIND_OF[record].name, id)
         return result
 
     def named(self, record: type[Stored], name: str) -> Stored | None:
-        """Return the object of exactly this name, of a kind whose names are unique. Case is ignored."""
+        """Return the object with this name, ignoring case. The kind must have unique names."""
         id = self.tables.ids_of(KIND_OF[record].name).get(name_key(name))
         return self.find(record, id) if id is not None else None
 
     def found_by(self, record: type[Stored], by: By, value: str) -> tuple[Stored, ...]:
-        """Return the objects for which an index of their kind has `value`, by id."""
+        """Return the objects whose key in the index `by` is `value`, sorted by id."""
         objects = self.tables.of(KIND_OF[record].name)
         return tuple([objects[id] for id in sorted(self.ids_by(record, by, value))])
 
@@ -103,7 +99,7 @@ class Snapshot:
         holder: str = self.tables[HOLDERS].get(address, "")
         return holder
 
-    # -- by name
+    # -- objects of specific kinds
 
     @property
     def cluster(self) -> Cluster | None:
@@ -139,7 +135,7 @@ class Snapshot:
         return self.all(Node)
 
     def managers(self) -> tuple[Node, ...]:
-        """Every node that is a member of the managers' group, by id: a few, however many nodes there are."""
+        """Return the nodes that are Raft members, sorted by id, without scanning all nodes."""
         return self.found_by(Node, "consensus", "member")
 
     def services(self) -> Iterator[Service]:
@@ -177,11 +173,11 @@ class Snapshot:
         return self.named(Config, name)
 
     def secrets_named(self, name: str) -> tuple[Secret, ...]:
-        """Return the secret with this name and all its later versions, even if it was removed, by id."""
+        """Return the secret with this name, if it still exists, and all its later versions, sorted by id."""
         return self._with_versions(Secret, name)
 
     def configs_named(self, name: str) -> tuple[Config, ...]:
-        """Return the config with this name and all its later versions, even if it was removed, by id."""
+        """Return the config with this name, if it still exists, and all its later versions, sorted by id."""
         return self._with_versions(Config, name)
 
     # -- tasks and revisions of a service or a node
@@ -191,12 +187,12 @@ class Snapshot:
         return self._in_slot_order(self.tables[_TASKS_BY_SERVICE].get(service_id))
 
     def tasks_by_id(self, service_id: str) -> dict[str, Task]:
-        """Return the same tasks in no particular order: sorting 10,000 takes a fifth of a decision about them."""
+        """Return the service's tasks, unordered. Sorting 10,000 tasks would take a fifth of a decision's time."""
         tasks = self.tables[_TASKS]
         return {id: tasks[id] for id in self.tables[_TASKS_BY_SERVICE].get(service_id, ())}
 
     def services_with_tasks(self) -> frozenset[str]:
-        """Return the ids of services that have tasks, dead ones included: also of those that were removed."""
+        """Return the ids of the services that have tasks, including dead tasks and removed services."""
         return frozenset(self.tables[_TASKS_BY_SERVICE])
 
     def count_of_service(self, service_id: str) -> int:
@@ -240,19 +236,19 @@ class Snapshot:
         for id in ids:
             task = tasks[id]
             slots[task.slot].append(task)
-        return tuple([task.id for slot in _in_order(slots) for task in sorted(slots[slot], key=_SLOT_ORDER)])
+        return tuple([task.id for slot in _sorted_in_batches(slots) for task in sorted(slots[slot], key=_SLOT_ORDER)])
 
     def with_changes(self, changes: Sequence[Change], *, version: int) -> "Snapshot":
         """Return the view after `changes`; the objects written get `version`.
 
         Raises:
-            Conflict: a check of one of them fails.
+            Conflict: a change fails its check.
             InvalidChanges: one object is written twice, or has no id.
         """
         return self.step(changes, version=version)[0]
 
     def step(self, changes: Sequence[Change], *, version: int) -> tuple["Snapshot", tuple[Event, ...]]:
-        """As `with_changes`, and also return what happened to each object."""
+        """Like `with_changes`, but also return the events."""
         tables, events = transition(self.tables, changes, version)
         return Snapshot(tables, version), events
 
@@ -260,7 +256,7 @@ class Snapshot:
         return f"<Snapshot version={self.version} nodes={self.count('node')} tasks={self.count('task')}>"
 
 
-def _in_order(keys: Collection[K]) -> Iterable[K]:
+def _sorted_in_batches(keys: Collection[K]) -> Iterable[K]:
     """Return `keys` sorted.
 
     Sorting a million ids in one call would hold the GIL for a second and block the event loop, even though snapshots

@@ -53,7 +53,7 @@ def encode_state_chunks(state: State) -> Iterator[bytes]:
     buffer = bytearray()
     count = 0
     for record in _all_records(state):
-        _put(record, buffer)
+        _append_record(record, buffer)
         count += 1
         while len(buffer) >= CHUNK_BYTES:
             chunk = bytes(buffer[:CHUNK_BYTES])
@@ -61,7 +61,7 @@ def encode_state_chunks(state: State) -> Iterator[bytes]:
             yield chunk
             del buffer[:CHUNK_BYTES]
     hasher.update(buffer)
-    _put(Trailer(count, hasher.digest()), buffer)
+    _append_record(Trailer(count, hasher.digest()), buffer)
     while buffer:
         yield bytes(buffer[:CHUNK_BYTES])
         del buffer[:CHUNK_BYTES]
@@ -71,7 +71,7 @@ def decode_state_chunks(index: int, chunks: Iterable[bytes]) -> State:
     """Return the state that was serialized at or before `index`. Chunk boundaries may differ from those written.
 
     Raises:
-        SnapshotDamaged: it fails any check.
+        SnapshotDamaged: the stream is truncated, altered or of another format.
         ManagerTooOld: the cluster uses a newer format.
     """
     objects: list[Object] = []
@@ -80,7 +80,7 @@ def decode_state_chunks(index: int, chunks: Iterable[bytes]) -> State:
     header: Header | None = None
     trailer: Trailer | None = None
     count = 0
-    for framed, record in _records(chunks):
+    for framed, record in _decode_records(chunks):
         if trailer is not None:
             raise SnapshotDamaged("the snapshot has data after its trailer")
         if isinstance(record, Trailer):
@@ -115,13 +115,13 @@ def _all_records(state: State) -> Iterator[Struct]:
     yield from state_writers(state)
 
 
-def _put(record: Struct, buffer: bytearray) -> None:
+def _append_record(record: Struct, buffer: bytearray) -> None:
     data = _encoder.encode(record)
     buffer += len(data).to_bytes(_LENGTH_BYTES, "big")
     buffer += data
 
 
-def _records(chunks: Iterable[bytes]) -> Iterator[tuple[bytes, _Record]]:
+def _decode_records(chunks: Iterable[bytes]) -> Iterator[tuple[bytes, _Record]]:
     buffer = bytearray()
     for chunk in chunks:
         buffer += chunk

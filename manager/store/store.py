@@ -97,17 +97,17 @@ class Store:
         selectors: Iterable[Selector] = (),
         limit: int = QUEUE_LIMIT,
     ) -> tuple[Snapshot, Subscription]:
-        """Return the present view and a subscription to every later commit with events of `kinds` or `selectors`.
+        """Return the current view and a subscription to every later commit with events of `kinds` or `selectors`.
 
-        Neither means all events. Following a node, a service or an id by a selector costs nothing while others
+        With neither, it gets all events. A selector for one node, service or id costs nothing when others
         change. Call it on the event loop that will iterate, and close the subscription (`with`). When it raises
         `Overrun`, start again with a new view.
         """
-        wanted = _selectors(kinds, selectors)
+        all_selectors = _selectors(kinds, selectors)
         with self._lock:
             view = self._state.view
-            subscription = Subscription(after=view.version, limit=limit, on_close=self._forget)
-            self._fanout.add(subscription, wanted)
+            subscription = Subscription(after=view.version, limit=limit, on_close=self._unsubscribe)
+            self._fanout.add(subscription, all_selectors)
             return view, subscription
 
     def watch_after(
@@ -118,21 +118,19 @@ class Store:
         selectors: Iterable[Selector] = (),
         limit: int = QUEUE_LIMIT,
     ) -> Subscription:
-        """Return a subscription to every commit after `version`, those that have happened already included.
+        """Return a subscription to every commit after `version`, including past ones.
 
-        A version that this manager has not reached yet is waited for: it may be behind the one that was read.
-
-        Raises:
-            VersionTooOld: commits after `version` are not remembered any more.
+        This manager need not have reached `version` yet: it may lag behind the manager that the caller read from.
+        Raises VersionTooOld if the history no longer has those commits.
         """
-        wanted = _selectors(kinds, selectors)
+        all_selectors = _selectors(kinds, selectors)
         with self._lock:
-            missed = list(select(self._history.after(version), wanted))
+            missed = list(select(self._history.after(version), all_selectors))
             # The history is bounded, so the queue can hold all of it in addition to new commits.
-            subscription = Subscription(after=version, limit=limit + len(missed), on_close=self._forget)
+            subscription = Subscription(after=version, limit=limit + len(missed), on_close=self._unsubscribe)
             for commit in missed:
                 subscription.deliver(commit)
-            self._fanout.add(subscription, wanted)
+            self._fanout.add(subscription, all_selectors)
             return subscription
 
     @property
@@ -141,22 +139,22 @@ class Store:
         return len(self._fanout)
 
     def history_after(self, version: int) -> Iterator[Commit]:
-        """Return what is remembered of the commits after `version`; raises VersionTooOld as `watch_after`."""
+        """Return the commits after `version` from the history. Raises VersionTooOld, like `watch_after`."""
         with self._lock:
             return iter(tuple(self._history.after(version)))
 
     def history(self) -> tuple[Commit, ...]:
-        """Return all commits that are remembered, oldest first."""
+        """Return all commits in the history, oldest first."""
         with self._lock:
             return tuple(self._history.after(self._history.floor))
 
     def outcome_of(self, client_id: str, sequence: int) -> Outcome | None:
         """Return the outcome of a writer's entry; None if it has not been applied here, or was evicted."""
-        known = self._state.writers.get(client_id)
-        return known.outcomes.get(sequence) if known is not None else None
+        record = self._state.writers.get(client_id)
+        return record.outcomes.get(sequence) if record is not None else None
 
     def digest(self) -> str:
-        """Return a fingerprint of the state: two managers at one version must agree. Costs what has changed since."""
+        """Return a hash of the state, equal on all managers at the same version. Only changed objects are hashed."""
         with self._lock:
             self._count(self._tally.behind)
             return state_digest(self._state, self._tally.value)
@@ -179,17 +177,17 @@ class Store:
         for state, objects_tally in self._tally.count(objects_max):
             self._checkpoints.add(Checkpoint(state.view.version, state_digest(state, objects_tally), schema_hash()))
 
-    # -- what consensus calls
+    # -- called by consensus
 
     def apply(self, index: int, payload: bytes) -> bytes:
-        """Apply one committed entry and return its encoded outcome. Raises ManagerTooOld: then the manager stops."""
+        """Apply one committed entry and return its encoded outcome. Raises ManagerTooOld, which stops the manager."""
         with self._lock:
-            before, audited = self._state.view.version, self._state.audit_count
+            old_version, old_audit_count = self._state.view.version, self._state.audit_count
             state, outcome, events = apply_entry(self._state, index, payload)
-            if state.audit_count != audited and self._audit is not None:
-                self._audit.append(audit_payload_of(payload), first_number=audited + 1, index=index)
+            if state.audit_count != old_audit_count and self._audit is not None:
+                self._audit.append(audit_payload_of(payload), first_number=old_audit_count + 1, index=index)
             self._state = state
-            self._tally.record(events, state, is_wanted=self._checkpoints.is_due(before, index))
+            self._tally.record(events, state, is_wanted=self._checkpoints.is_due(old_version, index))
             if self._tally.behind > BEHIND_MAX or self._tally.wanted > CHECKPOINTS_MAX:
                 # Process twice as many as were added, so that the backlog shrinks.
                 self._count(2 * len(events))
@@ -206,9 +204,7 @@ class Store:
         return encode_outcome(outcome)
 
     def snapshot(self) -> Iterable[bytes]:
-        """Return the state as chunks. They may be consumed later or in another thread, whatever is applied
-        meanwhile.
-        """
+        """Return the current state as chunks, which may be consumed later or in another thread."""
         return self._after_audit_sync(_chunks(self._state))
 
     def _after_audit_sync(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -235,16 +231,16 @@ class Store:
         state = decode_state_chunks(index, chunks)
         objects_tally = tally(state_objects(state))
         # The commits in the history hold snapshots too.
-        before = [*split_for_freeing(self._state.view.tables), *self.history()]
+        garbage = [*split_for_freeing(self._state.view.tables), *self.history()]
         with self._lock:
             self._state = state
             self._tally = RunningTally(objects_tally)
             self._history = History(state.view.version, events_max=self._history_events)
             self._checkpoints.clear()
             self._fanout.fail_all(Restored(f"the store was restored from a snapshot at version {state.view.version}"))
-        free(before)
+        free(garbage)
 
-    def _forget(self, subscription: Subscription) -> None:
+    def _unsubscribe(self, subscription: Subscription) -> None:
         with self._lock:
             self._fanout.remove(subscription)
 
@@ -273,16 +269,12 @@ class History:
             self.floor = oldest.version
 
     def after(self, version: int) -> Iterator[Commit]:
-        """Return the commits after `version`, oldest first.
-
-        Raises:
-            VersionTooOld: some of them have been dropped.
-        """
+        """Return the commits after `version`, oldest first. Raises VersionTooOld if some have been dropped."""
         if version < self.floor:
             raise VersionTooOld(
                 f"version {version} is too old to watch from: this manager's history starts after {self.floor}"
             )
-        # From the newest end: callers mostly lack only the last few of thousands.
+        # Search from the newest commit: most callers lack only the last few of thousands.
         return reversed([*takewhile(lambda commit: commit.version > version, reversed(self._commits))])
 
 
@@ -297,7 +289,7 @@ def _chunks(state: State) -> Generator[bytes, None, None]:
 
 
 def _selectors(kinds: Collection[Kind] | None, selectors: Iterable[Selector]) -> frozenset[Selector]:
-    chosen = frozenset(selectors)
-    if kinds is None and not chosen:
+    explicit = frozenset(selectors)
+    if kinds is None and not explicit:
         kinds = [kind.name for kind in KINDS]
-    return chosen | {Selector(kind) for kind in kinds or ()}
+    return explicit | {Selector(kind) for kind in kinds or ()}

@@ -31,7 +31,7 @@ class _Layout(NamedTuple):
     many_indexes: tuple[tuple[ManyIndex, int], ...]
 
 
-def _laid_out() -> Iterator[_Layout]:
+def _layouts() -> Iterator[_Layout]:
     positions = count()
     for kind in KINDS:
         yield _Layout(
@@ -43,7 +43,7 @@ def _laid_out() -> Iterator[_Layout]:
         )
 
 
-_LAYOUTS: Final[Mapping[type, _Layout]] = {layout.kind.record: layout for layout in _laid_out()}
+_LAYOUTS: Final[Mapping[type, _Layout]] = {layout.kind.record: layout for layout in _layouts()}
 _LAYOUT_NAMED: Final[Mapping[Kind, _Layout]] = {layout.kind.name: layout for layout in _LAYOUTS.values()}
 
 HOLDERS: Final = sum(2 + len(kind.indexes) + len(kind.many_indexes) for kind in KINDS)
@@ -102,7 +102,7 @@ class Draft:
         """Claims are recorded last, because another object of the same entry may release them."""
 
     def put(self, objects: Sequence[Object], before: Sequence[Object | None]) -> Sequence[Object]:
-        """Store `objects`, all of one kind, in place of `before`, which are what the draft holds under their ids.
+        """Store `objects`, all of one kind, in place of `before`, the draft's current objects with their ids.
 
         Either all of them are new, or none. Returns them as stored: `objects` itself, unless their kind shares parts
         between objects.
@@ -117,7 +117,7 @@ class Draft:
         return objects
 
     def remove(self, before: Sequence[Object]) -> None:
-        """Forget `before`, all of one kind, which are what the draft holds under their ids."""
+        """Remove `before`, which are current objects of the draft and all of one kind."""
         layout = _LAYOUTS[type(before[0])]
         table, ids = self._open(layout.objects), [old.id for old in before]
         for id in ids:
@@ -127,9 +127,9 @@ class Draft:
     def conflicting_claim(self) -> tuple[str, str, Object] | None:
         """Return an address or subnet that would be held twice, the id of its holder, and the other claimant."""
         holders = self._maps.get(HOLDERS, self._base[HOLDERS])
-        first: dict[str, str] = {}
+        first_claimants: dict[str, str] = {}
         for claim, object in self._claimed:
-            holder = holders.get(claim) or first.setdefault(claim, object.id)
+            holder = holders.get(claim) or first_claimants.setdefault(claim, object.id)
             if holder != object.id:
                 return claim, holder, object
         return None
@@ -138,8 +138,8 @@ class Draft:
         for claim, object in self._claimed:
             self._open(HOLDERS)[claim] = object.id
         maps = list(self._base)
-        for position, opened in (*self._maps.items(), *self._indexes.items()):
-            maps[position] = opened.finish()
+        for position, draft in (*self._maps.items(), *self._indexes.items()):
+            maps[position] = draft.finish()
         return Tables(maps)
 
     def _update_indexes(
@@ -147,7 +147,7 @@ class Draft:
     ) -> None:
         """Update the name and index maps from `before` to `after`.
 
-        It goes index by index, because most entries leave most indexes alone, which one comparison of two lists shows.
+        Works one index at a time: most entries leave most indexes unchanged, and one list comparison detects that.
         """
         kind = layout.kind
         if kind.name_of is not None:
@@ -157,15 +157,15 @@ class Draft:
             old_keys, new_keys = _column(index.key, before, ""), _column(index.key, after, "")
             if old_keys != new_keys:
                 self._open_index(position, is_count=index.is_count).move(zip(ids, old_keys, new_keys, strict=True))
-        for many, position in layout.many_indexes:
-            old_sets, new_sets = _column(many.keys, before, _NO_KEYS), _column(many.keys, after, _NO_KEYS)
+        for many_index, position in layout.many_indexes:
+            old_sets, new_sets = _column(many_index.keys, before, _NO_KEYS), _column(many_index.keys, after, _NO_KEYS)
             if old_sets != new_sets:
                 self._open_index(position).move(_moves(ids, old_sets, new_sets))
         if (claims := kind.claims) is not None:
-            had, has = _column(claims.member, before, None), _column(claims.member, after, None)
-            if any(had) or any(has):
-                for id, old, new, held, holds in zip(ids, before, after, had, has, strict=True):
-                    if held or holds:
+            old_fields, new_fields = _column(claims.member, before, None), _column(claims.member, after, None)
+            if any(old_fields) or any(new_fields):
+                for id, old, new, old_field, new_field in zip(ids, before, after, old_fields, new_fields, strict=True):
+                    if old_field or new_field:
                         self._claim(claims, id, old, new)
         if (order := kind.ordered_by) is not None and before[0] is not None and after[0] is not None:
             for new in compress(after, map(ne, map(order, before), map(order, after))):
@@ -177,16 +177,16 @@ class Draft:
 
     def _claim(self, claims: Claims, id: str, old: Object | None, new: Object | None) -> None:
         """Release what `old` held, and record what `new` claims."""
-        held = () if old is None else claims.of(old)
-        holds = () if new is None else claims.of(new)
-        if held == holds:
+        old_claims = () if old is None else claims.of(old)
+        new_claims = () if new is None else claims.of(new)
+        if old_claims == new_claims:
             return
         holders = self._open(HOLDERS)
-        for claim in held:
+        for claim in old_claims:
             if holders.get(claim) == id:
                 del holders[claim]
         if new is not None:
-            self._claimed += [(claim, new) for claim in holds]
+            self._claimed += [(claim, new) for claim in new_claims]
 
     def _rename(self, layout: _Layout, old: Object | None, new: Object | None) -> None:
         """Release the name of `old`, and register that of `new`."""
@@ -204,17 +204,17 @@ class Draft:
         position = _LAYOUT_NAMED[kind].objects
         return self._maps.get(position, self._base[position]).get(id)
 
-    def _open(self, place: int) -> MapMutation[str, Any]:
-        opened = self._maps.get(place)
-        if opened is None:
-            opened = self._maps[place] = self._base[place].mutate()
-        return opened
+    def _open(self, position: int) -> MapMutation[str, Any]:
+        mutation = self._maps.get(position)
+        if mutation is None:
+            mutation = self._maps[position] = self._base[position].mutate()
+        return mutation
 
     def _open_index(self, position: int, *, is_count: bool = False) -> GroupsDraft | CountsDraft:
-        opened = self._indexes.get(position)
-        if opened is None:
-            opened = self._indexes[position] = (CountsDraft if is_count else GroupsDraft)(self._base[position])
-        return opened
+        draft = self._indexes.get(position)
+        if draft is None:
+            draft = self._indexes[position] = (CountsDraft if is_count else GroupsDraft)(self._base[position])
+        return draft
 
 
 def _column(read: Callable[[Any], T], objects: Sequence[Object | None], absent: T) -> list[T]:

@@ -37,7 +37,7 @@ class Event(Struct, frozen=True, gc=False):
 
 
 def transition(before: Tables, changes: Sequence[Change], version: int) -> tuple[Tables, tuple[Event, ...]]:
-    """Return the tables after `changes`, whose objects get `version`, and what happened, in their order.
+    """Return the tables after `changes`, whose objects get `version`, and the events in the same order.
 
     Raises:
         Conflict: an object is not at the version its change names, or another object has the name or address; nothing
@@ -54,20 +54,20 @@ def transition(before: Tables, changes: Sequence[Change], version: int) -> tuple
     # Deletes first, so that the name a deleted service gives up is free for its successor.
     for _, deleted in groupby([event.object for event in events if event.action == "delete"], type):
         draft.remove(list(deleted))
-    # In runs of one kind, and in their order: that decides which claim a conflict names.
+    # Store consecutive events of one kind together. Keep their order, which decides the claim that a conflict names.
     stored: list[Event] = []
     for (_, action), group in groupby(events, _KIND_AND_ACTION):
         run = list(group)
         stored += run if action == "delete" else _put(draft, run)
-    if (second := draft.conflicting_claim()) is not None:
-        claim, holder, object = second
-        kind, why = KIND_OF[type(object)].name, f"{claim} is held by {holder} already"
-        raise Conflict(kind, object.id, expected=object.version, found=object.version, why=why)
+    if (duplicate := draft.conflicting_claim()) is not None:
+        claim, holder, object = duplicate
+        kind, message = KIND_OF[type(object)].name, f"{claim} is held by {holder} already"
+        raise Conflict(kind, object.id, expected=object.version, found=object.version, why=message)
     return draft.freeze(), tuple(stored)
 
 
 def _put(draft: Draft, events: list[Event]) -> list[Event]:
-    """Store the events' objects, and return events with the stored ones: the history must not hold second copies."""
+    """Store the events' objects, and return events with the stored ones: the history must not hold duplicates."""
     objects = [event.object for event in events]
     stored = draft.put(objects, [event.old for event in events])
     if stored is objects:
@@ -95,12 +95,12 @@ def _events(before: Tables, changes: Sequence[Change], version: int) -> tuple[Ev
     return tuple(events)
 
 
-def _event(before: Tables, change: Change, version: int, like: Task | None) -> Event | None:
-    """Return what a change does, None for nothing; `like` is a task that was written before it."""
+def _event(before: Tables, change: Change, version: int, previous_task: Task | None) -> Event | None:
+    """Return a change's event, or None if it writes nothing. `previous_task` was written earlier in the entry."""
     if isinstance(change, Update):
         return _update(before, change.object, version)
     if isinstance(change, Create):
-        return _create(before, change.object, version, like)
+        return _create(before, change.object, version, previous_task)
     old = before.get(change.kind, change.id)
     stored_version = old.version if old is not None else 0
     if isinstance(change, Expect):
@@ -125,7 +125,7 @@ def _version_conflict(kind: Kind, object: Object, old: Object | None) -> Conflic
     return Conflict(kind, object.id, expected=object.version, found=old.version if old is not None else 0)
 
 
-def _create(before: Tables, object: Object, version: int, like: Task | None) -> Event:
+def _create(before: Tables, object: Object, version: int, previous_task: Task | None) -> Event:
     descriptor = KIND_OF[type(object)]
     kind = descriptor.name
     _refuse_without_id(kind, object)
@@ -136,8 +136,10 @@ def _create(before: Tables, object: Object, version: int, like: Task | None) -> 
         other = next(iter(others.values()))
         raise Conflict(kind, other.id, expected=0, found=other.version)
     if isinstance(object, Task):
-        node_id = _node_id(before, object, like)
-        return Event("create", kind, intern_strings(object, version, old=None, node_id=node_id, like=like), None)
+        node_id = _node_id(before, object, previous_task)
+        return Event(
+            "create", kind, intern_strings(object, version, old=None, node_id=node_id, like=previous_task), None
+        )
     return Event("create", kind, replace(object, version=version), None)
 
 
@@ -146,10 +148,10 @@ def _refuse_without_id(kind: Kind, object: Object) -> None:
         raise InvalidChanges(f"a {kind} without an id cannot be stored")
 
 
-def _node_id(before: Tables, task: Task, like: Task | None) -> str:
+def _node_id(before: Tables, task: Task, previous_task: Task | None) -> str:
     """Return the id of the task's node, reusing an existing string object if there is one."""
-    if like is not None and like.node_id == task.node_id:
-        return like.node_id
+    if previous_task is not None and previous_task.node_id == task.node_id:
+        return previous_task.node_id
     node = before[_NODES].get(task.node_id)
     return task.node_id if node is None else node.id
 

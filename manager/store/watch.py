@@ -9,7 +9,6 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable
-from types import TracebackType
 from typing import Final
 
 from msgspec import Struct
@@ -19,14 +18,14 @@ from pyswarm.manager.store.transition import Event
 from pyswarm.proto.errors import Unavailable
 
 QUEUE_LIMIT: Final = 4096
-"""Commits that may be queued for one watcher."""
+"""The maximum number of commits queued for one watcher."""
 
 QUEUED_EVENTS_MAX: Final = 262_144
-"""Events that may be queued for one watcher, in however few commits."""
+"""The maximum number of events queued for one watcher, across all commits."""
 
 
 class Commit(Struct, frozen=True):
-    """One applied entry: what happened to which object (of the kinds asked for), and the view after it."""
+    """One applied entry: its events that match the watch, and the snapshot after it."""
 
     version: int
     events: tuple[Event, ...]
@@ -46,7 +45,7 @@ class Restored(Overrun):
 
 
 class Subscription:
-    """Commits from one version on: iterate with `async for`, close by `with` (or `async with`)."""
+    """A stream of commits. Iterate with `async for`, and close it with `with` or `async with`."""
 
     def __init__(self, *, after: int, limit: int, on_close: Callable[["Subscription"], None]) -> None:
         """`after` is the version that the watcher already has; commits up to it are skipped."""
@@ -99,17 +98,13 @@ class Subscription:
     def __enter__(self) -> "Subscription":
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         self.close()
 
     async def __aenter__(self) -> "Subscription":
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *exc_info: object) -> None:
         self.close()
 
     def deliver(self, commit: Commit) -> bool:
@@ -136,7 +131,7 @@ class Subscription:
         self._wake()
 
     def _take(self) -> Commit | None:
-        """Return the oldest commit that waits; None also when a failure in another thread has just dropped it."""
+        """Return the oldest queued commit, or None. A failure in another thread may empty the queue at any time."""
         try:
             commit = self._queue.popleft()
         except IndexError:

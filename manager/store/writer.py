@@ -59,7 +59,8 @@ reads and writes queue behind them. With 16, that took seconds when managers and
 RETRY: Final = Backoff(first_seconds=0.02, cap_seconds=0.5)
 """Backoff between proposals of a write whose outcome is unknown: leadership takes that long to settle."""
 
-_UNKNOWN: Final = "the write may or may not have been committed"
+_OVERLOADED_REMEDY: Final = "The managers are overloaded or have lost their quorum: try again later."
+_OUTCOME_UNKNOWN: Final = "the write may or may not have been committed"
 
 Authorize = Callable[[Snapshot, Sequence[Change]], None]
 """Raises if the current caller may not make these changes to this snapshot."""
@@ -109,7 +110,7 @@ class Writer:
         self._serial_lock = asyncio.Lock()
 
     async def write(self, changes: Sequence[Change], *, timeout_seconds: float = 10.0) -> int:
-        """Commit `changes`, all or none, and return the version they made; the local view contains them then.
+        """Commit `changes` atomically, and return the new version once the local view contains them.
 
         Created objects get `created_at` unless they have one; created and updated ones get `updated_at`.
 
@@ -118,10 +119,10 @@ class Writer:
             EntryTooLarge: the changes do not fit one entry; nothing was written.
             NotUpgradedYet: not all managers could read them; nothing was written.
             NotLeader: this manager does not lead; nothing was written.
-            Unavailable: no quorum in reach; nothing was written.
+            Unavailable: no quorum is reachable; nothing was written.
             OutcomeUnknown: leadership was lost or the deadline passed while the write was in flight.
         """
-        self._check(changes)
+        self._authorize_and_audit(changes)
         return await self._write(encoded(self._stamped(changes)), timeout_seconds)
 
     async def write_plans(self, plans: Sequence[Plan], *, timeout_seconds: float = 10.0) -> int:
@@ -138,7 +139,7 @@ class Writer:
         """Commit audit records that belong to no change. Raises as `write`."""
         await self._write_entry(encoded(()), audit, timeout_seconds)
 
-    def _check(self, changes: Sequence[Change]) -> None:
+    def _authorize_and_audit(self, changes: Sequence[Change]) -> None:
         """Authorize the changes, and record a refusal."""
         if changes:
             try:
@@ -156,7 +157,7 @@ class Writer:
         return tuple([_stamped(change, now) for change in changes])
 
     async def _write(self, part: Part, timeout_seconds: float, writes: Sequence[Sequence[Change]] = ()) -> int:
-        """`writes` divides the part's changes by audit record; by default they have one."""
+        """`writes` divides the part's changes by audit record; by default they share one record."""
         snapshot = self._store.view
         if not part.changes:
             return snapshot.version
@@ -187,8 +188,7 @@ class Writer:
                 await self._slots.acquire()
         except TimeoutError as error:
             raise Unavailable(
-                f"timed out waiting for a write slot: {MAX_IN_FLIGHT} writes are in flight",
-                remedy="The managers are overloaded or have lost their quorum: try again later.",
+                f"timed out waiting for a write slot: {MAX_IN_FLIGHT} writes are in flight", remedy=_OVERLOADED_REMEDY
             ) from error
 
     async def write_batch(
@@ -203,17 +203,17 @@ class Writer:
             EntryTooLarge, NotLeader, Unavailable, OutcomeUnknown: as `write`, for some part, after all parts have
                 finished. Other parts may have been written.
         """
-        self._check(changes)
+        self._authorize_and_audit(changes)
         slots = asyncio.Semaphore(PARTS_IN_FLIGHT)
         versions = [0]
-        overtaken: list[ConflictedPart] = []
+        conflicted: list[ConflictedPart] = []
         failures: list[SwarmError] = []
 
         async def write(part: Part) -> None:
             try:
                 versions.append(await self._write(part, timeout_seconds))
             except Conflict as conflict:
-                overtaken.append(ConflictedPart(part.changes, conflict))
+                conflicted.append(ConflictedPart(part.changes, conflict))
             except SwarmError as failure:
                 failures.append(failure)
             finally:
@@ -227,7 +227,7 @@ class Writer:
                 group.create_task(write(part))
         if failures:
             raise failures[0]
-        return BatchOutcome(max(versions), tuple(overtaken))
+        return BatchOutcome(max(versions), tuple(conflicted))
 
     def _parts(self, changes: Sequence[Change], *, are_stamped: bool) -> Iterator[Part]:
         for start in range(0, len(changes), CHANGES_PER_PART):
@@ -249,17 +249,17 @@ class Writer:
             Conflict: all `attempts` decisions conflicted.
             NotLeader, Unavailable, OutcomeUnknown: as `write`.
         """
-        overtaken: Conflict | None = None
+        last_conflict: Conflict | None = None
         for _ in range(attempts):
-            decided = await self._decided(decide)
-            plan = replace(decided, changes=self._stamped(decided.changes))
+            unstamped = await self._decide(decide)
+            plan = replace(unstamped, changes=self._stamped(unstamped.changes))
             try:
                 return await self._write(encoded(plan.changes), timeout_seconds), plan
             except Conflict as conflict:
                 log.debug("decision overtaken", why=plan.why, kind=conflict.kind, id=conflict.id)
-                overtaken = conflict
-        assert overtaken is not None, "attempts is at least 1"
-        raise overtaken
+                last_conflict = conflict
+        assert last_conflict is not None, "attempts is at least 1"
+        raise last_conflict
 
     @asynccontextmanager
     async def serialized(self, *, timeout_seconds: float = 10.0) -> AsyncIterator[None]:
@@ -275,15 +275,14 @@ class Writer:
                 await self._serial_lock.acquire()
         except TimeoutError as error:
             raise Unavailable(
-                "timed out waiting for earlier writes that this one depends on",
-                remedy="The managers are overloaded or have lost their quorum: try again later.",
+                "timed out waiting for earlier writes that this one depends on", remedy=_OVERLOADED_REMEDY
             ) from error
         try:
             yield
         finally:
             self._serial_lock.release()
 
-    async def _decided(self, decide: Callable[[Snapshot], Plan]) -> Plan:
+    async def _decide(self, decide: Callable[[Snapshot], Plan]) -> Plan:
         """Return a plan: from the current snapshot if it writes, otherwise from one taken after a read barrier."""
         # A stale snapshot may reject what the current state allows, so only an error after the barrier is raised.
         with suppress(SwarmError):
@@ -295,10 +294,10 @@ class Writer:
         try:
             plan = decide(self._store.view)
         except PermissionDenied as error:
-            # In a stream of writes, this error never reaches the gate.
+            # In a streaming call, this error never reaches the authorization interceptor, so record it here.
             self._record_refusal((), error)
             raise
-        self._check(plan.changes)
+        self._authorize_and_audit(plan.changes)
         return plan
 
     async def _commit(self, sequence: int, part: Part, audit: AuditPayload | None, deadline: float) -> Outcome:
@@ -308,14 +307,14 @@ class Writer:
         for attempt in count():
             try:
                 return await self._propose(sequence, part, audit, deadline)
-            except OutcomeUnknown as unknown:
+            except OutcomeUnknown as unknown_error:
                 may_be_committed = True
-                failure: Unavailable | NotLeader = unknown
-            except (NotLeader, Unavailable) as refused:
+                failure: Unavailable | NotLeader = unknown_error
+            except (NotLeader, Unavailable) as error:
                 # Only a refusal of the first proposal proves that nothing was written: an earlier one may be committed.
                 if not may_be_committed:
                     raise
-                failure = refused
+                failure = error
             await asyncio.sleep(
                 min(RETRY.delay_seconds(attempt, self._entropy.uniform(0, 1)), max(0, deadline - time()))
             )
@@ -324,7 +323,7 @@ class Writer:
             outcome = self._store.outcome_of(self._client_id, sequence)
             if outcome is not None:
                 return outcome
-            raise OutcomeUnknown(_UNKNOWN) from failure
+            raise OutcomeUnknown(_OUTCOME_UNKNOWN) from failure
         raise AssertionError("unreachable: the loop ends by return or raise")
 
     async def _propose(self, sequence: int, part: Part, audit: AuditPayload | None, deadline: float) -> Outcome:
@@ -333,8 +332,7 @@ class Writer:
             await self._group_commit.enter(deadline)
         except TimeoutError as error:
             raise Unavailable(
-                "timed out waiting for earlier writes; this write was not proposed",
-                remedy="The managers are overloaded or have lost their quorum: try again later.",
+                "timed out waiting for earlier writes; this write was not proposed", remedy=_OVERLOADED_REMEDY
             ) from error
         try:
             # Encode it again each time: earlier writes may have been settled meanwhile.
@@ -348,7 +346,7 @@ class Writer:
             self._group_commit.finish()
 
     async def _leads_again(self, deadline: float) -> bool:
-        """Wait until it is clear who leads; return whether this manager does, with time left to propose again."""
+        """Wait until the leader is known. Return whether it is this manager and there is time to propose again."""
         changes = self._consensus.watch_leadership()
         try:
             async with asyncio.timeout_at(deadline):
@@ -381,5 +379,5 @@ def _version_or_raise(outcome: Outcome) -> int:
     if isinstance(outcome, Refused):
         raise Conflict(outcome.kind, outcome.id, expected=outcome.expected, found=outcome.found, why=outcome.message)
     if isinstance(outcome, Forgotten):
-        raise OutcomeUnknown(_UNKNOWN)
+        raise OutcomeUnknown(_OUTCOME_UNKNOWN)
     raise InvalidChanges(outcome.message)

@@ -1,6 +1,6 @@
-"""What a node's conditions mean for a task, and which tasks were not at fault for their end (pure).
+"""Decide how a node's conditions affect a task, and whether a task ended through no fault of its own (pure).
 
-The scheduler and the orchestrators both ask here, so that they never disagree.
+The scheduler and the orchestrators share these rules, so that they never disagree.
 """
 
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ def blocking_types(node: Node) -> tuple[str, ...]:
 
 def worst_condition(node: Node, networks: Sequence[NetworkReference]) -> NodeCondition | None:
     """Return the most severe of the node's conditions that affect a task on these networks."""
-    affecting = (each for each in node.status.conditions if each.severity and _affects(each, networks))
+    affecting = (c for c in node.status.conditions if c.severity and _affects(c, networks))
     return max(affecting, key=lambda condition: condition.severity, default=None)
 
 

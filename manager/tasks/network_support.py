@@ -24,14 +24,14 @@ class NetworkRequirement(IntEnum):
 
     NOTHING = 0
     VERSION = 1
-    """For `host` and `none`: an agent that knows no networks would put the task on its bridge."""
+    """For `host` and `none`: an agent without network support would put the task on its bridge."""
     OVERLAY = 2
     ENCRYPTION = 3
 
 
 def stored_ids(references: Sequence[NetworkReference]) -> tuple[str, ...]:
     """Return the ids of the networks on which tasks have addresses, in their order."""
-    return tuple([each.network_id for each in references if each.network_id not in BUILT_IN])
+    return tuple([ref.network_id for ref in references if ref.network_id not in BUILT_IN])
 
 
 def need_of(references: Sequence[NetworkReference], encrypted: Container[str]) -> NetworkRequirement:

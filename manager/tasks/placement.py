@@ -30,14 +30,12 @@ def has_stopping_task(snapshot: Snapshot, tasks: Iterable[Task]) -> bool:
 
 
 def blocks_replacement(snapshot: Snapshot, task: Task) -> bool:
-    """A task that only drains its connections is meant to run beside its replacement."""
+    """Whether a task must end before its replacement starts. One that only drains connections runs beside it."""
     return is_stopping(snapshot, task) and not task.is_draining_connections
 
 
 def is_stopping(snapshot: Snapshot, task: Task) -> bool:
-    """Return whether a task that is no longer wanted may still run. On a lost node that is unknown, and
-    counts as no.
-    """
+    """Return whether a task that is no longer wanted may still be running. Tasks on lost nodes do not count."""
     if task.is_wanted or not TaskState.ASSIGNED <= task.state <= TaskState.RUNNING:
         return False
     node = snapshot.node(task.node_id)
@@ -65,9 +63,9 @@ def reason_to_leave(task: Task, node: Node | None, placement: Placement) -> str:
     if is_eligible(node, placement.constraints):
         return ""
     subject = f"node {node.description.hostname or node.id}"
-    at = f"(index {node.version})"
+    index_suffix = f"(index {node.version})"
     if is_lost(node):
-        return f"{subject} is {node.status.state.name.lower()} {at}"
+        return f"{subject} is {node.status.state.name.lower()} {index_suffix}"
     if is_drained(node):
-        return f"{subject} is drained {at}"
-    return f"{subject} no longer meets the placement constraints {at}"
+        return f"{subject} is drained {index_suffix}"
+    return f"{subject} no longer meets the placement constraints {index_suffix}"

@@ -1,4 +1,4 @@
-"""The task state machine: which component may move a task's observed state from where to where.
+"""The task state machine: which component may make which transition of a task's observed state.
 
 Managers write `desired_state`. `status` belongs to the orchestrator and scheduler until a task is ASSIGNED, to the
 agent of its node after that, and to the reaper when that node is permanently gone. Both states only increase.
@@ -30,7 +30,7 @@ OWNER: dict[TaskState, Actor] = {
     TaskState.STARTING: Actor.AGENT,
     TaskState.RUNNING: Actor.AGENT,
 }
-"""The one component that may take a task out of each state. Terminal states have no way out."""
+"""The only component that may move a task out of each state. Terminal states are final."""
 
 REACH: dict[Actor, frozenset[TaskState]] = {
     Actor.ORCHESTRATOR: frozenset({TaskState.PENDING}),
@@ -50,7 +50,7 @@ REACH: dict[Actor, frozenset[TaskState]] = {
     ),
     Actor.REAPER: frozenset({TaskState.ORPHANED}),
 }
-"""The states each component may take a task into."""
+"""The states that each component may move a task into."""
 
 
 _TRANSITIONS = frozenset(
@@ -63,15 +63,15 @@ _TRANSITIONS = frozenset(
 """All valid transitions, precomputed because every placement and report is checked."""
 
 
-def may_change(at: TaskState, to: TaskState, by: Actor) -> bool:
-    """Whether `by` may take a task's state from `at` to `to`. The reaper may orphan whatever has not ended."""
-    return (at, to, by) in _TRANSITIONS
+def may_change(current: TaskState, target: TaskState, by: Actor) -> bool:
+    """Whether `by` may change a task's state from `current` to `target`. The reaper may orphan any unended task."""
+    return (current, target, by) in _TRANSITIONS
 
 
 def observe(task: Task, status: TaskStatus, *, by: Actor, node_id: str | None = None) -> Task:
     """Return the task with a new observed status, and on a node when one is given.
 
-    Raises AssertionError for a transition that the table does not give to `by`.
+    Raises AssertionError for a transition that `by` may not make.
     """
     assert may_change(task.status.state, status.state, by), (
         f"{by.value} may not take task {task.id} from {task.state.name} to {status.state.name}"
@@ -82,7 +82,7 @@ def observe(task: Task, status: TaskStatus, *, by: Actor, node_id: str | None = 
 def desire(task: Task, state: TaskState, why: str = "", reason: StateReason | None = None) -> Task:
     """Return the task with a desired state at least as high as `state`: the desired state never decreases.
 
-    `why`, the sentence of `reason` if there is one, is recorded as the reason to stop; the first reason stays.
+    `why` and its structured form `reason` are recorded as the stop reason, unless the task already has one.
     """
     if task.desired_state >= state:
         return task

@@ -1,4 +1,4 @@
-"""The leader's memory of usage: holds each node's latest sample, and sums them for the history and on request.
+"""The leader's in-memory usage data: each node's latest sample, summed for the history and on request.
 
 Receiving a sample only stores its bytes. One summary serves all readers for a time that grows with its cost, so that
 summing takes a bounded share of a core however many clients watch.

@@ -19,7 +19,7 @@ Not all of them, because a large service nearly always has a task that has just 
 """
 
 _SLOTS: Final = POINTS_MAX + 1
-"""One more than is read, so that a point can be written in steps while others are being read."""
+"""One spare slot, so that a point can be written in steps while the others are being read."""
 
 Point = tuple[float, float, float]
 """CPU cores, memory in bytes and running tasks."""

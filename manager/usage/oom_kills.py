@@ -9,7 +9,7 @@ from pyswarm.manager.usage.summary import Steps, Summary
 
 
 class OomKillCounter:
-    """`totals` is by service id, and starts from zero: what a node's first sample reports happened before."""
+    """`totals` is keyed by service id and starts from zero: kills in a node's first sample are not counted."""
 
     def __init__(self) -> None:
         self.totals: Counter[str] = Counter()

@@ -1,4 +1,4 @@
-"""What the leader's other loops, such as the autoscaler, may read of the tasks' usage."""
+"""The interface through which the leader's other loops, such as the autoscaler, read task usage."""
 
 from collections.abc import Mapping
 from typing import Protocol

@@ -1,4 +1,4 @@
-"""Answer `GetUsage` from a summary: select what the caller may see and has asked for, sort it and cut it (no I/O)."""
+"""Answer `GetUsage` from a summary: filter by the caller's rights and request, then sort and limit (no I/O)."""
 
 import heapq
 from collections import Counter
@@ -23,7 +23,7 @@ TASKS_MAX: Final = 10_000
 MISSING_NODES_MAX: Final = 100
 
 _UNKNOWN: Final = -1.0
-"""The sort key of a missing figure, below every real one."""
+"""The sort key of a missing value, below every real one."""
 
 _COUNT_MAX: Final = 2**63
 _NO_TASKS: Final = ServiceSummary()
@@ -31,7 +31,7 @@ _NEW_NODE: Final = NodeSummary(None, pb.MISSING_REASON_PENDING, 0.0, 0, 0, 0)
 
 
 class _RankedTask(NamedTuple):
-    """Compares as larger the earlier it is listed. `row` is its index in the service's rows; -1 if it has none."""
+    """Tasks that are listed earlier compare as larger. `row` is the index in the service's rows, or -1."""
 
     figure: float
     service_rank: int
@@ -90,7 +90,7 @@ class UsageQuery:
         )
         self._node_ids = frozenset(node.id for node in named_nodes)
         services = []
-        for service in {each.id: each for each in named_services}.values() or tables.of("service").values():
+        for service in {s.id: s for s in named_services}.values() or tables.of("service").values():
             if self._rights.shows(service) and request.stack in ("", service.stack):
                 services.append(service)
             yield
@@ -98,7 +98,7 @@ class UsageQuery:
         if request.with_services:
             yield from self._add_services(services)
         if request.with_nodes:
-            yield from self._add_nodes({each.id: each for each in named_nodes}.values() or tables.of("node").values())
+            yield from self._add_nodes({node.id: node for node in named_nodes}.values() or tables.of("node").values())
         if request.with_tasks:
             yield from self._add_tasks(services)
         if request.with_services or request.with_tasks:
@@ -117,11 +117,11 @@ class UsageQuery:
         node = self._snapshot.node(node_id)
         return "" if node is None else node.description.hostname
 
-    def _first(self, objects: Iterable[T], key: Callable[[T], tuple[float, str]]) -> Steps[list[T]]:
+    def _top(self, objects: Iterable[T], key: Callable[[T], tuple[float, str]]) -> Steps[list[T]]:
         """Return the objects with the smallest keys, up to the request's limit."""
         heap = []
-        for position, each in enumerate(objects):
-            heap.append((*key(each), position, each))
+        for position, item in enumerate(objects):
+            heap.append((*key(item), position, item))
             yield
         heapq.heapify(heap)
         first = []
@@ -134,10 +134,10 @@ class UsageQuery:
 
     def _add_services(self, services: Sequence[Service]) -> Steps[None]:
         def key(service: Service) -> tuple[float, str]:
-            return -_service_figure(self._tasks_of(service), self._request.order), service.spec.name.casefold()
+            return -_service_sort_value(self._tasks_of(service), self._request.order), service.spec.name.casefold()
 
         self._response.total_services = len(services)
-        for service in (yield from self._first(services, key)):
+        for service in (yield from self._top(services, key)):
             tasks = self._tasks_of(service)
             self._response.services.add(
                 service_id=service.id,
@@ -156,10 +156,10 @@ class UsageQuery:
         def key(node: Node) -> tuple[float, str]:
             self._response.total_nodes += 1
             machine = self._summary.nodes.get(node.id, _NEW_NODE).machine
-            return -_node_figure(machine, self._request.order), f"{node.description.hostname} {node.id}"
+            return -_node_sort_value(machine, self._request.order), f"{node.description.hostname} {node.id}"
 
         visible_tasks = None if self._rights.scope is None else (yield from self._count_visible_tasks())
-        for node in (yield from self._first(nodes, key)):
+        for node in (yield from self._top(nodes, key)):
             summary, capacity = self._summary.nodes.get(node.id, _NEW_NODE), node.description.resources
             self._response.nodes.add(
                 node_id=node.id,
@@ -195,9 +195,9 @@ class UsageQuery:
             for candidates in self._candidates(self._tasks_of(service)):
                 self._response.total_tasks += len(candidates)
                 worst = heap[0][:2] if len(heap) == limit else (-inf, 0)
-                for figure, row, task in candidates:
-                    if (figure, -position) >= worst:
-                        ranked = _RankedTask(figure, -position, -task.slot, task.id, row, task)
+                for value, row, task in candidates:
+                    if (value, -position) >= worst:
+                        ranked = _RankedTask(value, -position, -task.slot, task.id, row, task)
                         (heapq.heappushpop if len(heap) == limit else heapq.heappush)(heap, ranked)
                 yield
         last_first = []
@@ -209,13 +209,13 @@ class UsageQuery:
             yield
 
     def _candidates(self, tasks: ServiceSummary) -> Iterator[list[tuple[float, int, Task]]]:
-        """Yield the selected tasks, one step's worth at a time, each with its figure to sort by and its row."""
+        """Yield the selected tasks, one step's worth at a time, each with its sort value and its row."""
         order, is_filtered = self._request.order, bool(self._node_ids or self._task_ids)
         for start, rows in tasks.chunks():
-            figures = _task_figures(unpack_columns(rows), order)
-            end = start + len(figures)
-            candidates = list(zip(figures, range(start, end), tasks.sampled[start:end], strict=True))
-            yield [each for each in candidates if self._is_selected(each[2])] if is_filtered else candidates
+            values = _task_sort_values(unpack_columns(rows), order)
+            end = start + len(values)
+            candidates = list(zip(values, range(start, end), tasks.sampled[start:end], strict=True))
+            yield [entry for entry in candidates if self._is_selected(entry[2])] if is_filtered else candidates
         for task in tasks.missing:
             yield [(0.0 if order == pb.USAGE_ORDER_NAME else _UNKNOWN, -1, task)] if self._is_selected(task) else []
 
@@ -277,8 +277,8 @@ def _resource_usage(row: TaskRow) -> pb.ResourceUsage:
     return usage
 
 
-def _task_figures(columns: Mapping[str, Sequence[float]], order: pb.UsageOrder.ValueType) -> Sequence[float]:
-    """Return the figure to sort by for each row."""
+def _task_sort_values(columns: Mapping[str, Sequence[float]], order: pb.UsageOrder.ValueType) -> Sequence[float]:
+    """Return the sort value of each row."""
     match order:
         case pb.USAGE_ORDER_CPU:
             return columns["cpu_cores"]
@@ -286,7 +286,7 @@ def _task_figures(columns: Mapping[str, Sequence[float]], order: pb.UsageOrder.V
             return columns["memory_bytes"]
         case pb.USAGE_ORDER_NETWORK:
             rates = map(add, columns["received_bytes_per_second"], columns["sent_bytes_per_second"])
-            return [rate if known else _UNKNOWN for known, rate in zip(columns["has_network"], rates, strict=True)]
+            return [rate if valid else _UNKNOWN for valid, rate in zip(columns["has_network"], rates, strict=True)]
         case pb.USAGE_ORDER_PRESSURE:
             sums = map(max, columns["cpu_pressure"], columns["memory_pressure"], columns["io_pressure"])
             counts = columns["has_pressure"]
@@ -294,14 +294,14 @@ def _task_figures(columns: Mapping[str, Sequence[float]], order: pb.UsageOrder.V
     return [0.0] * len(columns["cpu_cores"])
 
 
-def _service_figure(tasks: ServiceSummary, order: pb.UsageOrder.ValueType) -> float:
+def _service_sort_value(tasks: ServiceSummary, order: pb.UsageOrder.ValueType) -> float:
     if order == pb.USAGE_ORDER_NAME:
         return 0.0
     columns = {name: (total,) for name, total in tasks.total._asdict().items()}
-    return _task_figures(columns, order)[0] if tasks.sampled else _UNKNOWN
+    return _task_sort_values(columns, order)[0] if tasks.sampled else _UNKNOWN
 
 
-def _node_figure(machine: pb.MachineUsage | None, order: pb.UsageOrder.ValueType) -> float:
+def _node_sort_value(machine: pb.MachineUsage | None, order: pb.UsageOrder.ValueType) -> float:
     if order == pb.USAGE_ORDER_NAME:
         return 0.0
     if machine is None:

@@ -1,4 +1,4 @@
-"""A node's sample as it was received, its validation, and why a node has none (pure). Nodes are not trusted."""
+"""Decode and validate a node's usage sample, or explain why it has none (pure). Nodes are not trusted."""
 
 from typing import Final, NamedTuple
 
@@ -70,7 +70,7 @@ def decode_sample(packed: bytes) -> Sample | None:
         and disk.used_bytes <= disk.total_bytes
     ):
         return None
-    # A copy: the part would keep the whole message alive, and pass unknown fields on to clients.
+    # Copy it: the submessage would keep the whole message alive, and pass unknown fields on to clients.
     machine.DiscardUnknownFields()
     machine_copy = pb.MachineUsage.FromString(machine.SerializeToString())
     offsets = dict(zip(task_ids.split(" "), range(0, len(rows), ROW_BYTES), strict=False))

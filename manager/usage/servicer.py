@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class UsageServicer(usage_pb2_grpc.UsageServicer):
-    """`dispatcher` returns this manager's own while it leads. An idle manager does not load query.py."""
+    """`dispatcher` returns None unless this manager is the leader. query.py is imported lazily, to save memory."""
 
     def __init__(
         self, *, store: Store, consensus: Consensus, clock: Clock, dispatcher: Callable[[], "Dispatcher | None"]
@@ -63,7 +63,7 @@ class UsageServicer(usage_pb2_grpc.UsageServicer):
         return response
 
     async def _collector(self) -> UsageCollector:
-        """A leader that has lost its quorum must not answer: its nodes may report to another."""
+        """A leader that has lost its quorum must not answer: its nodes may report to a new leader."""
         await self._consensus.read_barrier()
         if (dispatcher := self._dispatcher()) is None:
             raise Unavailable("this manager is not currently the leader", remedy="Try again in a moment.")

@@ -1,8 +1,8 @@
-"""The users as this manager knows them, served only while that knowledge is recent.
+"""Look up users in this manager's store, as long as the store is known to be recent.
 
 A manager that is cut off, paused or still catching up would otherwise accept a revoked key. So it holds a lease, which
-it renews by applying all that the leader has committed. It does that only while users call: without them, there is no
-timer and no traffic.
+it renews by applying everything that the leader has committed. It renews only while users make calls: without them,
+there is no timer and no traffic.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ CATCH_UP_SECONDS: Final = 3.0
 """How long one renewal may take, and how long a call waits for one: several elections of the default length."""
 
 _PAUSE_SECONDS: Final = 0.02
-"""The minimum interval between renewals. Every refused call asks for one, and all that ask meanwhile share the next."""
+"""The minimum interval between renewals. Every refused call asks for one, and concurrent requests share the next."""
 
 _RETRY_SECONDS: Final = 0.2
 _APPLY_POLL_SECONDS: Final = 0.01
@@ -47,15 +47,15 @@ class StoredUsers:
         self._consensus = consensus
         self._fetch_report = fetch_report
         self._clock = clock
-        self._current_at = -inf
+        self._renewed_at = -inf
         """The store has everything that was committed before this monotonic time."""
-        self._is_wanted = asyncio.Event()
+        self._renewal_requested = asyncio.Event()
         self._attempted = asyncio.Condition()
 
     def find(self, user_id: str) -> User | None:
-        age_seconds = self._clock.monotonic() - self._current_at
+        age_seconds = self._clock.monotonic() - self._renewed_at
         if age_seconds > RENEW_AFTER_SECONDS:
-            self._is_wanted.set()
+            self._renewal_requested.set()
         if age_seconds > LEASE_SECONDS:
             raise NoLeader(
                 "this manager refuses all users: it cannot reach the leader to check for revoked keys",
@@ -64,18 +64,18 @@ class StoredUsers:
         return self._store.view.find(User, user_id)
 
     async def catch_up(self) -> None:
-        asked_at = self._clock.monotonic()
+        requested_at = self._clock.monotonic()
         with suppress(TimeoutError):
             async with asyncio.timeout(CATCH_UP_SECONDS), self._attempted:
-                while self._current_at < asked_at:
-                    self._is_wanted.set()
+                while self._renewed_at < requested_at:
+                    self._renewal_requested.set()
                     await self._attempted.wait()
 
     async def run(self) -> None:
-        """Renew the lease whenever that is wanted, until cancelled."""
+        """Renew the lease on request, until cancelled."""
         while True:
-            await self._is_wanted.wait()
-            self._is_wanted.clear()
+            await self._renewal_requested.wait()
+            self._renewal_requested.clear()
             is_renewed = await self._renew()
             async with self._attempted:
                 self._attempted.notify_all()
@@ -89,7 +89,7 @@ class StoredUsers:
         except (SwarmError, TimeoutError) as error:
             log.debug("failed to confirm the users with the leader", reason=repr(error))
             return False
-        self._current_at = started_at
+        self._renewed_at = started_at
         return True
 
     async def _apply_committed(self) -> None:

@@ -16,7 +16,7 @@ METHOD: Final = "/pyswarm.v1.UserBootstrap/CertifyUser"
 
 PER_SECOND: Final = 5.0
 BURST: Final = 100.0
-"""Every command of a CI job asks once, and many jobs may share an address."""
+"""Every command of a CI job requests a certificate, and many jobs may share an address."""
 
 MANAGER_COST: Final = 0.05
 """A follower forwards the requests of many addresses, which it has limited already."""

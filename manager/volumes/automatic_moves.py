@@ -62,7 +62,7 @@ def move_reason(snapshot: Snapshot, nodes: ClusterNodes, node: Node, volumes: Se
         if not satisfies(node, user.service.spec.task_template.placement.constraints):
             return "placement"
         local = () if _is_running(user) else nodes.local_data(user)
-        if local and all(each.node_id != node.id and not is_lost(snapshot.node(each.node_id)) for each in local):
+        if local and all(data.node_id != node.id and not is_lost(snapshot.node(data.node_id)) for data in local):
             return "placement"  # the task's `local` volumes were moved
     return _REBALANCE if _marked_tasks(users) else ""
 
@@ -73,10 +73,10 @@ def _idle_sets(snapshot: Snapshot, nodes: ClusterNodes) -> Iterator[tuple[Node, 
         node = snapshot.node(volume.node_id)
         if volume.cluster is None or volume.id in visited or node is None or node.status.state is not NodeState.READY:
             continue
-        volumes = [each for each in nodes.records_of_set(volume.name) if each.node_id == node.id]
-        visited.update(each.id for each in volumes)
-        is_busy = any(snapshot.ids_by(VolumeOperation, "volume", each.name) for each in volumes)
-        if volumes and not is_busy and all(is_healthy(snapshot, each) for each in volumes):
+        volumes = [v for v in nodes.records_of_set(volume.name) if v.node_id == node.id]
+        visited.update(v.id for v in volumes)
+        is_busy = any(snapshot.ids_by(VolumeOperation, "volume", v.name) for v in volumes)
+        if volumes and not is_busy and all(is_healthy(snapshot, v) for v in volumes):
             yield node, volumes
 
 
@@ -84,14 +84,14 @@ def _set_id_updates(volumes: Sequence[ManagedVolume]) -> tuple[Update, ...]:
     """Record a set, so that it also moves as a whole after its services were removed."""
     if len(volumes) < 2:
         return ()
-    set_id = hashlib.sha256(" ".join(each.id for each in volumes).encode()).hexdigest()[:16]
-    return tuple(Update(with_cluster(each, set_id=set_id)) for each in volumes if cluster_of(each).set_id != set_id)
+    set_id = hashlib.sha256(" ".join(v.id for v in volumes).encode()).hexdigest()[:16]
+    return tuple(Update(with_cluster(v, set_id=set_id)) for v in volumes if cluster_of(v).set_id != set_id)
 
 
 class _MovePlanner:
     def __init__(self, snapshot: Snapshot, nodes: ClusterNodes, now: float, new_id: Callable[[], str]) -> None:
         self._snapshot, self._nodes, self._now, self._new_id = snapshot, nodes, now, new_id
-        moves = [each for each in snapshot.found_by(VolumeOperation, "running", YES) if each.kind is OperationKind.MOVE]
+        moves = [op for op in snapshot.found_by(VolumeOperation, "running", YES) if op.kind is OperationKind.MOVE]
         self._moves_by_node = Counter(move.source_node_id for move in moves)
         self._moving = {volume.name for move in moves for volume in move.volumes}
         self._budgets: dict[str, int] = {}
@@ -102,15 +102,15 @@ class _MovePlanner:
         failures = self._failures.get(first.id, [])
         marked = _marked_tasks(users) if reason == _REBALANCE else []
         if failures and any(task.move is not None and task.move.since <= failures[-1].created_at for task in marked):
-            return _give_up(marked)
+            return _abandon_rebalance(marked)
         if (due_at := retry_at(failures, now=self._now)) > self._now:
             return Plan(recheck_at=due_at)
         disrupted = [user.service for user in users if _is_running(user) and not user.service.spec.mode.is_job]
-        if self._moves_by_node[first.node_id] >= MOVES_PER_NODE or any(self._budget(each) <= 0 for each in disrupted):
+        if self._moves_by_node[first.node_id] >= MOVES_PER_NODE or any(self._budget(s) <= 0 for s in disrupted):
             return Plan()
         destination = self._nodes.choose(volumes, failures=failures, prefers_standby=reason != _REBALANCE)
         if destination is None:
-            return _give_up(marked)
+            return _abandon_rebalance(marked)
         self._nodes.reserve(volumes, destination)
         self._moves_by_node[first.node_id] += 1
         self.started += 1
@@ -143,7 +143,7 @@ def _marked_tasks(users: Sequence[VolumeUser]) -> list[Task]:
     return [task for user in users for task in user.tasks if task.move is not None]
 
 
-def _give_up(marked: Sequence[Task]) -> Plan:
+def _abandon_rebalance(marked: Sequence[Task]) -> Plan:
     """A rebalance is tried once; its tasks then stay where they are."""
     changes = tuple(Update(replace(task, move=None)) for task in marked)
     return Plan(changes, why="a rebalance of cluster volumes was given up" if changes else "")

@@ -11,17 +11,17 @@ BACKUPS_MAX: Final = 500
 
 
 def backup_events(old: ManagedVolume, new: ManagedVolume) -> Iterator[tuple[str, dict[str, str]]]:
-    """A backup to the policy's target is not among them: its event follows from the volume's status."""
+    """Yield the events, except for backups to the policy's target: those are derived from the volume's status."""
     if old.backups == new.backups:
         return
-    before, after = ({(each.target, each.id): each for each in volume.backups} for volume in (old, new))
+    before, after = ({(b.target, b.id): b for b in volume.backups} for volume in (old, new))
     for latest in new.backups[-1:]:
         if new.policy.target not in ("", latest.target) and (latest.target, latest.id) not in before:
             yield "backup", _attributes(latest)
     for key, backup in before.items():
         if key in after and after[key].is_protected != backup.is_protected:
             yield "backup-protected" if after[key].is_protected else "backup-unprotected", _attributes(backup)
-        elif key not in after and len(after) < BACKUPS_MAX:  # otherwise it may only have lost its place in the list
+        elif key not in after and len(after) < BACKUPS_MAX:  # a full list may merely have dropped it
             yield "backup-expired", _attributes(backup)
 
 

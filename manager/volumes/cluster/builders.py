@@ -38,7 +38,7 @@ def new_cluster_volume(
 
 
 def with_options(volume: ManagedVolume, options: Mapping[str, str], now: float) -> ManagedVolume:
-    """Replace all options, and derive what follows from them. Raises InvalidArgument."""
+    """Replace all options, and update the fields that depend on them. Raises InvalidArgument."""
     cluster = cluster_of(volume)
     options = {key: value for key, value in sorted(options.items()) if value}
     parsed = cluster_options(options)
@@ -58,7 +58,7 @@ def with_options(volume: ManagedVolume, options: Mapping[str, str], now: float) 
 
 
 def marked_for_removal(volume: ManagedVolume) -> ManagedVolume:
-    """Order every node to delete what it has. housekeeping.py deletes the record afterwards."""
+    """Order every node to delete its data of the volume. housekeeping.py deletes the record afterwards."""
     node_ids = nodes_with_data(volume)
     volume = with_cluster(volume, is_removing=True, pending_jobs=())
     for node_id in sorted(node_ids):

@@ -33,7 +33,7 @@ def maintain_volume(snapshot: Snapshot, volume_id: str, pools: PoolReports, *, n
         volume = _expire_copies(volume, now)
         for expired in expired_snapshots(volume, pools.by_node[volume.node_id].volumes[volume.id].snapshot_ids):
             volume = without_snapshot(snapshot, volume, expired)
-        if _has_wanted_standby(snapshot, volume, pools):
+        if _is_standby_satisfied(snapshot, volume, pools):
             volume = _drop_replicas(volume)
     alerts = {problem.kind for problem in volume_problems(snapshot, volume, pools, now=now)}
     if now < pools.since + GRACE_SECONDS:
@@ -51,7 +51,7 @@ def _has_confirmed_primary(volume: ManagedVolume, pools: PoolReports, now: float
     return has_copy and now < pools.by_node[volume.node_id].received_at + GRACE_SECONDS
 
 
-def _has_wanted_standby(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> bool:
+def _is_standby_satisfied(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> bool:
     cluster = cluster_of(volume)
     if not standby_interval([volume]):
         return True
@@ -69,7 +69,7 @@ def _expire_copies(volume: ManagedVolume, now: float) -> ManagedVolume:
 
 
 def _drop_replicas(volume: ManagedVolume) -> ManagedVolume:
-    """Snapshots stay as long as their node has a copy: they share its space, and make a move back incremental."""
+    """Drop replicas, except on nodes with a copy: there they share its space, and make a move back incremental."""
     cluster = cluster_of(volume)
     kept_ids = {copy.node_id for copy in volume.copies} | {job.node_id for job in cluster.pending_jobs}
     for node_id in cluster.replica_node_ids:

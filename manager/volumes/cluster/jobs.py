@@ -82,21 +82,21 @@ def pool_job_message(job: PoolJob) -> pb.VolumeJob:
 def standby_jobs(snapshot: Snapshot, node_id: str) -> Iterator[pb.VolumeJob]:
     """Yield a SERVE job for each set of which the node is the primary, and REPLICATE where it is the standby."""
     sets: defaultdict[tuple[str, str, str], list[ManagedVolume]] = defaultdict(list)
-    for volume in sorted(snapshot.found_by(ManagedVolume, "node", node_id), key=lambda each: each.name):
+    for volume in sorted(snapshot.found_by(ManagedVolume, "node", node_id), key=lambda v: v.name):
         if (cluster := volume.cluster) is not None and cluster.standby_node_id and not cluster.is_removing:
             sets[volume.node_id, cluster.standby_node_id, cluster.standby_group].append(volume)
     for (primary_id, standby_id, _), volumes in sets.items():
-        if node_id not in (primary_id, standby_id) or not all(_is_replicated(snapshot, each) for each in volumes):
+        if node_id not in (primary_id, standby_id) or not all(_is_replicated(snapshot, v) for v in volumes):
             continue
         action, peer_id = (_Job.SERVE, standby_id) if node_id == primary_id else (_Job.REPLICATE, primary_id)
         peer, interval_seconds = snapshot.node(peer_id), standby_interval(volumes)
         if peer is None or not interval_seconds:
             continue
-        identity = repr((peer_id, interval_seconds, [(each.id, cluster_of(each).epoch) for each in volumes]))
+        identity = repr((peer_id, interval_seconds, [(v.id, cluster_of(v).epoch) for v in volumes]))
         yield pb.VolumeJob(
             id=f"{hashlib.sha256(identity.encode()).hexdigest()[:25]}.{_Job.Action.Name(action).lower()}",
             action=action,
-            volumes=[pb.JobVolume(name=each.name, pool=pool_volume(each)) for each in volumes],
+            volumes=[pb.JobVolume(name=v.name, pool=pool_volume(v)) for v in volumes],
             peer_node_id=peer_id,
             peer_address=peer.status.addr,
             interval_seconds=interval_seconds,
@@ -105,11 +105,11 @@ def standby_jobs(snapshot: Snapshot, node_id: str) -> Iterator[pb.VolumeJob]:
 
 def standby_interval(volumes: list[ManagedVolume]) -> float:
     """Return the shortest interval that a volume of a set asks for, or 0."""
-    return min(filter(None, (cluster_options(cluster_of(each).options).standby_seconds for each in volumes)), default=0)
+    return min(filter(None, (cluster_options(cluster_of(v).options).standby_seconds for v in volumes)), default=0)
 
 
 def _is_replicated(snapshot: Snapshot, volume: ManagedVolume) -> bool:
-    """A move or a failover to the standby works on the same snapshots, so it takes the replication's place."""
+    """A move or a failover to the standby works on the same snapshots, so replication pauses meanwhile."""
     operation = current_operation(snapshot, volume)
     if operation is None:
         return is_usable(volume)
@@ -126,5 +126,5 @@ def pool_volume(volume: ManagedVolume) -> pb.PoolVolume:
         epoch=cluster.epoch,
         limit_bytes=options.limit_bytes,
         required_bytes=options.required_bytes,
-        snapshot_ids=[each.id for each in cluster.snapshots],
+        snapshot_ids=[snapshot.id for snapshot in cluster.snapshots],
     )

@@ -88,7 +88,7 @@ def after_failure(
         partial = new_copy(snapshot, part.new_copy_id, node_id, CopyState.DISCARDING, "incomplete", now=now)
         volume = with_copies(volume, partial)
     if is_move and operation.phase >= OperationPhase.SEALING:
-        volume = _reopened(operation, part, volume)
+        volume = _reopen_source(operation, part, volume)
     return with_replicas(volume, node_id)
 
 
@@ -108,9 +108,9 @@ def _undo_commit(
         return with_cluster(volume, epoch=0, copy_id="")
     old = next(copy for copy in volume.copies if copy.id == part.old_copy_id)
     volume = replace(without_copy(volume, old.id), node_id=old.node_id, node_name=old.node_name, relocated_at=now)
-    return _reopened(operation, part, volume)
+    return _reopen_source(operation, part, volume)
 
 
-def _reopened(operation: VolumeOperation, part: OperationVolume, volume: ManagedVolume) -> ManagedVolume:
+def _reopen_source(operation: VolumeOperation, part: OperationVolume, volume: ManagedVolume) -> ManagedVolume:
     """Order the source to activate its copy again. The new epoch makes it refuse a SEAL job that arrives late."""
     return replace(with_next_epoch(volume, part.old_copy_id), sealed_by=operation.id, unseal_retry=JobRetry())

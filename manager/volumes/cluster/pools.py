@@ -16,7 +16,7 @@ LARGEST_MAX: Final = 3
 
 
 class PoolState(NamedTuple):
-    """`version` is the store's when the report arrived, and `previous_version` when the one before it did."""
+    """One node's report. `version` is the store's version when it arrived; `previous_version` is the last one's."""
 
     volumes: Mapping[str, pb.PoolVolumeReport]
     available_bytes: int
@@ -27,7 +27,7 @@ class PoolState(NamedTuple):
     unrecorded_ids: frozenset[str] = frozenset()
     """The volumes that had no record when the report arrived. They may have been removed since the inspection."""
     forgotten_ids: frozenset[str] = frozenset()
-    """Those of them that had none at the previous report either."""
+    """The subset that had no record at the previous report either."""
     usage: PoolUsage = PoolUsage()
     largest_ids: tuple[str, ...] = ()
     """The volumes that use the most space, largest first."""
@@ -52,7 +52,7 @@ class PoolReports:
         previous = self.by_node.get(node_id)
         if previous is None:
             self.by_node = {id: pool for id, pool in self.by_node.items() if snapshot.node(id) is not None}
-        volumes = {} if report.error else {each.volume_id: each for each in report.volumes}
+        volumes = {} if report.error else {entry.volume_id: entry for entry in report.volumes}
         previous_version = 0 if previous is None else previous.version
         pool = PoolState(volumes, report.available_bytes, report.error, now, snapshot.version, previous_version)
         largest = nlargest(LARGEST_MAX, filter(occupied_bytes, volumes.values()), key=occupied_bytes)
@@ -86,12 +86,12 @@ class PoolReports:
         return entry.standby_age_seconds + max(0.0, now - pool.received_at)
 
     def available_bytes(self) -> dict[str, int]:
-        """By node id. A node without a pool reports nothing about its space."""
+        """Return the free space by node id. Nodes without a pool are left out."""
         pools = self.by_node.items()
         return {id: pool.available_bytes for id, pool in pools if pool.available_bytes or pool.volumes or pool.error}
 
     def used_bytes(self, snapshot: Snapshot) -> dict[str, int]:
-        """By volume id."""
+        """Return the used space by volume id."""
         entries = (self.entry(volume, volume.node_id) for volume in snapshot.all(ManagedVolume))
         return {entry.volume_id: entry.used_bytes for entry in entries if entry is not None}
 
