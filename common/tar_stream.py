@@ -16,7 +16,7 @@ HEADER_BYTES_MAX: Final = 1024**2
 """Limit for what is read into memory: a long name, a block of attributes, a sparse map, or all global attributes."""
 
 _EXTENDED_HEADERS_MAX: Final = 16
-"""Per entry. `tarfile` decodes them recursively."""
+"""The limit for each entry, because `tarfile` decodes extended headers recursively."""
 _EXTENDED_TYPES: Final = (
     tarfile.XHDTYPE,
     tarfile.XGLTYPE,
@@ -49,7 +49,7 @@ class TarReader:
     """Iterates once over the entries of an uncompressed archive. Raises `tarfile.ReadError`.
 
     Some writers, such as `docker build -f -`, end an archive with the last byte of a file, and Go's reader accepts
-    that. Pass `requires_end_marker` where the writer is known, to notice a cut between two entries as well.
+    that. Pass `requires_end_marker` where the writer is known, to also detect truncation between two entries.
     `on_consumed` gets every byte as it is read or skipped.
     """
 
@@ -65,7 +65,7 @@ class TarReader:
         self._global_attributes: dict[str, str] = {}
         self._global_bytes = 0
         self.next_header_offset = 0
-        """Where the entry that was yielded last ends, including its padding."""
+        """The offset at which the last yielded entry ends, including its padding."""
 
     def __iter__(self) -> Iterator[tarfile.TarInfo]:
         stream = self._stream
@@ -172,20 +172,20 @@ class _BufferedStream:
     def __init__(self, source: Readable, on_consumed: Callable[[memoryview], None]) -> None:
         self._source = source
         self._on_consumed = on_consumed
-        self._ahead = memoryview(b"")
+        self._buffer = memoryview(b"")
         self.position = 0
 
     def next_chunk(self, size: int) -> memoryview:
         """Return at most `size` bytes, and none only at the end of the stream."""
-        ahead = self._ahead or memoryview(self._source.read(_READ_BYTES))
-        chunk, self._ahead = ahead[:size], ahead[size:]
+        buffer = self._buffer or memoryview(self._source.read(_READ_BYTES))
+        chunk, self._buffer = buffer[:size], buffer[size:]
         self.position += len(chunk)
         self._on_consumed(chunk)
         return chunk
 
     def read(self, size: int) -> bytes:
         """Return `size` bytes, fewer only at the end of the stream."""
-        if 0 < size <= len(self._ahead):
+        if 0 < size <= len(self._buffer):
             return self.next_chunk(size).tobytes()
         chunks = []
         while size > 0 and (chunk := self.next_chunk(size)):
@@ -206,7 +206,7 @@ class _BufferedStream:
 
 
 class _HeaderFile:
-    """What `tarfile` sees of one entry: its headers, and then as much of the stream as a sparse map may take."""
+    """The file that `tarfile` reads for one entry: its headers, then as much of the stream as a sparse map needs."""
 
     def __init__(self, headers: bytes, stream: _BufferedStream) -> None:
         self._headers = io.BytesIO(headers)
@@ -227,9 +227,7 @@ class _HeaderFile:
 
 
 def _parse_regular_file(header: bytes) -> tarfile.TarInfo | None:
-    """Fast path for the header of a regular file, five times faster than tarfile's. It skips the user and group
-    names.
-    """
+    """Parse a regular file's header five times faster than tarfile does, skipping the user and group names."""
     try:
         name, *numbers, written_sum, kind, prefix = _FILE_HEADER.unpack(header)
         mode, uid, gid, size, mtime, checksum = [int(text.rstrip(b" \0"), 8) for text in (*numbers, written_sum)]

@@ -10,14 +10,14 @@ import asyncio
 import sys
 from typing import Any
 
-_REPAIRED = (3, 11, 3)
+_FIXED_IN = (3, 11, 3)
 
 _enter, _exit = asyncio.Timeout.__aenter__, asyncio.Timeout.__aexit__
 
 
 def repair_timeouts() -> None:
     """Call before the process runs an event loop. Idempotent."""
-    if sys.version_info < _REPAIRED:
+    if sys.version_info < _FIXED_IN:
         asyncio.Timeout.__aenter__ = _enter_and_count  # type: ignore[method-assign]
         asyncio.Timeout.__aexit__ = _exit_by_count  # type: ignore[method-assign,assignment]
 

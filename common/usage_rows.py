@@ -18,7 +18,7 @@ MEAN_SECONDS: Final = 30.0
 
 SAMPLE_BYTES_MAX: Final = 512 * 1024
 SAMPLE_TASKS_MAX: Final = 5_000
-"""The leader drops a larger sample. The most tasks in one sample; an agent leaves out the rest."""
+"""The limits of one sample. The leader drops a sample with more bytes, and an agent leaves out further tasks."""
 
 _PERIOD_SECONDS_MIN: Final = 5.0
 

@@ -21,7 +21,7 @@ async def in_timestamp_order(
 ) -> AsyncIterator[LogMessage]:
     """Yield a finite stream in timestamp order. Above `held_max` buffered bytes, yield the earliest lines so far.
 
-    The lines of one container keep their order, even if its node's clock was set back. Notes about missing logs come last.
+    The lines of one container keep their order, even if the clock was set back. Notes about missing logs come last.
     """
     heap: list[tuple[float, int, LogMessage]] = []
     latest: dict[tuple[str, str], float] = {}

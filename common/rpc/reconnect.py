@@ -19,7 +19,7 @@ _RETRY = Backoff(0.2, 5.0)
 class ReconnectPolicy:
     """The retry state of one request that is repeated whenever the connection is lost.
 
-    Set `may_be_silent` for a stream that can be idle for days: an attempt that stayed open for long counts as a success.
+    Set `may_be_silent` for a stream that can be idle for days: a long-lived attempt then counts as a success.
     """
 
     def __init__(self, *, may_be_silent: bool = False) -> None:

@@ -84,19 +84,19 @@ def parse_preference(text: str) -> str:
 
 def label_preferences(keys: Iterable[str]) -> tuple[str, ...]:
     """Drop the preferences that name no label. SwarmKit's scheduler skips them (manager/scheduler/nodeset.go)."""
-    return tuple(filter(_names_label, keys))
+    return tuple(filter(_is_label_key, keys))
 
 
 def preference_warnings(keys: Iterable[str]) -> list[str]:
-    """Warn of those that `label_preferences` drops, except a spread over nodes, which is the default."""
+    """Warn about the preferences that `label_preferences` drops, except a spread over nodes, which is the default."""
     return [
         f"placement preference {key!r} is ignored: only node.labels.NAME and engine.labels.NAME can be spread over"
         for key in keys
-        if not _names_label(key) and key.strip().lower() not in ("node.id", "node.hostname")
+        if not _is_label_key(key) and key.strip().lower() not in ("node.id", "node.hostname")
     ]
 
 
-def _names_label(key: str) -> bool:
+def _is_label_key(key: str) -> bool:
     lowered = key.removeprefix("spread=").strip().lower()
     return lowered.startswith(LABEL_PREFIXES) and lowered not in LABEL_PREFIXES
 

@@ -15,11 +15,11 @@ from pyswarm.proto.model.confinement import ALL_DEVICES, CDI, GPU, Device, Devic
 _CDI_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_.-]*+/[A-Za-z][A-Za-z0-9_.-]*+=[A-Za-z0-9][A-Za-z0-9_.:-]*+")
 _RULE: Final = re.compile(r"([acb]) ([0-9]{1,9}|\*):([0-9]{1,9}|\*) ([rwm]{1,3})")
 _COUNT_MAX: Final = 1_000_000
-_GPUS: Final = "Write all, a number, or device=ID; several as '\"device=0,1\"'."
+_GPUS_REMEDY: Final = "Write all, a number, or device=ID; several as '\"device=0,1\"'."
 
 
 class Rule(NamedTuple):
-    """A line of the devices cgroup; -1 is every number."""
+    """A devices cgroup rule. A major or minor number of -1 matches any number."""
 
     type: str
     major: int
@@ -75,23 +75,23 @@ def parse_rule(text: str) -> Rule:
 
 def parse_gpus(text: str) -> DeviceRequest:
     """Return the request in `all`, `2`, `device=GPU-7a1c` or `count=1,driver=nvidia`. Raises InvalidArgument."""
-    given: dict[str, str] = {}
+    options: dict[str, str] = {}
     for field in _fields(text):
         key, equals, value = field.partition("=")
         key, value = (key, value) if equals else ("count", key)
         if key not in ("count", "device", "driver", "capabilities", "options"):
-            raise InvalidArgument(f"unexpected key '{key}' in '{field}'", remedy=_GPUS)
-        if key in given:
-            raise InvalidArgument(f"gpu request key '{key}' can be specified only once", remedy=_GPUS)
-        given[key] = value
-    ids = tuple(given["device"].split(",")) if "device" in given else ()
-    wanted = given["capabilities"].split(",") if "capabilities" in given else []
+            raise InvalidArgument(f"unexpected key '{key}' in '{field}'", remedy=_GPUS_REMEDY)
+        if key in options:
+            raise InvalidArgument(f"gpu request key '{key}' can be specified only once", remedy=_GPUS_REMEDY)
+        options[key] = value
+    ids = tuple(options["device"].split(",")) if "device" in options else ()
+    capabilities = options["capabilities"].split(",") if "capabilities" in options else []
     return DeviceRequest(
-        driver=given.get("driver", ""),
-        count=parse_count(given["count"]) if "count" in given else 0 if ids else 1,
+        driver=options.get("driver", ""),
+        count=parse_count(options["count"]) if "count" in options else 0 if ids else 1,
         ids=ids,
-        capabilities=tuple(dict.fromkeys((*wanted, GPU))),
-        options=dict(field.partition("=")[::2] for field in _fields(given.get("options", ""))),
+        capabilities=tuple(dict.fromkeys((*capabilities, GPU))),
+        options=dict(field.partition("=")[::2] for field in _fields(options.get("options", ""))),
     )
 
 
@@ -99,7 +99,7 @@ def parse_count(text: str) -> int:
     """Parse a device count: `all` or a number. Raises InvalidArgument."""
     count = ALL_DEVICES if text in ("all", "-1") else whole_number(text, most=_COUNT_MAX)
     if count is None:
-        raise InvalidArgument(f'invalid count ({text}): value must be either "all" or an integer', remedy=_GPUS)
+        raise InvalidArgument(f'invalid count ({text}): value must be either "all" or an integer', remedy=_GPUS_REMEDY)
     return count
 
 
@@ -130,4 +130,4 @@ def _fields(text: str) -> list[str]:
     try:
         return next(csv.reader([text], strict=True), [])
     except csv.Error as error:
-        raise InvalidArgument(f"invalid GPU request {text!r}: {error}", remedy=_GPUS) from error
+        raise InvalidArgument(f"invalid GPU request {text!r}: {error}", remedy=_GPUS_REMEDY) from error

@@ -53,7 +53,7 @@ def _differences(path: str, old: Any, new: Any) -> Iterator[str]:
 
 
 def _companions(path: str, old: tuple[Companion, ...], new: tuple[Companion, ...]) -> Iterator[str]:
-    before, after = ({each.name: each for each in companions} for companions in (old, new))
+    before, after = ({c.name: c for c in companions} for companions in (old, new))
     yield from (f"{path}: {name} removed" for name in before if name not in after)
     for name, companion in after.items():
         if name in before:
@@ -65,7 +65,7 @@ def _companions(path: str, old: tuple[Companion, ...], new: tuple[Companion, ...
 
 
 def _routes(path: str, old: tuple[Route, ...], new: tuple[Route, ...]) -> Iterator[str]:
-    before, after = ({route_key(each): _format_route(each) for each in routes} for routes in (old, new))
+    before, after = ({route_key(route): _format_route(route) for route in routes} for routes in (old, new))
     yield from (f"{path}: {text} removed" for key, text in before.items() if key not in after)
     for key, text in after.items():
         if key not in before:
@@ -84,10 +84,10 @@ def _keys(path: str, old: Mapping[str, Any], new: Mapping[str, Any], *, hides: b
     for key in sorted(old.keys() | new.keys()):
         if old.get(key) == new.get(key):
             continue
-        what = "added" if key not in old else "removed" if key not in new else "changed"
-        is_shown = what == "changed" and not hides and key not in SECRET_OPTIONS
-        values = f": {_format_value(old[key])} -> {_format_value(new[key])}" if is_shown else ""
-        yield f"{path}: {key} {what}{values}"
+        change = "added" if key not in old else "removed" if key not in new else "changed"
+        show_values = change == "changed" and not hides and key not in SECRET_OPTIONS
+        values = f": {_format_value(old[key])} -> {_format_value(new[key])}" if show_values else ""
+        yield f"{path}: {key} {change}{values}"
 
 
 def _pairs(entries: tuple[str, ...], separator: str) -> Iterator[tuple[str, str]]:
@@ -103,14 +103,14 @@ def _format_value(value: Any) -> str:
         return ", ".join(_format_value(item) for item in value)
     if isinstance(value, NetworkReference):
         # Not its id, which is meaningless for a network that is only planned.
-        more = [*value.aliases, *(f"{key}={item}" for key, item in value.options.items())]
-        more += (f"ready alias {alias}" for alias in value.ready_aliases)
-        more += (f"task alias {alias}" for alias in value.task_aliases)
-        more += map(str, value.port_map)
-        return f"{value.network_name} ({', '.join(more)})" if more else value.network_name
+        details = [*value.aliases, *(f"{key}={item}" for key, item in value.options.items())]
+        details += (f"ready alias {alias}" for alias in value.ready_aliases)
+        details += (f"task alias {alias}" for alias in value.task_aliases)
+        details += map(str, value.port_map)
+        return f"{value.network_name} ({', '.join(details)})" if details else value.network_name
     if isinstance(value, msgspec.Struct):
-        given = {k: v for k, v in msgspec.to_builtins(value).items() if v not in (None, "", 0, False, [], {})}
-        return " ".join(f"{key}={item}" for key, item in given.items()) or "default"
+        fields = {k: v for k, v in msgspec.to_builtins(value).items() if v not in (None, "", 0, False, [], {})}
+        return " ".join(f"{key}={item}" for key, item in fields.items()) or "default"
     if isinstance(value, Enum):
         return value.name.lower()
     return str(value).lower() if isinstance(value, bool) else str(value)

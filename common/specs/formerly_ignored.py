@@ -1,6 +1,6 @@
 """Service keys that `docker stack deploy` and pyswarm's first release ignore with a warning (pure).
 
-Files with these keys deploy there, so they must not get stuck here: such a key is applied where a node allows it, and
+Files with these keys deploy there, so they must also deploy here: such a key is applied where a node allows it, and
 otherwise dropped with a warning (docs/decisions/090-what-services-may-have.md).
 """
 
@@ -28,7 +28,7 @@ _EMPTY: Final = ContainerSpec()
 
 def parts_of(container: ContainerSpec) -> dict[str, ContainerSpec]:
     """Return, for each such key that the container uses, a spec with only that key set."""
-    parts = {key: _copied(key, container, _EMPTY) for key in KEYS}
+    parts = {key: _copy_key(key, container, _EMPTY) for key in KEYS}
     return {key: part for key, part in parts.items() if part != _EMPTY}
 
 
@@ -41,11 +41,11 @@ def loses_profile(container: ContainerSpec, keys: Collection[str]) -> bool:
 def without(container: ContainerSpec, keys: Iterable[str]) -> ContainerSpec:
     """Return the container with these keys ignored."""
     for key in keys:
-        container = _copied(key, _EMPTY, container)
+        container = _copy_key(key, _EMPTY, container)
     return container
 
 
-def _copied(key: str, source: ContainerSpec, target: ContainerSpec) -> ContainerSpec:
+def _copy_key(key: str, source: ContainerSpec, target: ContainerSpec) -> ContainerSpec:
     """Copy one key's settings from `source` to `target`."""
     if key == "domainname":
         return replace(target, domainname=source.domainname)
@@ -56,13 +56,13 @@ def _copied(key: str, source: ContainerSpec, target: ContainerSpec) -> Container
         return replace(
             target, mounts=(*plain_mounts, *(Mount(create_source=True) for m in source.mounts if m.create_source))
         )
-    given, confinement = source.confinement or Confinement(), target.confinement or Confinement()
+    original, confinement = source.confinement or Confinement(), target.confinement or Confinement()
     tuning = target.tuning or Tuning()
     if key == "cgroup_parent":
         tuning = replace(tuning, cgroup_parent=(source.tuning or Tuning()).cgroup_parent)
     if key == "devices":
-        others = (each for each in confinement.device_requests if each.driver != CDI)
-        named = (each for each in given.device_requests if each.driver == CDI)
-        confinement = replace(confinement, device_requests=(*named, *others))
-    confinement = replace(confinement, **{field: getattr(given, field) for field in _FIELDS.get(key, ())})
+        others = (request for request in confinement.device_requests if request.driver != CDI)
+        cdi_requests = (request for request in original.device_requests if request.driver == CDI)
+        confinement = replace(confinement, device_requests=(*cdi_requests, *others))
+    confinement = replace(confinement, **{field: getattr(original, field) for field in _FIELDS.get(key, ())})
     return with_records(target, confinement, tuning)

@@ -19,7 +19,7 @@ _COUNT_MAX: Final = 1_000_000
 
 
 def parse_reservation(text: str) -> GenericResource:
-    """Return how many of a kind are reserved: `gpu=2`. Raises InvalidArgument."""
+    """Parse a reservation such as `gpu=2`. Raises InvalidArgument."""
     kind, count = _parts(text)
     if not count.isdigit():
         raise InvalidArgument(

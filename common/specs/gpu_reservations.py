@@ -24,11 +24,9 @@ def requested_gpu_count(confinement: Confinement | None) -> int:
 def with_gpus_reserved(task: TaskSpec, *, before: int = 0) -> TaskSpec:
     """Return the task with each container's requested number of GPUs reserved.
 
-    `before` is the number that the main container requested so far.
+    `before` is the number that the main container requested previously.
     """
-    companions = tuple(
-        replace(each, resources=_with_gpus(each.container_spec, each.resources, 0)) for each in task.companions
-    )
+    companions = tuple(replace(c, resources=_with_gpus(c.container_spec, c.resources, 0)) for c in task.companions)
     return replace(task, resources=_with_gpus(task.container_spec, task.resources, before), companions=companions)
 
 
@@ -44,23 +42,23 @@ def _with_gpus(container: ContainerSpec, resources: ResourceRequirements, before
 def units_by_container(task: TaskSpec, assigned: Sequence[GenericResource]) -> list[tuple[GenericResource, ...]]:
     """Divide a task's generic resources among its containers, in the order of `containers_of`.
 
-    Containers that run at the same time get different units. Those of an init container are used again after it.
+    Containers that run at the same time get different units. An init container's units are reused after it exits.
     """
     if not task.companions:
         return [tuple(assigned)]
     taken: Counter[str] = Counter()
 
-    def share(wanted: Iterable[GenericResource]) -> Iterator[GenericResource]:
-        for need in wanted:
+    def share(needs: Iterable[GenericResource]) -> Iterator[GenericResource]:
+        for need in needs:
             named = [unit for unit in assigned if unit.kind == need.kind and unit.name]
             yield from named[taken[need.kind] :][: need.count] if named else [need]
 
     shares = []
     for companion in task.companions:
-        wanted = companion.resources.reservations.generic
-        shares.append(tuple(share(wanted)))
+        needs = companion.resources.reservations.generic
+        shares.append(tuple(share(needs)))
         if companion.kind is CompanionKind.SIDECAR:
-            taken.update({need.kind: need.count for need in wanted})
+            taken.update({need.kind: need.count for need in needs})
     return [tuple(share(task.resources.reservations.generic)), *shares]
 
 
@@ -83,12 +81,12 @@ def task_problems(task: TaskSpec) -> Iterator[Problem]:
 
 
 def _container_problems(container: ContainerSpec, resources: ResourceRequirements) -> Iterator[Problem]:
-    wanted = container.confinement or Confinement()
+    confinement = container.confinement or Confinement()
     reserved = sum(need.count for need in resources.reservations.generic if need.kind == GPU)
-    if (count := requested_gpu_count(wanted)) > reserved:
+    if (count := requested_gpu_count(confinement)) > reserved:
         yield Problem(
             f"each task requests {count} GPUs, but {reserved} are reserved", f"Reserve the resource {GPU}={count}."
         )
-    for mode in (wanted.pid_namespace, wanted.ipc_namespace):
+    for mode in (confinement.pid_namespace, confinement.ipc_namespace):
         if mode.startswith(OF_CONTAINER):
             yield Problem(f"a task cannot join the namespace of {mode}", "Use host, or run both in one container.")

@@ -40,7 +40,7 @@ def has_mounts_in_place(spec: ContainerSpec) -> bool:
     directories = in_place_directories(spec)
     if not directories:
         return False
-    files = (each.path for each in files_of(spec) if posixpath.dirname(each.path) not in directories)
+    files = (ref.path for ref in files_of(spec) if posixpath.dirname(ref.path) not in directories)
     for target in (*files, *directories, *(mount.target for mount in spec.mounts)):
         parent = posixpath.dirname(target.rstrip("/"))
         while parent.strip("/"):

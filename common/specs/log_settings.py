@@ -71,7 +71,7 @@ _LOCAL_FILES: Final = (20 * MIB, 5)
 """The same for the driver `local` and for the cache, as in Docker."""
 _JSON_LINE_BYTES: Final = 70
 _LOCAL_LINE_BYTES: Final = 27
-"""What Docker's two file formats add to each line."""
+"""The bytes that Docker's two file formats add to each line."""
 
 FACILITIES: Final = (
     "kern user mail daemon auth syslog lpr news uucp cron authpriv ftp".split()  # noqa: SIM905
@@ -121,8 +121,8 @@ class LogSettings:
     """`largest_file_bytes` 0 means no limit, `facility` is a syslog number, and `address` None is the local syslog.
 
     If the driver forwards logs, the file settings apply to the cache. `line_overhead_bytes` count towards the
-    size for each line. `packs_full_files`: rotated files are compressed. `may_be_absent`: the container starts even if
-    the destination is down, and its output is buffered until the destination is up.
+    size for each line. With `packs_full_files`, rotated files are compressed. With `may_be_absent`, the container
+    starts even if the destination is down, and its output is buffered until the destination is up.
     """
 
     driver: str = JSON_FILE
@@ -148,51 +148,51 @@ class LogSettings:
     env_regex: str = ""
 
 
-def with_defaults(wanted: LogDriver, default: LogDriver) -> LogDriver:
+def with_defaults(config: LogDriver, default: LogDriver) -> LogDriver:
     """Complete a container's log driver from its node's default, as Docker does.
 
     The default options apply to the default driver, and the cache options to any. The container's own options win.
     """
     default_driver = default.name or JSON_FILE
-    driver = wanted.name or default_driver
+    driver = config.name or default_driver
     inherited = {name: text for name, text in default.options.items() if driver == default_driver or name in _CACHE}
-    return LogDriver(driver, {**({} if driver == NONE else inherited), **wanted.options})
+    return LogDriver(driver, {**({} if driver == NONE else inherited), **config.options})
 
 
-def log_driver_problems(wanted: LogDriver) -> Iterator[Problem]:
+def log_driver_problems(config: LogDriver) -> Iterator[Problem]:
     """Yield what is wrong with a requested log driver on any node.
 
     A node's defaults may still supply the driver and further options: see `complete_log_driver_problems`.
     """
-    fitting = (driver for driver, options in _OPTIONS.items() if wanted.options.keys() <= options)
-    driver = wanted.name or next(fitting, JSON_FILE)
+    candidates = (driver for driver, options in _OPTIONS.items() if config.options.keys() <= options)
+    driver = config.name or next(candidates, JSON_FILE)
     if driver not in _OPTIONS:
         yield Problem(f"no log driver named '{driver}' is registered", f"Log drivers are {', '.join(_OPTIONS)}.")
         return
-    if driver == NONE and wanted.options:
+    if driver == NONE and config.options:
         yield Problem("invalid logging opts for driver none", "Remove the options: this driver stores no logs.")
         return
-    for name in sorted(wanted.options.keys() - _OPTIONS[driver]):
+    for name in sorted(config.options.keys() - _OPTIONS[driver]):
         yield Problem(
             f"unknown log opt '{name}' for {driver} log driver",
             f"Valid options: {', '.join(sorted(_OPTIONS[driver]))}.",
         )
     for name, parse in _PARSERS.items():
-        if name in wanted.options and name in _OPTIONS[driver]:
+        if name in config.options and name in _OPTIONS[driver]:
             try:
-                parse(wanted.options[name])
+                parse(config.options[name])
             except InvalidArgument as error:
                 yield Problem(f"log opt {name}: {error.message}", error.remedy)
 
 
-def complete_log_driver_problems(wanted: LogDriver) -> Iterator[Problem]:
-    """Yield what is wrong with a log driver to which nothing more will be added."""
-    driver = wanted.name or JSON_FILE
-    yield from log_driver_problems(LogDriver(driver, wanted.options))
+def complete_log_driver_problems(config: LogDriver) -> Iterator[Problem]:
+    """Yield the problems of a log driver that already includes the node's defaults."""
+    driver = config.name or JSON_FILE
+    yield from log_driver_problems(LogDriver(driver, config.options))
     for name, example in _REQUIRED.get(driver, {}).items():
-        if name not in wanted.options:
+        if name not in config.options:
             yield Problem(f"log opt {name} is missing", f"Write {name}={example}.")
-    if "max-buffer-size" in wanted.options and wanted.options.get("mode") != "non-blocking":
+    if "max-buffer-size" in config.options and config.options.get("mode") != "non-blocking":
         yield Problem("log opt max-buffer-size requires mode=non-blocking", "Add mode=non-blocking, or leave it out.")
 
 
@@ -205,11 +205,11 @@ def log_driver_warnings(spec: ServiceSpec) -> list[str]:
     ]
 
 
-def log_settings(wanted: LogDriver) -> LogSettings:
+def log_settings(config: LogDriver) -> LogSettings:
     """Return the settings for a log driver's options. Raises InvalidArgument for the first invalid one."""
-    for problem in complete_log_driver_problems(wanted):
+    for problem in complete_log_driver_problems(config):
         raise InvalidArgument(problem.message, remedy=problem.remedy)
-    driver, options = wanted.name or JSON_FILE, wanted.options
+    driver, options = config.name or JSON_FILE, config.options
     values = {name: parse(options[name]) for name, parse in _PARSERS.items() if name in options}
     may_be_absent = values.get("fluentd-async", values.get("fluentd-async-connect", False))
     default_address = LogAddress("tcp", host="localhost", port=_FLUENTD_PORT) if driver == FLUENTD else None
@@ -273,7 +273,7 @@ def tag_of(template: str, *, container_id: str, name: str, image_id: str, image:
 
 
 def _size(text: str) -> int:
-    """A size, or -1 for none. For log files, unlike elsewhere, Docker's units are powers of 1000."""
+    """Parse a log file size; -1 (no limit) gives 0. Unlike elsewhere, Docker's units here are powers of 1000."""
     if text == "-1":
         return 0
     unit = text.strip().lower().rstrip("ib")[-1:]
@@ -326,8 +326,8 @@ def _gelf_address(text: str) -> LogAddress:
 
 def _fluentd_address(text: str) -> LogAddress:
     """Docker usually takes HOST:PORT without a scheme."""
-    whole = text if "://" in text else f"tcp://{text}"
-    return parse_address(whole, of="fluentd", kinds=("tcp", "unix"), port=_FLUENTD_PORT)
+    url = text if "://" in text else f"tcp://{text}"
+    return parse_address(url, of="fluentd", kinds=("tcp", "unix"), port=_FLUENTD_PORT)
 
 
 def _splunk_url(text: str) -> tuple[bool, str, int]:
@@ -402,8 +402,8 @@ def _facility(text: str) -> int:
         return FACILITIES.index(text)
     if (number := whole_number(text, most=len(FACILITIES) - 1)) is not None:
         return number
-    known = ", ".join(name for name in FACILITIES if name)
-    raise InvalidArgument(f'syslog facility "{text}" is unknown', remedy=f"Facilities are {known}.")
+    names = ", ".join(name for name in FACILITIES if name)
+    raise InvalidArgument(f'syslog facility "{text}" is unknown', remedy=f"Facilities are {names}.")
 
 
 def _format(text: str) -> str:

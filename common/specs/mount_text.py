@@ -18,10 +18,8 @@ PROPAGATIONS: Final = ("rprivate", "private", "rslave", "slave", "rshared", "sha
 _MODES: Final = (
     ("ro", "rw"), ("z", "Z"), PROPAGATIONS, ("nocopy",), ("consistent", "cached", "delegated"),
 )  # fmt: skip
-"""At most one of each group may be given. The SELinux and Docker Desktop modes have no effect, as in Docker without
-them.
-"""
-_FORM: Final = "Write [SOURCE:]/path/in/container[:OPTIONS]."
+"""At most one mode of each group may be given. The SELinux and Docker Desktop modes are accepted but ignored."""
+_FORMAT_REMEDY: Final = "Write [SOURCE:]/path/in/container[:OPTIONS]."
 
 _TMPFS_FLAGS: Final = frozenset(
     """defaults suid nosuid dev nodev exec noexec sync async dirsync mand nomand atime noatime diratime nodiratime
@@ -36,12 +34,12 @@ _TMPFS_VALUE: Final = re.compile(
 def parse_volume(text: str) -> Mount:
     """Return the mount in `/data`, `name:/data:ro` or `/srv:/data:rslave`. Raises InvalidArgument.
 
-    A source that begins with a slash is a directory of the node, which is made if it is not there.
+    A source that begins with a slash is a directory on the node, which is created if it does not exist.
     """
     parts = text.split(":")
     error_prefix = f"invalid volume specification: '{text}'"
     if len(parts) > 3 or not parts[0]:
-        raise InvalidArgument(error_prefix, remedy=_FORM)
+        raise InvalidArgument(error_prefix, remedy=_FORMAT_REMEDY)
     source, target = parts[:2] if len(parts) > 1 else ("", parts[0])
     modes = parts[2].split(",") if len(parts) == 3 and parts[2] else []
     counts = [sum(mode in group for mode in modes) for group in _MODES]
@@ -51,7 +49,7 @@ def parse_volume(text: str) -> Mount:
     error_prefix += f': invalid mount config for type "{"bind" if is_bind else "volume"}"'
     if not target.startswith("/"):
         raise InvalidArgument(
-            f"{error_prefix}: invalid mount path: '{target}' mount path must be absolute", remedy=_FORM
+            f"{error_prefix}: invalid mount path: '{target}' mount path must be absolute", remedy=_FORMAT_REMEDY
         )
     if not target.strip("/"):
         raise InvalidArgument(
@@ -75,7 +73,7 @@ def with_propagation(mount: Mount, propagation: str) -> Mount:
 
 
 def with_service_propagation(mount: Mount, propagation: str) -> Mount:
-    """As `with_propagation`. Services store private and slave in their equivalent recursive forms."""
+    """Like `with_propagation`. Services store private and slave in their equivalent recursive forms."""
     return with_propagation(mount, f"r{propagation}" if propagation in ("private", "slave") else propagation)
 
 

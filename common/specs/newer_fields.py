@@ -1,8 +1,8 @@
 """Keep a client of an earlier release from removing the settings that it does not know (pure).
 
-A client updates a service by reading its spec and writing it back. The second release's Docker API
-drops unknown fields on the way: the service would lose its sidecars, and a secret in a variable would become a file.
-Such an update has none of these fields left. A client that means to remove the last of them says so in the request.
+A client updates a service by reading its spec and writing it back. The second release's Docker API drops
+unknown fields on the way: the service would lose its sidecars, and a secret in a variable would become a file.
+Such an update has none of these fields left. A client that intends to remove the last of them says so in the request.
 """
 
 from typing import Final
@@ -21,13 +21,13 @@ _LABELS: Final = {
 }
 
 
-def removes_newer_fields(stored: ServiceSpec, written: ServiceSpec) -> bool:
-    return bool(_newer_fields(stored)) and not _newer_fields(written)
+def removes_newer_fields(stored: ServiceSpec, updated: ServiceSpec) -> bool:
+    return bool(_newer_fields(stored)) and not _newer_fields(updated)
 
 
-def check_keeps_newer_fields(stored: ServiceSpec, written: ServiceSpec) -> None:
+def check_keeps_newer_fields(stored: ServiceSpec, updated: ServiceSpec) -> None:
     """Raise FailedPrecondition for an update that looks like an older client's."""
-    if removes_newer_fields(stored, written):
+    if removes_newer_fields(stored, updated):
         raise FailedPrecondition(
             f"this update would remove settings of service {stored.name} that the client may not know: "
             f"{', '.join(_newer_fields(stored))}",
@@ -35,9 +35,9 @@ def check_keeps_newer_fields(stored: ServiceSpec, written: ServiceSpec) -> None:
         )
 
 
-def has_stripped_task_volume(written: ServiceSpec) -> bool:
+def has_stripped_task_volume(updated: ServiceSpec) -> bool:
     """An older client reads a task volume as a tmpfs with a source, and writes that back. Validation refuses it."""
-    return any(mount.type is MountType.TMPFS and mount.source for mount in written.task_template.container_spec.mounts)
+    return any(mount.type is MountType.TMPFS and mount.source for mount in updated.task_template.container_spec.mounts)
 
 
 def _newer_fields(spec: ServiceSpec) -> list[str]:

@@ -39,7 +39,7 @@ def task_privileges(task: TaskSpec) -> tuple[Privilege, ...]:
     """Return the distinct privileges that any of a task's containers needs."""
     if not task.companions:
         return privileges_of(task.container_spec)
-    return tuple(dict.fromkeys(each for container in containers_of(task) for each in privileges_of(container)))
+    return tuple(dict.fromkeys(p for container in containers_of(task) for p in privileges_of(container)))
 
 
 def privileges_of(container: ContainerSpec) -> tuple[Privilege, ...]:
@@ -64,12 +64,12 @@ def denied_privileges(privileges: Sequence[Privilege], node: NodeDescription) ->
 
 def denial_reason(privileges: Sequence[Privilege], node: NodeDescription) -> str:
     """Return a short reason why a node rejects a task with these privileges, or "" if it accepts it."""
-    lacking = denied_privileges(privileges, node)
-    if not lacking:
+    denied = denied_privileges(privileges, node)
+    if not denied:
         return ""
     if node.allowance is None:
         return TOO_OLD
-    forbidden = [str(privilege) for privilege in lacking if not _allows(node.allowance, privilege)]
+    forbidden = [str(privilege) for privilege in denied if not _allows(node.allowance, privilege)]
     return f"{', '.join(forbidden)} not allowed" if forbidden else NO_GPUS
 
 
@@ -103,7 +103,7 @@ def _allows(policy: Allowance, privilege: Privilege) -> bool:
         return True
     granted = getattr(policy, privilege.setting)
     if privilege.setting == "devices":
-        return any(fnmatchcase(privilege.entry, each) or privilege.entry.startswith(f"{each}/") for each in granted)
+        return any(fnmatchcase(privilege.entry, path) or privilege.entry.startswith(f"{path}/") for path in granted)
     return (privilege.entry in granted or "ALL" in granted) if privilege.entry else bool(granted)
 
 
@@ -123,34 +123,34 @@ def _privileges(container: ContainerSpec) -> Iterator[Privilege]:
     if any(mount.propagation.endswith("shared") for mount in container.mounts):
         yield Privilege("unconfined")
     if container.confinement is not None:
-        yield from _of_confinement(container.confinement)
+        yield from _confinement_privileges(container.confinement)
     if (tuning := container.tuning) is not None:
         yield Privilege("tuning")
         if tuning.cgroup_parent or tuning.oom_kill_disable or tuning.cpu_realtime_runtime_us:
             yield Privilege("unconfined")  # each can starve the node or escape its limits
 
 
-def _of_confinement(wanted: Confinement) -> Iterator[Privilege]:
+def _confinement_privileges(spec: Confinement) -> Iterator[Privilege]:
     yield Privilege()
-    if wanted.privileged:
+    if spec.privileged:
         yield Privilege("privileged")
-    yield from (Privilege("devices", posixpath.normpath(device.source)) for device in wanted.devices)
-    yield from (Privilege("devices", rule) for rule in wanted.device_rules)
-    for request in wanted.device_requests:
+    yield from (Privilege("devices", posixpath.normpath(device.source)) for device in spec.devices)
+    yield from (Privilege("devices", rule) for rule in spec.device_rules)
+    for request in spec.device_requests:
         yield from (
             [Privilege("devices", name) for name in request.ids] if request.driver == CDI else [Privilege("gpus")]
         )
-    modes = (wanted.pid_namespace, wanted.ipc_namespace, wanted.uts_namespace, wanted.cgroup_namespace)
+    modes = (spec.pid_namespace, spec.ipc_namespace, spec.uts_namespace, spec.cgroup_namespace)
     for kind, mode in zip(("pid", "ipc", "uts", "cgroup"), modes, strict=True):
         if mode == OF_THE_NODE:
             yield Privilege("namespaces", kind)
-    if wanted.seccomp or wanted.apparmor or wanted.own_paths:
+    if spec.seccomp or spec.apparmor or spec.own_paths:
         yield Privilege("unconfined")
-    if wanted.shm_size_bytes:
+    if spec.shm_size_bytes:
         yield Privilege("shm_size")
 
 
 def _has_new_fields(mount: Mount) -> bool:
-    """An older agent would mount it without them."""
+    """Whether the mount has options that an older agent would silently ignore."""
     recursion = mount.non_recursive or mount.read_only_non_recursive
     return bool(mount.propagation or recursion or mount.create_source or mount.subpath or mount.tmpfs_options)

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from pyswarm.proto.errors import PermissionDenied
 
 REFUSALS_MAX: Final = 20
-"""The most refusals in one error, which must fit a gRPC status."""
+"""The maximum number of refusals in one error, which must fit in a gRPC status."""
 
 _LINE: Final = re.compile(r"(service|secret|config|network) (\S+): ([\w.-]+): (.+)")
 

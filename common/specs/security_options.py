@@ -14,7 +14,7 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import UNCONFINED, Confinement
 
 _NO_NEW_PRIVILEGES: Final = "no-new-privileges"
-_VALUES: Final = {"": False, "true": False, "1": False, "false": True, "0": True}
+_ALLOWS_NEW_PRIVILEGES: Final = {"": False, "true": False, "1": False, "false": True, "0": True}
 _REMEDY: Final = "Use no-new-privileges[=false], seccomp=PROFILE, apparmor=NAME or systempaths=unconfined."
 
 
@@ -44,8 +44,8 @@ def parse_security_options(options: Iterable[str]) -> SecurityOptions:
     parsed, labels = SecurityOptions(), []
     for option in options:
         name, value = name_and_value(option)
-        if name == _NO_NEW_PRIVILEGES and value.lower() in _VALUES:
-            parsed = replace(parsed, new_privileges=_VALUES[value.lower()])
+        if name == _NO_NEW_PRIVILEGES and value.lower() in _ALLOWS_NEW_PRIVILEGES:
+            parsed = replace(parsed, new_privileges=_ALLOWS_NEW_PRIVILEGES[value.lower()])
         elif name == "seccomp" and value:
             parsed = replace(parsed, seccomp="" if value == "builtin" else value)
         elif name == "apparmor" and value:

@@ -15,11 +15,11 @@ from pyswarm.proto.model.spec import ContainerSpec, HealthConfig
 STRING_BYTES_MAX: Final = 128 * 1024 - 1
 """execve(2) refuses a longer argument or NAME=value string (MAX_ARG_STRLEN)."""
 TOTAL_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The same for all of them together, with the usual stack limit of 8 MiB."""
+"""The limit on all arguments and variables together, with the usual stack limit of 8 MiB."""
 
 
 class Reference(NamedTuple):
-    """`$(NAME)`."""
+    """A reference to a variable: `$(NAME)`."""
 
     name: str
 
@@ -97,7 +97,7 @@ def split_references(text: str) -> Iterator[str | Reference]:
 
 
 def escape_references(text: str) -> str:
-    """Return the text that `expand_variables` turns into `text`."""
+    """Escape `text` so that expansion returns it unchanged."""
     return text.replace("$", "$$")
 
 

@@ -21,7 +21,7 @@ PLUGIN_SOCKETS: Final = "/run/docker/plugins"
 """Where a driver listens, as DRIVER.sock."""
 VOLUMES_OF_LABEL: Final = "pyswarm.volumes-of."
 """A node with this label, followed by the id of a removed node, has the volumes that the removed node had."""
-_KNOWN = ("type", "device", "o")
+_LOCAL_OPTIONS = ("type", "device", "o")
 _BINDS = frozenset({"bind", "rbind"})
 _WORD = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
 _OPTIONS_REMEDY = (
@@ -40,12 +40,14 @@ def volume_problems(driver: str, options: Mapping[str, str]) -> Iterator[Problem
     for key, value in options.items():
         if key == "size":
             yield Problem("the volume option size is not supported", "With type=tmpfs, write o=size=64m.")
-        elif key not in _KNOWN:
-            yield Problem(f"the volume option {key!r} is unknown", f"The local driver accepts {', '.join(_KNOWN)}.")
+        elif key not in _LOCAL_OPTIONS:
+            yield Problem(
+                f"the volume option {key!r} is unknown", f"The local driver accepts {', '.join(_LOCAL_OPTIONS)}."
+            )
         if "\0" in value:
             yield Problem(f"the volume option {key} contains a NUL character", "Leave it out.")
     kind, device = options.get("type", ""), options.get("device", "")
-    if any(key in options for key in _KNOWN) and not (kind and device):
+    if any(key in options for key in _LOCAL_OPTIONS) and not (kind and device):
         yield Problem(f"the volume option {'type' if device else 'device'} is missing", _OPTIONS_REMEDY)
         return
     is_bind = binds(options)
@@ -75,8 +77,8 @@ def is_cluster_mount(mount: Mount) -> bool:
 def is_node_local_volume(mount: Mount) -> bool:
     """Whether this is a named volume whose data exists only on the task's node.
 
-    Remote file systems and plugin volumes are the same on every node. A host directory is the administrator's to
-    provide, as with a bind mount. A block device is local to its machine.
+    Remote file systems and plugin volumes are the same on every node. A host directory must be provided by the
+    administrator, as with a bind mount. A block device is local to its machine.
     """
     if not is_named_volume(mount):
         return False

@@ -24,7 +24,7 @@ class Action(NamedTuple):
 
 
 def actions_in(template: str) -> Iterator[Action]:
-    """Yield the actions. After one that is not closed there are no more."""
+    """Yield the actions, stopping at the first one that is not closed."""
     end = 0
     while (start := template.find("{{", end)) >= 0:
         close = _closing(template, start + 2)

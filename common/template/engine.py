@@ -90,7 +90,7 @@ def _plain(text: str, *, trims: bool) -> str:
 
 
 def _parts(tokens: _Tokens, *, ends: Sequence[str], depth: int) -> tuple[Part, str]:
-    """Return the parts up to an action that begins with one of `ends`, and that action; all parts if there are none."""
+    """Compile up to an action that starts with a word in `ends`, or to the end. Return the result and that action."""
     check_depth(depth)
     parts: list[Part] = []
     for kind, text in tokens:
@@ -137,19 +137,19 @@ def _output(action: str) -> Part:
             return text
 
         return write
-    name, mark, rest = assignment.groups()
+    name, operator, rest = assignment.groups()
     value = expression(rest)
 
-    def keep(scope: Scope) -> str:
+    def assign(scope: Scope) -> str:
         maps = scope.variables.maps
         # An assignment changes the variable where it was declared, also outside a loop.
-        declaring_scope = maps[0] if mark == ":=" else next((names for names in maps if name in names), None)
+        declaring_scope = maps[0] if operator == ":=" else next((names for names in maps if name in names), None)
         if declaring_scope is None:
             raise template_error(f"undefined variable {name}")
         declaring_scope[name] = value(scope)
         return ""
 
-    return keep
+    return assign
 
 
 def _block(word: str, head: str, tokens: _Tokens, depth: int) -> Part:
@@ -158,14 +158,14 @@ def _block(word: str, head: str, tokens: _Tokens, depth: int) -> Part:
     while True:
         branch, end = _branch(word, head, tokens, depth)
         branches.append(branch)
-        word, more = _split(end)
+        word, rest = _split(end)
         if word == "end":
             return _first_of(branches, _constant(""))
-        if not more:
+        if not rest:
             return _first_of(branches, _parts(tokens, ends=("end",), depth=depth)[0])
-        word, head = _split(more)
+        word, head = _split(rest)
         if word not in _BLOCKS:
-            raise template_error(f"unexpected {{{{else {more}}}}}")
+            raise template_error(f"unexpected {{{{else {rest}}}}}")
 
 
 def _first_of(branches: Sequence[_Branch], otherwise: Part) -> Part:
@@ -187,27 +187,27 @@ def _branch(word: str, head: str, tokens: _Tokens, depth: int) -> tuple[_Branch,
     if word == "range":
         return _loop(subject, names, body), end
 
-    def ask(scope: Scope) -> str | None:
+    def evaluate(scope: Scope) -> str | None:
         value = subject(scope)
         return body(scope.inner(value if word == "with" else scope.dot, dict.fromkeys(names, value))) if value else None
 
-    return ask, end
+    return evaluate, end
 
 
 def _loop(subject: Expression, names: Sequence[str], body: Part) -> _Branch:
     def repeat(scope: Scope) -> str | None:
-        over = subject(scope)
-        if not over:
+        collection = subject(scope)
+        if not collection:
             return None
-        if isinstance(over, str) or not isinstance(over, Mapping | Sequence):
-            raise template_error(f"range cannot iterate over {text_of(over)}")
-        items = sorted(over.items()) if isinstance(over, Mapping) else enumerate(over)
+        if isinstance(collection, str) or not isinstance(collection, Mapping | Sequence):
+            raise template_error(f"range cannot iterate over {text_of(collection)}")
+        items = sorted(collection.items()) if isinstance(collection, Mapping) else enumerate(collection)
         texts = []
         for key, item in items:
             scope.budget.spend()
             # One variable receives the element; with two, the first receives its key or index.
-            given = (key, item) if len(names) > 1 else (item,)
-            texts.append(body(scope.inner(item, dict(zip(names, given, strict=False)))))
+            values = (key, item) if len(names) > 1 else (item,)
+            texts.append(body(scope.inner(item, dict(zip(names, values, strict=False)))))
         return "".join(texts)
 
     return repeat

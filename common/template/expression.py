@@ -37,14 +37,14 @@ class WorkBudget:
     """The remaining work budget of one rendering."""
 
     def __init__(self) -> None:
-        self._left = WORK_MAX
+        self._remaining = WORK_MAX
 
     def spend(self, *values: Any) -> None:
-        self._left -= _CALL_WORK
+        self._remaining -= _CALL_WORK
         for value in values:
             if isinstance(value, Sized):
-                self._left -= len(value) * (1 if isinstance(value, str) else _ENTRY_WORK)
-        if self._left < 0:
+                self._remaining -= len(value) * (1 if isinstance(value, str) else _ENTRY_WORK)
+        if self._remaining < 0:
             raise template_error("evaluation takes too many steps")
 
 
@@ -89,13 +89,13 @@ def expression(text: str) -> Expression:
 def lenient(inner: Expression) -> Expression:
     """Return an expression that yields None instead of failing if a field is missing."""
 
-    def answer(scope: Scope) -> Any:
+    def evaluate(scope: Scope) -> Any:
         try:
             return inner(scope)
         except NoSuchField:
             return None
 
-    return answer
+    return evaluate
 
 
 def check_depth(depth: int) -> None:
@@ -208,14 +208,14 @@ def _path(token: str) -> Expression:
 
 
 def _field(path: str, value: Any) -> Any:
-    before = ""
+    parent = ""
     for name in filter(None, path.split(".")):
-        if before in _USER_KEYED and isinstance(value, Mapping):
+        if parent in _USER_KEYED and isinstance(value, Mapping):
             value = value.get(name)
         elif isinstance(value, Mapping) and name in value:
             value = value[name]
         else:
-            known = f"Available fields: {', '.join(map(str, value))}." if isinstance(value, Mapping) else _REMEDY
-            raise NoSuchField(f"template: no such field {path}", remedy=known)
-        before = name
+            remedy = f"Available fields: {', '.join(map(str, value))}." if isinstance(value, Mapping) else _REMEDY
+            raise NoSuchField(f"template: no such field {path}", remedy=remedy)
+        parent = name
     return value

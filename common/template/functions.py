@@ -32,30 +32,30 @@ def _json(value: Any) -> str:
 
 
 def _index(value: Any, *keys: Any) -> Any:
-    """Return `value[a][b]`; nothing for a key that a mapping lacks."""
+    """Return `value[a][b]`, or "" if a mapping lacks the key."""
     for key in keys:
         value = value.get(key, "") if isinstance(value, Mapping) else value[key] if value else ""
     return value
 
 
 def _printf(template: str, *values: Any) -> str:
-    """Return Go's `printf`: `%v` is any value, `%q` one in quotation marks."""
-    left = iter(values)
+    """Implement Go's `printf`: `%v` formats any value, and `%q` quotes it."""
+    remaining = iter(values)
 
-    def put(verb: re.Match[str]) -> str:
+    def substitute(verb: re.Match[str]) -> str:
         flags, letter = verb.groups()
         if letter == "%":
             return "%"
         if any(len(number) > _WIDTH_DIGITS_MAX for number in _DIGITS.findall(flags)):
             raise ValueError("the width is too large")
-        value = next(left, _NOTHING)
+        value = next(remaining, _NOTHING)
         if value is _NOTHING:
             raise ValueError("fewer values than verbs")
         if letter in _AS_TEXT:
             return _padded(text_of(value), flags)
         return f"%{flags}s" % _json(text_of(value)) if letter == "q" else f"%{flags}{letter}" % value
 
-    return _VERB.sub(put, template)
+    return _VERB.sub(substitute, template)
 
 
 def _padded(text: str, flags: str) -> str:
@@ -70,8 +70,8 @@ def _padded(text: str, flags: str) -> str:
 def _print(*values: Any) -> str:
     """Concatenate the values, with a space between neighbours if neither is a string."""
     return "".join(
-        " " * (not isinstance(before, str) and not isinstance(value, str)) + text_of(value)
-        for before, value in zip(("", *values), values, strict=False)
+        " " * (not isinstance(previous, str) and not isinstance(value, str)) + text_of(value)
+        for previous, value in zip(("", *values), values, strict=False)
     )
 
 
@@ -83,10 +83,10 @@ def _or(*values: Any) -> Any:
     return next((value for value in values if value), values[-1])
 
 
-def _join(values: Sequence[Any], between: str) -> str:
-    if len(values) * len(between) > _JOINED_CHARACTERS_MAX:
+def _join(values: Sequence[Any], separator: str) -> str:
+    if len(values) * len(separator) > _JOINED_CHARACTERS_MAX:
         raise ValueError("the result is too long")
-    return between.join(map(text_of, values))
+    return separator.join(map(text_of, values))
 
 
 def _pad(text: str, before: int, after: int) -> str:

@@ -4,7 +4,7 @@ These are Swarm's placeholders (SwarmKit template/context.go) and three more, ex
 text with only plain names between double braces is expanded by substitution, as in every release. Any other is a Go
 template, which engine.py evaluates; it is imported on first use, because most clusters have no such text.
 
-`.Task.Ordinal` is derived here from `.Task.Slot`, so a caller that knows the one need not supply the other.
+`.Task.Ordinal` is derived here from `.Task.Slot`, so callers need not supply it.
 """
 
 import re
@@ -63,12 +63,14 @@ def placeholder_problems(what: str, text: str, *, needs_full_names: bool = False
             "Use .Task.Slot, .Task.ID or .Node.Hostname.",
         )
     if not is_template(text):
-        yield from (_unknown(what, name) for name in _inside_braces(text) if name.strip() not in PLACEHOLDERS)
+        yield from (
+            _unknown_placeholder(what, name) for name in _inside_braces(text) if name.strip() not in PLACEHOLDERS
+        )
         return
     # Conditions treat an unknown field as empty, so evaluation alone would not find a typo.
     for field in sorted(fields_used(text).difference(PLACEHOLDERS)):
         if field != "." and not any(f"{field}." in f"{name}." for name in PLACEHOLDERS):
-            yield _unknown(what, field)
+            yield _unknown_placeholder(what, field)
             return
         if needs_full_names:
             yield Problem(f"{what}: {field} is only part of a placeholder, and a mount needs its full name", _REMEDY)
@@ -85,7 +87,7 @@ def is_template(text: str) -> bool:
 
 
 def with_newer_field_checks(template: bytes) -> bytes:
-    """Return a secret's or config's template with actions in front that print nothing, and fail on older agents.
+    """Prefix a secret's or config's template with actions that print nothing but fail on older agents.
 
     Those agents lack the ordinal and the addresses. They refuse to print such a field, but treat it as empty in a
     condition, and would give the task a wrong file.
@@ -155,21 +157,21 @@ def substitute_placeholders(text: str, values: Mapping[str, str]) -> str:
     if "Ordinal" in text:
         values = _with_ordinal(values)
     parts: list[str] = []
-    rest = 0
+    position = 0
     for start, end in _braces(text):
-        parts += text[rest:start], values.get(text[start + 2 : end - 2].strip(), text[start:end])
-        rest = end
-    return "".join((*parts, text[rest:]))
+        parts += text[position:start], values.get(text[start + 2 : end - 2].strip(), text[start:end])
+        position = end
+    return "".join((*parts, text[position:]))
 
 
 def nested_fields(values: Mapping[str, str]) -> dict[str, Any]:
     """Convert dotted names such as `.Node.Platform.OS` to nested mappings."""
     fields: dict[str, Any] = {}
     for path, value in _with_ordinal(values).items():
-        *above, name = path.removeprefix(".").split(".")
+        *parents, name = path.removeprefix(".").split(".")
         parent = fields
-        for each in above:
-            parent = parent.setdefault(each, {})
+        for key in parents:
+            parent = parent.setdefault(key, {})
         parent[name] = value
     return fields
 
@@ -180,7 +182,7 @@ def _with_ordinal(values: Mapping[str, str]) -> Mapping[str, str]:
     return {".Task.Ordinal": str(int(slot) - 1), **values} if slot.isdecimal() and int(slot) else values
 
 
-def _unknown(what: str, name: str) -> Problem:
+def _unknown_placeholder(what: str, name: str) -> Problem:
     return Problem(f"{what}: the placeholder {{{{{name}}}}} is unknown", _REMEDY)
 
 
@@ -193,21 +195,21 @@ def _field_of(token: str) -> str:
 
 
 def _with_constants(text: str, values: Mapping[str, str]) -> str:
-    known = _with_ordinal(values)
+    constants = _with_ordinal(values)
 
     def constant(token: re.Match[str]) -> str:
-        value = known.get(token[0].removeprefix("$"))
+        value = constants.get(token[0].removeprefix("$"))
         return token[0] if value is None else '"{}"'.format(value.replace("\\", "\\\\").replace('"', '\\"'))
 
     parts: list[str] = []
-    rest = 0
+    position = 0
     for action in actions_in(text):
         if not action.inner.startswith("/*"):
-            parts.append(text[rest : action.start])
+            parts.append(text[position : action.start])
             for code, quoted in split_at_quotes(text[action.start : action.end]):
                 parts += _WORD.sub(constant, code), quoted
-            rest = action.end
-    return "".join((*parts, text[rest:]))
+            position = action.end
+    return "".join((*parts, text[position:]))
 
 
 def _inside_braces(text: str) -> Iterator[str]:

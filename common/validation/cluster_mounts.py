@@ -29,15 +29,15 @@ def cluster_use_problems(spec: ServiceSpec) -> Iterator[Problem]:
             "the volume policy `empty` cannot be used with a cluster volume, which never starts empty again",
             "Remove the volume policy.",
         )
-    of_first, of_second = (cluster_mounts(template, spec.name, slot).keys() for slot in (1, 2))
+    slot1_names, slot2_names = (cluster_mounts(template, spec.name, slot).keys() for slot in (1, 2))
     job, slots = spec.mode.replicated_job, slot_count(spec)
     concurrent = slots if job is None else min(job.max_concurrent or slots, slots)
-    if concurrent > 1 and (shared := of_first & of_second):
+    if concurrent > 1 and (shared := slot1_names & slot2_names):
         yield Problem(
             f"{concurrent} tasks would share cluster volume {min(shared)}, which one task at a time can use",
             "Run one task, or give each its own volume with {{.Task.Slot}} in the volume's name.",
         )
-    elif slots > SLOTS_MAX and of_first != of_second:
+    elif slots > SLOTS_MAX and slot1_names != slot2_names:
         yield Problem(f"{slots} tasks would each get a cluster volume", f"Use at most {SLOTS_MAX} in one service.")
     declared: dict[str, dict[str, str]] = {}
     for mount in filter(is_cluster_mount, mounts_of(template)):

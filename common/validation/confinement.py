@@ -25,7 +25,7 @@ from pyswarm.proto.model.confinement import (
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, Resources
 
 CPUS_MAX: Final = 8192
-"""No kernel is built for more."""
+"""No kernel supports more CPUs than this."""
 _SET: Final = re.compile(r"([0-9]{1,4})(?:-([0-9]{1,4}))?")
 _PARENT: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:@-]{0,254}")
 _APPARMOR: Final = re.compile(r"[!-~]{1,255}")
@@ -44,16 +44,16 @@ def confinement_problems(confinement: Confinement) -> Iterator[Problem]:
         yield from _request_problems(request)
     if confinement.shm_size_bytes < 0:
         yield Problem("SHM size can not be less than 0", "Give a positive size, or omit it for 64 MiB.")
-    for what, value, words, may_join in (
+    for what, value, modes, may_join in (
         ("PID", confinement.pid_namespace, (), True),
         ("IPC", confinement.ipc_namespace, ("private", "shareable", "none"), True),
         ("UTS", confinement.uts_namespace, (), False),
         ("cgroup namespace", confinement.cgroup_namespace, ("private",), False),
     ):
         is_joined = may_join and value.startswith(OF_CONTAINER) and value != OF_CONTAINER
-        if value not in ("", OF_THE_NODE, *words) and not is_joined:
-            known = (OF_THE_NODE, *words, *([f"{OF_CONTAINER}NAME"] if may_join else ()))
-            yield Problem(f"invalid {what} mode: {value}", f"Use {', '.join(known)}, or leave it out.")
+        if value not in ("", OF_THE_NODE, *modes) and not is_joined:
+            choices = (OF_THE_NODE, *modes, *([f"{OF_CONTAINER}NAME"] if may_join else ()))
+            yield Problem(f"invalid {what} mode: {value}", f"Use {', '.join(choices)}, or leave it out.")
     if confinement.seccomp not in ("", UNCONFINED):
         yield from _profile_problems(confinement.seccomp)
     if confinement.apparmor and not _APPARMOR.fullmatch(confinement.apparmor):
