@@ -107,7 +107,7 @@ def _pool_problems(texts: tuple[str, ...], size: int) -> Iterator[Problem]:
                 f"address pool {text} is smaller than one subnet of /{size}",
                 f"Give a larger pool, or --default-addr-pool-mask-length {pool.prefixlen} or more.",
             )
-        if (other := next((each for each in pools if pool.overlaps(each)), None)) is not None:
+        if (other := next((p for p in pools if pool.overlaps(p)), None)) is not None:
             yield Problem(f"address pools {other} and {text} overlap", "Remove the smaller one.")
         pools.append(pool)
 
@@ -134,10 +134,10 @@ def _option_problems(spec: NetworkSpec) -> Iterator[Problem]:
     if spec.is_encrypted and spec.driver == BRIDGE:
         yield Problem("a bridge network cannot be encrypted: its packets never leave the node", "Use overlay.")
     if (text := spec.options.get(MTU_OPTION)) is not None:
-        mtu, least = whole_number(text, most=MTU_MAX), MTU_MIN_IPV6 if spec.ipv6 else MTU_MIN
-        if mtu is None or 0 < mtu < least:
+        mtu, mtu_min = whole_number(text, most=MTU_MAX), MTU_MIN_IPV6 if spec.ipv6 else MTU_MIN
+        if mtu is None or 0 < mtu < mtu_min:
             yield Problem(
-                f"invalid MTU {text!r}", f"Give a number from {least} to {MTU_MAX}, or omit it to use the nodes' MTU."
+                f"invalid MTU {text!r}", f"Give a number from {mtu_min} to {MTU_MAX}, or omit it to use the nodes' MTU."
             )
 
 
@@ -159,16 +159,15 @@ def _config_problems(spec: NetworkSpec) -> Iterator[Problem]:
 
 
 def _subnets_problems(spec: NetworkSpec, *, derives_ipv6: bool) -> Iterator[Problem]:
-    gateway_at = {4: 1}
-    """The gateway's offset in the subnet of each address family."""
+    gateway_offsets = {4: 1}  # the gateway's offset in its subnet, by IP version
     families: set[int] = set()
-    for named in spec.subnets:
-        if not named.subnet:
+    for config in spec.subnets:
+        if not config.subnet:
             yield Problem("a range, gateway or auxiliary address has no subnet", "Add the subnet that contains it.")
             continue
         try:
-            subnet = parse_usable_subnet(named.subnet)
-            _check_parts(named, subnet, derives_ipv6=derives_ipv6)
+            subnet = parse_usable_subnet(config.subnet)
+            _check_parts(config, subnet, derives_ipv6=derives_ipv6)
         except InvalidArgument as error:
             yield Problem(error.message, error.remedy)
             continue
@@ -177,30 +176,30 @@ def _subnets_problems(spec: NetworkSpec, *, derives_ipv6: bool) -> Iterator[Prob
                 f"only one IPv{subnet.version} subnet is allowed", "Give a single subnet that is large enough."
             )
         families.add(subnet.version)
-        if named.gateway:
-            gateway_at[subnet.version] = int(parse_address(named.gateway)) - int(subnet.network_address)
+        if config.gateway:
+            gateway_offsets[subnet.version] = int(parse_address(config.gateway)) - int(subnet.network_address)
     if 6 in families and not spec.ipv6:
         yield Problem("it has an IPv6 subnet, but IPv6 is disabled", "Enable it: --ipv6, or `enable_ipv6: true`.")
-    if derives_ipv6 and gateway_at.get(6, gateway_at[4]) != gateway_at[4]:
+    if derives_ipv6 and gateway_offsets.get(6, gateway_offsets[4]) != gateway_offsets[4]:
         yield Problem("the IPv6 gateway does not match the IPv4 gateway", _DERIVED_IPV6_REMEDY)
 
 
-def _check_parts(named: Subnet, subnet: AnySubnet, *, derives_ipv6: bool) -> None:
+def _check_parts(config: Subnet, subnet: AnySubnet, *, derives_ipv6: bool) -> None:
     """Raise InvalidArgument for a range or an address that is outside its subnet."""
-    if derives_ipv6 and subnet.version == 6 and (named.ip_range or named.aux_addresses):
+    if derives_ipv6 and subnet.version == 6 and (config.ip_range or config.aux_addresses):
         raise InvalidArgument(
             f"{subnet} has a range or auxiliary addresses, which are supported only for IPv4",
             remedy=_DERIVED_IPV6_REMEDY,
         )
-    if named.ip_range:
-        within = parse_subnet(named.ip_range)
-        if within.network_address not in subnet or within.prefixlen < subnet.prefixlen:
+    if config.ip_range:
+        ip_range = parse_subnet(config.ip_range)
+        if ip_range.network_address not in subnet or ip_range.prefixlen < subnet.prefixlen:
             raise InvalidArgument(
-                f"the range {within} is not within {subnet}", remedy="Give a range inside the subnet."
+                f"the range {ip_range} is not within {subnet}", remedy="Give a range inside the subnet."
             )
     used: dict[int, str] = {}
-    addresses = [("the gateway", named.gateway or str(subnet[1]))]
-    for what, text in addresses + [(f"the auxiliary address {name}", at) for name, at in named.aux_addresses.items()]:
+    addresses = [("the gateway", config.gateway or str(subnet[1]))]
+    for what, text in addresses + [(f"the auxiliary address {name}", ip) for name, ip in config.aux_addresses.items()]:
         address = parse_address(text)
         if address not in subnet or address in (subnet.network_address, subnet.broadcast_address):
             raise InvalidArgument(

@@ -15,10 +15,10 @@ from pyswarm.proto.model.networks import BUILT_IN, HOST, INGRESS, NONE, NetworkR
 from pyswarm.proto.model.spec import ServiceSpec
 
 NETWORKS_MAX: Final = 64
-"""Per container: each network needs an interface and an address in each of a service's tasks."""
+"""The limit for one container: each network needs an interface and an address in each of a service's tasks."""
 
 ALIASES_MAX: Final = 256
-"""Per network: all of them are sent to every node of the network."""
+"""The limit for one network: all aliases are sent to every node of the network."""
 
 ALIAS_CHARACTERS_MAX: Final = 253
 """The longest DNS name (RFC 1035)."""
@@ -49,12 +49,12 @@ def reference_problems(spec: ServiceSpec) -> Iterator[Problem]:
     if len(references) > NETWORKS_MAX:
         yield Problem(f"too many networks: {len(references)}", f"Attach it to at most {NETWORKS_MAX}.")
         return
-    named: set[str] = set()
+    names: set[str] = set()
     for reference in references:
         name = _name_of(reference)
         if not name:
             yield Problem("one of its networks has no name", "Give its name: `pyswarm network ls` lists the networks.")
-        elif name.casefold() in named:
+        elif name.casefold() in names:
             yield Problem(f"network {name} is listed twice", "Name each network once, with all of its aliases.")
         elif name.casefold() == INGRESS:
             yield Problem(
@@ -63,7 +63,7 @@ def reference_problems(spec: ServiceSpec) -> Iterator[Problem]:
             )
         elif name in BUILT_IN:
             yield from _built_in_problems(spec, reference)
-        named.add(name.casefold())
+        names.add(name.casefold())
         yield from _name_problems(reference)
         yield from _port_map_problems(reference.port_map)
 

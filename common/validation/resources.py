@@ -28,13 +28,13 @@ def requirement_problems(requirements: ResourceRequirements) -> Iterator[Problem
             yield Problem(f"generic resource {need.kind} is reserved twice", "Reserve the total once.")
 
 
-def _resource_problems(what: str, resources: Resources, least_memory: int) -> Iterator[Problem]:
+def _resource_problems(what: str, resources: Resources, min_memory: int) -> Iterator[Problem]:
     if resources.nano_cpus and resources.nano_cpus < MIN_NANO_CPUS:
         yield Problem(
             f"the CPU {what} is too small: {resources.nano_cpus / 1e9:g}", "Give at least 0.001 CPUs, or omit it."
         )
-    if resources.memory_bytes and resources.memory_bytes < least_memory:
-        remedy = f"Give at least {least_memory >> 20} MiB, or omit it."
+    if resources.memory_bytes and resources.memory_bytes < min_memory:
+        remedy = f"Give at least {min_memory >> 20} MiB, or omit it."
         yield Problem(f"the memory {what} is too small: {resources.memory_bytes} bytes", remedy)
     yield from negative(f"pids {what}", resources.pids)
     if resources.pids > PIDS_MAX:

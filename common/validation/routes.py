@@ -26,7 +26,7 @@ ROUTES_MAX: Final = 1000
 
 
 def routes_problems(spec: ServiceSpec) -> Iterator[Problem]:
-    """Yield what is wrong with the routes of `spec`, or keeps the proxy from reaching the service."""
+    """Yield the problems of the routes of `spec`, and of settings that keep the proxy from reaching the service."""
     routes = spec.endpoint_spec.routes
     if not routes:
         return
@@ -61,9 +61,9 @@ def route_problems(route: Route) -> Iterator[Problem]:
     except InvalidArgument as error:
         yield Problem(error.message, error.remedy)
         return
-    for what, given, normalized in (("host", route.host, host), ("path", route.path, path)):
-        if given != normalized:
-            yield Problem(f"the {what} {given!r} of a route is not normalized", f"Give it as {normalized!r}.")
+    for what, value, normalized in (("host", route.host, host), ("path", route.path, path)):
+        if value != normalized:
+            yield Problem(f"the {what} {value!r} of a route is not normalized", f"Give it as {normalized!r}.")
     yield from caught(parse_target_port, str(route.target_port))
     label = f"route {format_address(route)}"
     if route.protocol not in ROUTE_PROTOCOLS:

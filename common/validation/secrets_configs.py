@@ -19,7 +19,7 @@ _NAME_CHARACTERS_MAX: Final = 64
 
 
 def validate_payload(spec: SecretSpec | ConfigSpec) -> None:
-    """Raises InvalidArgument naming the first thing that is wrong with a new secret or config."""
+    """Raise InvalidArgument that lists all problems of a new secret or config."""
     kind = "secret" if isinstance(spec, SecretSpec) else "config"
     raise_if_any(f"{kind} {spec.name or '(without a name)'}", _problems(kind, spec))
 
@@ -30,11 +30,10 @@ def _problems(kind: str, spec: SecretSpec | ConfigSpec) -> Iterator[Problem]:
             f"invalid {kind} name {spec.name[:80]!r}",
             "Use up to 64 letters, digits, and -_. between them.",
         )
-    most = SECRET_BYTES_MAX if isinstance(spec, SecretSpec) else CONFIG_BYTES_MAX
-    if len(spec.data) > most:
+    if len(spec.data) > BYTES_MAX[kind]:
         yield Problem(
             f"it is too large: {len(spec.data):,} bytes",
-            f"A {kind} has at most {most:,} bytes: put large data in an image.",
+            f"A {kind} has at most {BYTES_MAX[kind]:,} bytes: put large data in an image.",
         )
     if isinstance(spec, SecretSpec) and not spec.data:
         yield Problem("it is empty", "Provide its content: a file, or - for standard input.")
@@ -45,7 +44,7 @@ def _problems(kind: str, spec: SecretSpec | ConfigSpec) -> Iterator[Problem]:
 
 
 def reference_problems(reference: SecretReference | ConfigReference) -> Iterator[Problem]:
-    """Yield what is wrong with a container's reference, apart from whether what it names exists."""
+    """Yield the problems of a reference to a secret or config. Whether that object exists is not checked."""
     if isinstance(reference, SecretReference):
         kind, name, id = "secret", reference.secret_name, reference.secret_id
     else:
@@ -83,10 +82,10 @@ def variable_problems(spec: ContainerSpec) -> Iterator[Problem]:
 def _file_problems(what: str, file: FileTarget) -> Iterator[Problem]:
     if ".." in file.name.split("/") or file.name.endswith("/") or "\0" in file.name:
         yield Problem(f"{what} has an invalid target {file.name!r}", "Give a file name, or an absolute path without ..")
-    for which, number in (("uid", file.uid), ("gid", file.gid)):
+    for field, number in (("uid", file.uid), ("gid", file.gid)):
         if whole_number(number, most=2**32 - 2) is None:
             yield Problem(
-                f"{what} has an invalid {which} {number!r}", "Give a numeric ID: user and group names are not resolved."
+                f"{what} has an invalid {field} {number!r}", "Give a numeric ID: user and group names are not resolved."
             )
     if file.signal and not file.in_place:
         yield Problem(

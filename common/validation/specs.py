@@ -55,7 +55,7 @@ Raft entry (manager/store/batch.py).
 """
 
 MAX_NODE_BYTES: Final = 64 * 1024
-"""Managers write many nodes together."""
+"""The limit is low because managers write many nodes in one Raft entry."""
 
 MIN_CERT_EXPIRY_SECONDS: Final = 3600.0
 MIN_DOWN_SECONDS = 10.0
@@ -107,7 +107,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     if spec.move_config != MoveConfig() and spec.mode.replicated is None:
         yield Problem("only replicated services are moved and rebalanced", "Remove the move configuration.")
     yield from _schedule_problems(spec)
-    if any(not each.service for each in spec.depends_on):
+    if any(not dependency.service for dependency in spec.depends_on):
         yield Problem("a dependency has no service name", "Name the service that must start first.")
     if spec.rollback_config.failure_action is FailureAction.ROLLBACK:
         yield Problem(
@@ -153,7 +153,7 @@ def _stable_slot_problems(spec: ServiceSpec) -> Iterator[Problem]:
 
 
 def _restart_problems(policy: RestartPolicy) -> Iterator[Problem]:
-    yield from _unset("restart condition", policy.condition)
+    yield from _unset_problems("restart condition", policy.condition)
     yield from negative("restart delay", policy.delay_seconds)
     yield from negative("restart max attempts", policy.max_attempts)
     yield from negative("restart window", policy.window_seconds)
@@ -167,7 +167,7 @@ def _placement_problems(placement: Placement) -> Iterator[Problem]:
         yield from caught(parse_preference, preference)
     for affinity in placement.affinities:
         yield from caught(parse_affinity, affinity)
-    yield from _unset("placement strategy", placement.strategy)
+    yield from _unset_problems("placement strategy", placement.strategy)
     if placement.strategy is PlacementStrategy.BINPACK and placement.preferences:
         yield Problem(
             "placement preferences cannot be combined with bin packing",
@@ -180,8 +180,8 @@ def _placement_problems(placement: Placement) -> Iterator[Problem]:
 
 def _mode_problems(mode: ServiceMode) -> Iterator[Problem]:
     if mode.count != 1:
-        which = "no mode" if mode.count == 0 else f"{mode.count} modes"
-        yield Problem(f"it has {which}", f"Give it one of {', '.join(MODES)}.")
+        modes = "no mode" if mode.count == 0 else f"{mode.count} modes"
+        yield Problem(f"it has {modes}", f"Give it one of {', '.join(MODES)}.")
     if mode.replicated is not None and not 0 <= mode.replicated.replicas <= MAX_REPLICAS:
         yield Problem(f"invalid number of replicas: {mode.replicated.replicas}", f"Use 0 to {MAX_REPLICAS} replicas.")
     if (job := mode.replicated_job) is not None:
@@ -212,15 +212,15 @@ def _schedule_problems(spec: ServiceSpec) -> Iterator[Problem]:
         check_schedule(schedule)
     except InvalidArgument as error:
         yield Problem(error.message, error.remedy)
-    yield from _unset("concurrency of runs", schedule.concurrency)
+    yield from _unset_problems("concurrency of runs", schedule.concurrency)
     yield from negative("missed run window", schedule.missed_run_window_seconds)
     yield from negative("number of completed runs to keep", schedule.keep_completed)
     yield from negative("number of failed runs to keep", schedule.keep_failed)
 
 
 def _update_problems(what: str, config: UpdateConfig) -> Iterator[Problem]:
-    yield from _unset(f"{what} failure action", config.failure_action)
-    yield from _unset(f"{what} order", config.order)
+    yield from _unset_problems(f"{what} failure action", config.failure_action)
+    yield from _unset_problems(f"{what} order", config.order)
     yield from negative(f"{what} parallelism", config.parallelism)
     yield from negative(f"{what} delay", config.delay_seconds)
     yield from negative(f"{what} monitor", config.monitor_seconds)
@@ -242,7 +242,7 @@ def _endpoint_problems(endpoint: EndpointSpec) -> Iterator[Problem]:
             yield Problem(f"port {label}: the target port is out of range", "Target ports are 1 to 65535.")
         if not 0 <= port.published_port <= 65535:
             yield Problem(f"port {label}: the published port is out of range", "Published ports are 1 to 65535.")
-        yield from _unset(f"port {label}: publish mode", port.publish_mode)
+        yield from _unset_problems(f"port {label}: publish mode", port.publish_mode)
         if endpoint.mode == "dnsrr" and port.publish_mode is PublishMode.INGRESS:
             yield Problem(
                 f"port {label}: ingress needs a virtual IP, which dnsrr does not have",
@@ -260,8 +260,8 @@ def _node_problems(spec: NodeSpec) -> Iterator[Problem]:
     if spec.name:
         yield from _name_problems("node name", spec.name)
     yield from label_problems(spec.labels)
-    yield from _unset("role", spec.role)
-    yield from _unset("availability", spec.availability)
+    yield from _unset_problems("role", spec.role)
+    yield from _unset_problems("availability", spec.availability)
     yield from negative("drain timeout", spec.drain_timeout_seconds)
     yield from size_problems(spec, MAX_NODE_BYTES)
 
@@ -289,6 +289,6 @@ def _cluster_problems(spec: ClusterSpec) -> Iterator[Problem]:
     yield from size_problems(spec, MAX_NODE_BYTES)
 
 
-def _unset(what: str, value: IntEnum) -> Iterator[Problem]:
+def _unset_problems(what: str, value: IntEnum) -> Iterator[Problem]:
     if not value:
         yield Problem(f"the {what} is not set", f"Set the {what}, or leave out the section it is part of.")

@@ -9,7 +9,7 @@ from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, 
 from pyswarm.proto.model.users import UserRole, UserSpec
 
 GRANTS_MAX: Final = 100
-"""The most stacks, networks, port ranges or domains of one user."""
+"""The maximum number of stacks, networks, port ranges or domains of one user."""
 
 LABEL_CHARACTERS_MAX: Final = 64
 
@@ -17,7 +17,7 @@ EXPIRES_AT_MAX: Final = 253_370_764_800.0
 """The start of the year 9999, so that every expiry can be printed as a date."""
 
 RESERVED_NAMES: Final = frozenset({"root"})
-"""What `whoami` and the audit log call the administrator of a manager."""
+"""`whoami` and the audit log use this name for a manager's local administrator."""
 
 _USER_NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.@-]*[a-zA-Z0-9])?")
 _NETWORK_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
@@ -26,12 +26,12 @@ _DOMAIN_CHARACTERS_MAX: Final = 253
 
 
 def validate_user_spec(spec: UserSpec) -> None:
-    """Raise InvalidArgument with all that is wrong with the spec."""
+    """Raise InvalidArgument that lists all problems of the spec."""
     raise_if_any(f"user {spec.name!r}", _problems(spec))
 
 
 def key_label(text: str) -> str:
-    """Return a key's label as it is stored. Its holder chose it, and admins' terminals will show it."""
+    """Sanitize a key's label for storage: its holder chose it, and it is shown in admins' terminals."""
     return "".join(c for c in text[:LABEL_CHARACTERS_MAX] if c.isprintable()).strip()
 
 

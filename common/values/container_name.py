@@ -8,11 +8,11 @@ if TYPE_CHECKING:
 TASK_LABEL: Final = "pyswarm.task"
 TASK_NAME_LABEL: Final = "pyswarm.task.name"
 CONTAINER_LABEL: Final = "pyswarm.task.container"
-"""Each container of a task that has companions has this label, with its name in the task."""
+"""The container's name within its task. Set on every container of a task that has companions."""
 
 
 def container_name(container_id: str, config: "ContainerConfig") -> str:
-    """Return its own name, or its task's, or else its id. A companion's is `SERVICE.SLOT.TASKID-NAME`."""
+    """Return the container's name, its task's name, or its id. A companion is named `SERVICE.SLOT.TASKID-NAME`."""
     name = config.name or config.labels.get(TASK_NAME_LABEL) or container_id
     return name if task_id_of(container_id, config) == container_id else f"{name}-{config.labels[CONTAINER_LABEL]}"
 

@@ -1,8 +1,8 @@
 """Parse cron schedules (five fields and a time zone) and compute their run times (pure).
 
 The fields and the handling of daylight saving time follow Debian's cron: a job at a skipped time runs right after the
-gap, and a job at a repeated time runs once. The libraries are imported on first use: they cost a manager without
-scheduled jobs memory.
+gap, and a job at a repeated time runs once. The libraries are imported on first use, to save memory on a manager
+without scheduled jobs.
 """
 
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import CronSchedule
 
 _FIELDS: Final = 5
-_SHORT: Final = {
+_SHORTHANDS: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
     "@midnight": "0 0 * * *",
@@ -63,7 +63,7 @@ def _run_times(schedule: CronSchedule, start: datetime, *, reverse: bool = False
 
 
 def _fields(schedule: CronSchedule) -> str:
-    return _SHORT.get(schedule.expression.strip().lower(), schedule.expression)
+    return _SHORTHANDS.get(schedule.expression.strip().lower(), schedule.expression)
 
 
 @lru_cache(maxsize=256)

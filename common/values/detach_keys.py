@@ -24,14 +24,14 @@ class DetachKeys:
 
     def __init__(self, keys: bytes) -> None:
         self._keys = keys
-        self._held = b""
+        self._pending = b""
 
     def feed(self, typed: bytes) -> tuple[bytes, bool]:
         """Return the input to forward, and whether the sequence was typed. Input after the sequence is dropped."""
-        text = self._held + typed
+        text = self._pending + typed
         before, matched, _ = text.partition(self._keys)
         if matched:
             return before, True
         length = next((n for n in range(len(self._keys) - 1, 0, -1) if text.endswith(self._keys[:n])), 0)
-        self._held = text[len(text) - length :]
+        self._pending = text[len(text) - length :]
         return text[: len(text) - length], False

@@ -1,4 +1,4 @@
-"""Human-readable times, durations and sizes. The last two are worded as Docker prints them."""
+"""Human-readable times, durations and sizes. Durations and sizes are worded as in Docker."""
 
 from datetime import UTC, datetime
 
@@ -46,7 +46,7 @@ def utc_time(moment: float | datetime, *, with_seconds: bool = True) -> str:
 
 
 def size(count: int, digits: int = 3) -> str:
-    """Return bytes in decimal units, with three digits: 4270000 → `4.27MB`; some of Docker's lists have four."""
+    """Format bytes in decimal units: 4270000 → `4.27MB`. Some of Docker's lists use four significant digits."""
     value = float(count)
     for unit in ("B", "kB", "MB", "GB", "TB"):
         if value < 999.5:  # more would be rounded to four digits
@@ -56,7 +56,7 @@ def size(count: int, digits: int = 3) -> str:
 
 
 def binary_size(count: int) -> str:
-    """Return bytes in binary units, four digits: 67108864 → `64MiB`."""
+    """Format bytes in binary units with four significant digits: 67108864 → `64MiB`."""
     value = float(count)
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
         if value < 1024:

@@ -17,7 +17,7 @@ DEFAULT_TAG: Final = "latest"
 MAX_NAME_LENGTH: Final = 255
 
 _REFERENCE_CHARACTERS_MAX: Final = 1024
-"""More than the longest name, tag and digest have together."""
+"""Longer than the longest name, tag and digest together."""
 
 _REGISTRY = re.compile(
     r"(?:[a-z0-9][a-z0-9-]*+(?<!-)(?:\.[a-z0-9][a-z0-9-]*+(?<!-))*|\[[0-9a-f:]+\])"
@@ -40,7 +40,6 @@ class ImageReference(Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """Return registry/repository."""
         return f"{self.registry}/{self.repository}"
 
     @property
@@ -74,7 +73,7 @@ def parse_reference(text: str) -> ImageReference:
         raise InvalidReference("the image reference is empty")
     if len(text) > _REFERENCE_CHARACTERS_MAX:
         raise InvalidReference(f"the image reference is too long: {len(text):,} characters")
-    if text != text.strip() or any(c.isspace() for c in text):
+    if any(c.isspace() for c in text):
         raise InvalidReference(f"image reference {text!r} contains white space")
     if "://" in text:
         raise InvalidReference(

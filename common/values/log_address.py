@@ -14,7 +14,7 @@ SYSLOG_SOCKETS = ("/dev/log", "/var/run/syslog", "/var/run/log")
 
 @dataclass(frozen=True)
 class LogAddress:
-    """`kind`: unix, unixgram, udp or tcp; a path or a host with its port."""
+    """`kind` is unix, unixgram, udp or tcp. The first two have a `path`, and the others a `host` and `port`."""
 
     kind: str
     path: str = ""
@@ -31,12 +31,12 @@ def parse_address(text: str, *, of: str, kinds: Collection[str], port: int) -> L
     remedy = f"Write {' or '.join((', '.join(forms[:-1]), forms[-1]) if forms[1:] else forms)}."
     try:
         parts = urlsplit(text)
-        host, given_port = parts.hostname or "", parts.port or port
+        host, url_port = parts.hostname or "", parts.port or port
     except ValueError as error:
         raise InvalidArgument(f'invalid {of} address "{text}"', remedy=remedy) from error
     if parts.scheme in kinds:
         if parts.scheme in SOCKETS and parts.path.startswith("/") and not host:
             return LogAddress(parts.scheme, path=parts.path)
         if parts.scheme not in SOCKETS and host and parts.path in ("", "/"):
-            return LogAddress(parts.scheme, host=host, port=given_port)
+            return LogAddress(parts.scheme, host=host, port=url_port)
     raise InvalidArgument(f'invalid {of} address "{text}"', remedy=remedy)

@@ -17,7 +17,7 @@ def _distance(subnet: str, subnet6: str) -> int:
 
 
 def unmapped_address(text: str | bytes) -> IPv4Address | IPv6Address:
-    """Parse an address, also a packed one, to classify it: `::ffff:127.0.0.1` becomes `127.0.0.1`. Raises ValueError.
+    """Parse a textual or packed address, and convert `::ffff:127.0.0.1` to `127.0.0.1`. Raises ValueError.
 
     Whether `is_loopback`, `is_link_local` and the like look into an IPv4-mapped address depends on Python's version.
     """
@@ -26,9 +26,9 @@ def unmapped_address(text: str | bytes) -> IPv4Address | IPv6Address:
 
 
 def is_remote_host_address(text: str) -> bool:
-    """Whether `text` is an IPv4 address that means the same other machine on every node.
+    """Whether `text` is an IPv4 address that refers to the same remote machine from every node.
 
-    Link-local addresses do not, and include the metadata services of clouds.
+    Link-local addresses, which include the clouds' metadata services, do not.
     """
     try:
         address = IPv4Address(text)

@@ -21,8 +21,8 @@ _WITH_ADDRESS = re.compile(
 )
 """IPv4, IPv6 with or without brackets, or empty, as left by an unset variable in `${ADDRESS}:443:443`."""
 ANY_ADDRESSES = ("", "0.0.0.0", "::")
-_ANY_ADDRESS = "0.0.0.0:"
 """The wildcard addresses. A published port listens on every address anyway."""
+_ANY_ADDRESS = "0.0.0.0:"
 PROTOCOLS = ("tcp", "udp")
 PORT_MAX = 65535
 _REMEDY = "Write [PUBLISHED:]TARGET[/tcp|udp], for example 8080:80 or 9000-9002:9000-9002/udp."
@@ -48,7 +48,6 @@ def parse_short_port(text: str) -> tuple[PortConfig, ...]:
         return tuple(PortConfig(protocol=protocol, target_port=target) for target in targets)
     published = port_range(match["published"], text)
     if len(targets) == 1:
-        targets = range(targets[0], targets[0] + 1)
         return tuple(PortConfig(protocol=protocol, target_port=targets[0], published_port=p) for p in published)
     if len(targets) != len(published):
         raise InvalidArgument(f'port "{text}" has ranges of different length', remedy=_REMEDY)
@@ -59,7 +58,7 @@ def parse_short_port(text: str) -> tuple[PortConfig, ...]:
 
 
 def without_address(text: str) -> tuple[str, str]:
-    """Return the address in `127.0.0.1:8080:80`, "" for none or all, and the port without it."""
+    """Split `127.0.0.1:8080:80` into its address ("" if missing or a wildcard) and the rest."""
     match = _WITH_ADDRESS.fullmatch(text.strip())
     if match is None:
         return "", text
@@ -85,12 +84,12 @@ def check_protocol(text: str) -> str:
     return protocol
 
 
-def port_range(text: str, whole: str, *, remedy: str = _REMEDY) -> range:
-    """Return the ports in `80` or `80-82`, which is a part of `whole`. Raises InvalidArgument."""
+def port_range(text: str, entry: str, *, remedy: str = _REMEDY) -> range:
+    """Return the ports in `80` or `80-82`, which is a part of `entry`. Raises InvalidArgument."""
     first, dash, last = text.partition("-")
-    start, end = (whole_number(each, most=PORT_MAX) for each in (first, last if dash else first))
+    start, end = (whole_number(part, most=PORT_MAX) for part in (first, last if dash else first))
     if not start or not end or end < start:
         raise InvalidArgument(
-            f'port "{whole}" is not between 1 and {PORT_MAX}, or its range is reversed', remedy=remedy
+            f'port "{entry}" is not between 1 and {PORT_MAX}, or its range is reversed', remedy=remedy
         )
     return range(start, end + 1)

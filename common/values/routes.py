@@ -20,7 +20,7 @@ PATH_CHARACTERS_MAX: Final = 255
 
 _LABEL = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 _SEGMENT = re.compile(r"[A-Za-z0-9._~@:+-]+")
-_FORM = "Write HOST[/PATH]:TARGET/https or /http, for example shop.example.com:8000/https."
+_REMEDY = "Write HOST[/PATH]:TARGET/https or /http, for example shop.example.com:8000/https."
 
 
 def is_short_route(text: str) -> bool:
@@ -34,11 +34,11 @@ def parse_short_route(text: str) -> Route:
     address, _, target = rest.rpartition(":")
     host, slash, path = address.partition("/")
     if "://" in text or protocol.lower() not in ROUTE_PROTOCOLS:
-        raise InvalidArgument(f"{text!r} is not a route", remedy=_FORM)
+        raise InvalidArgument(f"{text!r} is not a route", remedy=_REMEDY)
     if not host:
-        raise InvalidArgument(f"route {text!r} needs a host and a target port", remedy=_FORM)
+        raise InvalidArgument(f"route {text!r} needs a host and a target port", remedy=_REMEDY)
     if host.rpartition(":")[2].isdecimal():
-        raise InvalidArgument(f"route {text!r} has a published port, but routes use 80 and 443", remedy=_FORM)
+        raise InvalidArgument(f"route {text!r} has a published port, but routes use 80 and 443", remedy=_REMEDY)
     return Route(parse_host(host), parse_path(slash + path), parse_target_port(target), protocol.lower())
 
 

@@ -48,10 +48,11 @@ def parse_usable_subnet(text: str) -> AnySubnet:
                 f"{text} overlaps {other}, {what}",
                 remedy="Use private addresses from 10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16 or fd00::/8.",
             )
-    longest = subnet.max_prefixlen - HOST_BITS_MIN
-    if subnet.prefixlen > longest:
+    max_length = subnet.max_prefixlen - HOST_BITS_MIN
+    if subnet.prefixlen > max_length:
         raise InvalidArgument(
-            f"{text} is too small for a gateway, a service and its tasks", remedy=f"Give /{longest} or a larger subnet."
+            f"{text} is too small for a gateway, a service and its tasks",
+            remedy=f"Give /{max_length} or a larger subnet.",
         )
     return subnet
 

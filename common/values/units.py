@@ -7,6 +7,7 @@ accepted syntax as remedy; the caller adds where the text came from.
 import re
 from decimal import Decimal, InvalidOperation
 
+from pyswarm.common.values.human import binary_size
 from pyswarm.proto.errors import InvalidArgument
 
 _SECONDS = {
@@ -41,7 +42,7 @@ def whole_number(text: str, *, most: int) -> int | None:
 
 
 def parse_duration(text: str) -> float:
-    """Return the seconds in text like `1m30s`, `500ms` or `0`. Negative lengths are refused."""
+    """Return the seconds in text like `1m30s`, `500ms` or `0`. Negative durations are refused."""
     stripped = text.strip()
     if stripped == "0":
         return 0.0
@@ -87,12 +88,7 @@ def parse_bytes(text: str) -> int:
 
 def format_bytes(size: int) -> str:
     """Return a size in binary units, as Docker shows limits: 52428800 → `50MiB`."""
-    value = Decimal(size)
-    for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
-        if value < 1024:
-            return f"{_significant(value)}{unit}"
-        value /= 1024
-    return f"{_significant(value)}PiB"
+    return binary_size(size)
 
 
 def parse_nano_cpus(text: str) -> int:
@@ -116,7 +112,3 @@ def format_nano_cpus(nano_cpus: int) -> str:
 def _plain(value: Decimal) -> str:
     text = format(value, "f")
     return text.rstrip("0").rstrip(".") if "." in text else text
-
-
-def _significant(value: Decimal) -> str:
-    return f"{float(value):.4g}"

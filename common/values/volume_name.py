@@ -12,7 +12,6 @@ def is_volume_name(name: str) -> bool:
 
 
 def check_volume_name(name: str) -> None:
-    """Raises InvalidArgument, with the remedy."""
     if not is_volume_name(name):
         raise InvalidArgument(
             f'invalid volume name "{name}"',

@@ -27,9 +27,9 @@ def free_plan_warnings(api: AwsApi, sizes: Sequence[str], *, processor: str) -> 
         return [f"the account's plan is unknown, and the free plan launches only a few sizes: {error.message}"]
     filters = [{"Name": "free-tier-eligible", "Values": ["true"]}]
     eligible = sorted(
-        (each["MemoryInfo"]["SizeInMiB"], each["InstanceType"])
-        for each in api.paginate("ec2", "describe_instance_types", "InstanceTypes", Filters=filters)
-        if ARCHITECTURES[processor] in each["ProcessorInfo"]["SupportedArchitectures"]
+        (info["MemoryInfo"]["SizeInMiB"], info["InstanceType"])
+        for info in api.paginate("ec2", "describe_instance_types", "InstanceTypes", Filters=filters)
+        if ARCHITECTURES[processor] in info["ProcessorInfo"]["SupportedArchitectures"]
     )
     names = [name for _, name in eligible]
     if refused := [size for size in sizes if size not in names]:
@@ -56,7 +56,7 @@ def disk_key_warnings(api: AwsApi) -> list[str]:
                 remedy="Enable it, or choose another with `aws ec2 modify-ebs-default-kms-key-id`.",
             )
         grants = api.paginate("kms", "list_grants", "Grants", KeyId=key["Arn"])
-        if any(_is_auto_scaling(each.get("GranteePrincipal", "")) for each in grants):
+        if any(_is_auto_scaling(grant.get("GranteePrincipal", "")) for grant in grants):
             return []
         policy = api.call("kms", "get_key_policy", KeyId=key["Arn"], PolicyName="default")["Policy"]
     except AwsError as error:
@@ -77,7 +77,7 @@ def may_allow_auto_scaling(policy: Any) -> bool:
     for statement in _as_list(policy.get("Statement", [])):
         principal = statement.get("Principal", "*")
         principals = _as_list(principal.get("AWS", []) if isinstance(principal, dict) else principal)
-        if statement.get("Effect") == "Allow" and any(each == "*" or _is_auto_scaling(each) for each in principals):
+        if statement.get("Effect") == "Allow" and any(arn == "*" or _is_auto_scaling(arn) for arn in principals):
             return True
     return False
 

@@ -10,9 +10,9 @@ from pyswarm.deploy.aws.config import CLUSTER_TAG
 from pyswarm.deploy.machines.interface import Artefact, DeployError, Report
 
 _MISSING = ("404", "NoSuchBucket", "NoSuchKey", "NotFound")
-_BLOCKS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
-_KEYS_AT_ONCE = 1000
-"""S3's limit."""
+_PUBLIC_ACCESS_BLOCKS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
+_DELETE_BATCH_SIZE = 1000
+"""The maximum number of keys that S3 accepts in one DeleteObjects call."""
 
 
 @dataclass(frozen=True)
@@ -39,7 +39,7 @@ class Bucket:
             self.api.call(
                 "s3", "create_bucket", Bucket=self.name, **({} if self.api.region == "us-east-1" else location)
             )
-        self._call("put_public_access_block", PublicAccessBlockConfiguration=dict.fromkeys(_BLOCKS, True))
+        self._call("put_public_access_block", PublicAccessBlockConfiguration=dict.fromkeys(_PUBLIC_ACCESS_BLOCKS, True))
         self._call("put_bucket_tagging", Tagging={"TagSet": [{"Key": CLUSTER_TAG, "Value": self.stack}]})
 
     def put_package(self, artefact: Artefact, report: Report) -> None:
@@ -65,9 +65,9 @@ class Bucket:
         objects = self.api.paginate(
             "s3", "list_objects_v2", "Contents", Bucket=self.name, ExpectedBucketOwner=self.account
         )
-        keys = [{"Key": each["Key"]} for each in objects]
-        for start in range(0, len(keys), _KEYS_AT_ONCE):
-            self._call("delete_objects", Delete={"Objects": keys[start : start + _KEYS_AT_ONCE]})
+        keys = [{"Key": item["Key"]} for item in objects]
+        for start in range(0, len(keys), _DELETE_BATCH_SIZE):
+            self._call("delete_objects", Delete={"Objects": keys[start : start + _DELETE_BATCH_SIZE]})
         self._call("delete_bucket")
 
     def _exists(self, action: str, **parameters: object) -> bool:

@@ -34,18 +34,18 @@ def zones_for(api: AwsApi, sizes: Sequence[str], *, among: Sequence[str] = ()) -
         {"Name": "state", "Values": ["available"]},
     ]
     zones = set(among) or {
-        each["ZoneName"]
-        for each in api.call("ec2", "describe_availability_zones", Filters=regular_zones)["AvailabilityZones"]
+        item["ZoneName"]
+        for item in api.call("ec2", "describe_availability_zones", Filters=regular_zones)["AvailabilityZones"]
     }
     offered: dict[str, set[str]] = {size: set() for size in sizes}
-    for each in api.paginate(
+    for item in api.paginate(
         "ec2",
         "describe_instance_type_offerings",
         "InstanceTypeOfferings",
         LocationType="availability-zone",
         Filters=[{"Name": "instance-type", "Values": list(sizes)}],
     ):
-        offered[each["InstanceType"]] |= {each["Location"]} & zones
+        offered[item["InstanceType"]] |= {item["Location"]} & zones
     remedy = (
         f"Choose other instance types; `aws ec2 describe-instance-type-offerings --region {api.region}` lists them."
     )
@@ -62,16 +62,16 @@ def zones_for(api: AwsApi, sizes: Sequence[str], *, among: Sequence[str] = ()) -
 def vcpus_by_size(api: AwsApi, config: AwsConfig) -> dict[str, int]:
     """Return each size's vCPUs. Raises for one that cannot run the package."""
     vcpus = {}
-    for each in api.paginate("ec2", "describe_instance_types", "InstanceTypes", InstanceTypes=list(config.sizes)):
-        size = each["InstanceType"]
-        if ARCHITECTURES[config.processor] not in each["ProcessorInfo"]["SupportedArchitectures"]:
+    for info in api.paginate("ec2", "describe_instance_types", "InstanceTypes", InstanceTypes=list(config.sizes)):
+        size = info["InstanceType"]
+        if ARCHITECTURES[config.processor] not in info["ProcessorInfo"]["SupportedArchitectures"]:
             raise DeployError(
                 f"the package is for {config.processor}, but {size} has a different CPU architecture",
                 remedy="Choose another instance type, or run `make package` on a machine with that architecture.",
             )
-        if each["MemoryInfo"]["SizeInMiB"] < _MEMORY_MIB_MIN:
+        if info["MemoryInfo"]["SizeInMiB"] < _MEMORY_MIB_MIN:
             raise DeployError(f"{size} has less than 1 GiB of memory", remedy="Choose a larger instance type.")
-        vcpus[size] = each["VCpuInfo"]["DefaultVCpus"]
+        vcpus[size] = info["VCpuInfo"]["DefaultVCpus"]
     return vcpus
 
 
@@ -104,7 +104,7 @@ def quota_warnings(
         )
         for is_spot, count in (+needed).items():
             what = f"vCPUs of {'spot' if is_spot else 'on-demand'} machines"
-            _check_quota(api, "ec2", _VCPU_QUOTAS[is_spot], what=what, used=_used(running, is_spot), needed=count)
+            _check_quota(api, "ec2", _VCPU_QUOTAS[is_spot], what=what, used=_used_vcpus(running, is_spot), needed=count)
     except AwsError as error:
         return [f"the account's quotas are unknown: {error.message}"]
     return []
@@ -114,7 +114,7 @@ def load_balancer_warnings(api: AwsApi) -> list[str]:
     """Raise if one more Network Load Balancer exceeds the quota. A quota that cannot be read gives a warning."""
     try:
         existing = api.paginate("elbv2", "describe_load_balancers", "LoadBalancers")
-        used = sum(each["Type"] == "network" for each in existing)
+        used = sum(balancer["Type"] == "network" for balancer in existing)
         what = "Network Load Balancers"
         _check_quota(api, "elasticloadbalancing", _LOAD_BALANCER_QUOTA, what=what, used=used, needed=1)
     except AwsError as error:
@@ -122,11 +122,11 @@ def load_balancer_warnings(api: AwsApi) -> list[str]:
     return []
 
 
-def _used(running: Sequence[Any], is_spot: bool) -> int:
+def _used_vcpus(running: Sequence[Any], is_spot: bool) -> int:
     return sum(
-        each.get("CpuOptions", {}).get("CoreCount", 0) * each.get("CpuOptions", {}).get("ThreadsPerCore", 1)
-        for each in running
-        if _STANDARD.match(each["InstanceType"]) and (each.get("InstanceLifecycle") == "spot") == is_spot
+        vm.get("CpuOptions", {}).get("CoreCount", 0) * vm.get("CpuOptions", {}).get("ThreadsPerCore", 1)
+        for vm in running
+        if _STANDARD.match(vm["InstanceType"]) and (vm.get("InstanceLifecycle") == "spot") == is_spot
     )
 
 

@@ -90,10 +90,12 @@ def artefact_of(desired: DesiredCluster) -> Artefact:
 def parse_config(options: Options, artefact: Artefact) -> AwsConfig:
     if artefact.url and not _URL.fullmatch(artefact.url):
         raise DeployError("the package URL contains unsupported characters", remedy="Pass a local file instead.")
-    built = _BUILT_FOR.search(artefact.name)
-    python, word = built.groups() if built else ("", "amd64")
-    if (processor := _PROCESSORS.get(word)) is None:
-        raise DeployError(f"unsupported package architecture {word}", remedy="AWS has machines for amd64 and arm64.")
+    match = _BUILT_FOR.search(artefact.name)
+    python, architecture = match.groups() if match else ("", "amd64")
+    if (processor := _PROCESSORS.get(architecture)) is None:
+        raise DeployError(
+            f"unsupported package architecture {architecture}", remedy="AWS has machines for amd64 and arm64."
+        )
     manager_size = options.text("manager-size") or _DEFAULT_SIZES[processor]
     worker_sizes = tuple(dict.fromkeys(options.texts("worker-size"))) or (_DEFAULT_SIZES[processor],)
     for size in (manager_size, *worker_sizes):
@@ -131,23 +133,23 @@ def _registry(host: str) -> CloudRegistry:
 def _system(name: str, python: str) -> System:
     if name and name not in SYSTEMS:
         raise DeployError(f"unknown --system {name[:80]!r}", remedy=f"Use one of {', '.join(SYSTEMS)}.")
-    offered = {name: SYSTEMS[name]} if name else SYSTEMS
-    for system in offered.values():
+    candidates = {name: SYSTEMS[name]} if name else SYSTEMS
+    for system in candidates.values():
         if python in ("", system.distribution.python):
             return system
-    have = ", ".join(f"{each} has {system.distribution.python}" for each, system in offered.items())
+    versions = ", ".join(f"{key} has {system.distribution.python}" for key, system in candidates.items())
     raise DeployError(
-        f"the package is for Python {python}, but {have}",
+        f"the package is for Python {python}, but {versions}",
         remedy="Run `make package` on the machines' distribution, in a container if necessary.",
     )
 
 
 def _check_template_limits(access: Access, worker_sizes: Sequence[str]) -> None:
     lists = (access.admin_from, access.published, access.publish_from, worker_sizes)
-    for (option, most), given in zip(_SLOTS.items(), lists, strict=True):
-        if len(given) > most:
+    for (option, limit), values in zip(_SLOTS.items(), lists, strict=True):
+        if len(values) > limit:
             raise DeployError(
-                f"--{option} is given {len(given)} times, and the template allows at most {most}",
+                f"--{option} is given {len(values)} times, and the template allows at most {limit}",
                 remedy="Pass fewer values: combine addresses into a CIDR block, or ports into a range.",
             )
     for ports in access.published:
@@ -180,10 +182,10 @@ def parameters_of(config: AwsConfig, desired: DesiredCluster, *, package_url: st
         "DiskGiB": str(config.disk_gib),
         **_numbered("WorkerSize", config.worker_sizes, _SLOTS["worker-size"]),
         **_numbered("AdminFrom", access.admin_from, _SLOTS["admin-from"]),
-        **_numbered("Publish", [port_text(each) for each in access.published], _SLOTS["publish"]),
+        **_numbered("Publish", [port_text(item) for item in access.published], _SLOTS["publish"]),
         **_numbered("PublishFrom", access.publish_from, _SLOTS["publish-from"]),
         **_numbered("Listener", _listeners(access), PORT_SLOTS),
-        "Registries": ",".join(each.host for each in config.registries),
+        "Registries": ",".join(item.host for item in config.registries),
         "Repositories": ",".join(dict.fromkeys(map(_repositories_arn, config.registries))),
     }
 
@@ -194,8 +196,8 @@ def _listeners(access: Access) -> list[str]:
     AWS has no UDP health checks, so a UDP-only port is checked through the ssh port.
     """
     protocols: dict[int, list[str]] = {}
-    for each in access.published if access.has_load_balancer else ():
-        protocols.setdefault(each.first, []).append(each.protocol.upper())
+    for ports in access.published if access.has_load_balancer else ():
+        protocols.setdefault(ports.first, []).append(ports.protocol.upper())
     return [
         f"{port}/{'_'.join(sorted(names))}/{port if 'TCP' in names else _SSH_PORT}" for port, names in protocols.items()
     ]
@@ -229,15 +231,15 @@ def _numbered(name: str, values: Sequence[str], slots: int) -> dict[str, str]:
 
 def user_of(image: str) -> str:
     """Return the login user of the image that this parameter names."""
-    return next((each.user for each in SYSTEMS.values() if image.startswith(each.image.partition("{")[0])), "admin")
+    return next((s.user for s in SYSTEMS.values() if image.startswith(s.image.partition("{")[0])), "admin")
 
 
 def access_warnings(access: Access, *, own_address: IPv4Address | None) -> list[str]:
-    networks = [IPv4Network(each) for each in access.admin_from]
-    if any(each.prefixlen == 0 for each in networks):
+    networks = [IPv4Network(network) for network in access.admin_from]
+    if any(network.prefixlen == 0 for network in networks):
         return ["ssh is open to the whole internet. Set --admin-from to your own address."]
-    if own_address is not None and not any(own_address in each for each in networks):
+    if own_address is not None and not any(own_address in network for network in networks):
         return [f"ssh is blocked for your public address {own_address}: add --admin-from {own_address}."]
-    if own_address is None and all(each.is_private for each in networks):
+    if own_address is None and all(network.is_private for network in networks):
         return ["--admin-from lists no public address, but this command connects over the internet."]
     return []

@@ -1,4 +1,4 @@
-"""The stack's two Auto Scaling groups, and their instances as machines."""
+"""Manage the stack's two Auto Scaling groups, and convert their instances to `Machine` records."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -44,21 +44,19 @@ class AutoScalingGroups:
 
     def machines(self) -> list[Machine]:
         """Return the machines: managers before workers, and each role oldest first."""
-        ours = {"Name": f"tag:{CLUSTER_TAG}", "Values": [self.stack]}
-        of_a_role = {"Name": f"tag:{ROLE_TAG}", "Values": [role.value for role in Role]}
-        described = list(instances(self.api, ours, of_a_role, NOT_TERMINATED))
-        described.sort(key=lambda each: (each["LaunchTime"], each["InstanceId"]))
+        cluster_filter = {"Name": f"tag:{CLUSTER_TAG}", "Values": [self.stack]}
+        role_filter = {"Name": f"tag:{ROLE_TAG}", "Values": [role.value for role in Role]}
+        ec2_instances = list(instances(self.api, cluster_filter, role_filter, NOT_TERMINATED))
+        ec2_instances.sort(key=lambda vm: (vm["LaunchTime"], vm["InstanceId"]))
         lifecycles = self._lifecycles()
-        machines = [machine_of(each, lifecycle=lifecycles.get(each["InstanceId"], "")) for each in described]
-        return sorted(machines, key=lambda each: each.role is Role.WORKER)
+        machines = [machine_of(vm, lifecycle=lifecycles.get(vm["InstanceId"], "")) for vm in ec2_instances]
+        return sorted(machines, key=lambda vm: vm.role is Role.WORKER)
 
     def active_counts(self) -> dict[Role, int]:
-        """Count active instances by role, up to the desired capacity: a group has one extra while it replaces an
-        instance.
-        """
+        """Count active instances by role, capped at the desired capacity, which a group exceeds during a replacement."""
         counts = dict.fromkeys(Role, 0)
         for role, group in self._groups().items():
-            active = sum(_is_active(each["LifecycleState"]) for each in group["Instances"])
+            active = sum(_is_active(instance["LifecycleState"]) for instance in group["Instances"])
             counts[role] = min(active, group["DesiredCapacity"])
         return counts
 
@@ -72,19 +70,19 @@ class AutoScalingGroups:
                 )
 
     def terminate(self, machines: Sequence[Machine], *, down_to: Mapping[Role, int]) -> None:
-        """Terminate machines. One that is removed from a group already at its target size is replaced."""
+        """Terminate machines. A group that is already at its `down_to` size replaces the machine."""
         desired = {role: group["DesiredCapacity"] for role, group in self._groups().items()}
         lifecycles = self._lifecycles()
         for machine in machines:
             if machine.id in lifecycles and _is_active(lifecycles[machine.id]):
-                is_one_fewer = desired[machine.role] > down_to[machine.role]
+                should_decrement = desired[machine.role] > down_to[machine.role]
                 self.api.call(
                     "autoscaling",
                     "terminate_instance_in_auto_scaling_group",
                     InstanceId=machine.id,
-                    ShouldDecrementDesiredCapacity=is_one_fewer,
+                    ShouldDecrementDesiredCapacity=should_decrement,
                 )
-                desired[machine.role] -= is_one_fewer
+                desired[machine.role] -= should_decrement
 
     def failures(self, *, since: datetime) -> list[str]:
         """Return why instances failed to launch, such as quota or capacity. The stack itself only reports a timeout."""
@@ -99,10 +97,10 @@ class AutoScalingGroups:
                     raise
                 continue
             messages += [
-                f"failed to launch a {role}: {each.get('StatusMessage', each.get('Description'))}"
-                for each in response["Activities"]
+                f"failed to launch a {role}: {activity.get('StatusMessage', activity.get('Description'))}"
+                for activity in response["Activities"]
                 # An instance that dies right after its launch, as without its disk's key, counts as cancelled.
-                if each["StatusCode"] in ("Failed", "Cancelled") and each["StartTime"] >= since
+                if activity["StatusCode"] in ("Failed", "Cancelled") and activity["StartTime"] >= since
             ]
         return list(dict.fromkeys(messages))
 
@@ -123,7 +121,7 @@ class AutoScalingGroups:
         groups = self.api.paginate(
             "autoscaling", "describe_auto_scaling_groups", "AutoScalingGroups", AutoScalingGroupNames=list(roles)
         )
-        return {roles[each["AutoScalingGroupName"]]: each for each in groups}
+        return {roles[group["AutoScalingGroupName"]]: group for group in groups}
 
     def _name(self, role: Role) -> str:
         return f"{self.stack}-{role}s"

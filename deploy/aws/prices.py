@@ -19,26 +19,32 @@ _NOTE = (
 def price_of(api: AwsApi, config: AwsConfig, desired: DesiredCluster) -> Price:
     failures: list[str] = []
 
-    def known(find: Callable[[], float | None]) -> float | None:
+    def try_lookup(lookup: Callable[[], float | None]) -> float | None:
         try:
-            return find()
+            return lookup()
         except DeployError as error:
             failures.append(error.message)
             return None
 
-    def listed(service: str, unit: str, usage: str, attributes: Mapping[str, str]) -> float | None:
+    def list_price(service: str, unit: str, usage: str, attributes: Mapping[str, str]) -> float | None:
         # After one failure to read the price list, skip the remaining items instead of waiting for each.
-        return None if failures else known(lambda: rate_in(_products(api, service, attributes), unit=unit, usage=usage))
+        return (
+            None
+            if failures
+            else try_lookup(lambda: rate_in(_products(api, service, attributes), unit=unit, usage=usage))
+        )
 
     def on_demand(size: str) -> float | None:
-        return listed("AmazonEC2", "Hrs", "BoxUsage", {**_LINUX, "instanceType": size})
+        return list_price("AmazonEC2", "Hrs", "BoxUsage", {**_LINUX, "instanceType": size})
 
     items = [PriceItem(f"managers, {config.manager_size}", desired.managers, on_demand(config.manager_size))]
-    gib_month = listed("AmazonEC2", "GB-Mo", "VolumeUsage.gp3", {"volumeApiName": "gp3", "productFamily": "Storage"})
-    address = listed("AmazonVPC", "Hrs", "PublicIPv4:InUseAddress", {"group": "VPCPublicIPv4Address"})
+    gib_month = list_price(
+        "AmazonEC2", "GB-Mo", "VolumeUsage.gp3", {"volumeApiName": "gp3", "productFamily": "Storage"}
+    )
+    address = list_price("AmazonVPC", "Hrs", "PublicIPv4:InUseAddress", {"group": "VPCPublicIPv4Address"})
     if desired.workers and config.is_spot:
         what = f"spot workers, at the highest current price of {', '.join(config.worker_sizes)}"
-        items.append(PriceItem(what, desired.workers, known(lambda: _highest_spot_price(api, config))))
+        items.append(PriceItem(what, desired.workers, try_lookup(lambda: _highest_spot_price(api, config))))
     elif desired.workers:
         items.append(
             PriceItem(f"workers, {config.worker_sizes[0]}", desired.workers, on_demand(config.worker_sizes[0]))
@@ -49,11 +55,13 @@ def price_of(api: AwsApi, config: AwsConfig, desired: DesiredCluster) -> Price:
     items.append(PriceItem("public addresses", machines, address))
     notes = [_NOTE]
     if config.access.has_load_balancer:
-        hourly = listed("AWSELB", "Hrs", "LoadBalancerUsage", {"productFamily": "Load Balancer-Network"})
+        hourly = list_price("AWSELB", "Hrs", "LoadBalancerUsage", {"productFamily": "Load Balancer-Network"})
         items.append(PriceItem("Network Load Balancer", 1, hourly))
         items.append(PriceItem("its public addresses, at most", _ZONES, address))
         notes.append("The load balancer also charges for capacity units, which depend on its traffic.")
-    return Price(tuple(items), "\n".join([*notes, *(f"Some prices are unknown: {each}" for each in failures[:1])]))
+    return Price(
+        tuple(items), "\n".join([*notes, *(f"Some prices are unknown: {failure}" for failure in failures[:1])])
+    )
 
 
 def rate_in(products: Iterable[str], *, unit: str, usage: str) -> float | None:
@@ -73,8 +81,8 @@ def rate_in(products: Iterable[str], *, unit: str, usage: str) -> float | None:
 
 
 def _products(api: AwsApi, service: str, attributes: Mapping[str, str]) -> list[str]:
-    wanted = {**attributes, "regionCode": api.region}
-    filters = [{"Type": "TERM_MATCH", "Field": field, "Value": value} for field, value in wanted.items()]
+    terms = {**attributes, "regionCode": api.region}
+    filters = [{"Type": "TERM_MATCH", "Field": field, "Value": value} for field, value in terms.items()]
     return list(api.paginate("pricing", "get_products", "PriceList", ServiceCode=service, Filters=filters))
 
 
@@ -87,4 +95,4 @@ def _highest_spot_price(api: AwsApi, config: AwsConfig) -> float | None:
         ProductDescriptions=["Linux/UNIX"],
         StartTime=datetime.now(UTC),
     )
-    return max((float(each["SpotPrice"]) for each in history), default=None)
+    return max((float(entry["SpotPrice"]) for entry in history), default=None)

@@ -30,7 +30,7 @@ class AwsResponse:
     message: str = ""
 
     def raise_for_error(self, *, redact: str = "") -> None:
-        """Raise for an error response. `redact` is a secret to redact: AWS quotes the values that it rejects."""
+        """Raise for an error response. `redact` is a secret to hide, as AWS quotes the values that it rejects."""
         if self.status == HTTPStatus.OK:
             return
         message = self.message.replace(redact, "…") if redact else self.message

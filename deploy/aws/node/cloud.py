@@ -20,7 +20,7 @@ HOOK = "leave"
 HOOK_SECONDS = 390.0
 """The hook's HeartbeatTimeout, minus the time that the notice may take to arrive."""
 
-_NEEDED = ("region", "stack", "resource", "path", "group")
+_REQUIRED_SETTINGS = ("region", "stack", "resource", "path", "group")
 
 
 class _Parameter(msgspec.Struct, rename="pascal"):
@@ -32,7 +32,7 @@ class _GetParameterResponse(msgspec.Struct, rename="pascal"):
 
 
 def connect(settings: BootSettings, session: aiohttp.ClientSession, *, metadata_url: str) -> Cloud:
-    if missing := [key for key in _NEEDED if not settings.cloud.get(key)]:
+    if missing := [key for key in _REQUIRED_SETTINGS if not settings.cloud.get(key)]:
         raise InvalidArgument(
             f"`cloud` in {FILE} lacks {', '.join(missing)}", remedy="Use the template of this version of pyswarm."
         )
@@ -120,10 +120,10 @@ class AwsCloud:
         self._existing.add(name)
         return not exists
 
-    async def _send(self, name: str, text: str, kind: str, **more: object) -> AwsResponse:
+    async def _send(self, name: str, text: str, kind: str, **options: object) -> AwsResponse:
         # An account's default may be the paid tier.
         path = f"{self._settings['path']}/{name}"
-        return await self._calls.ssm("PutParameter", Name=path, Value=text, Type=kind, Tier="Standard", **more)
+        return await self._calls.ssm("PutParameter", Name=path, Value=text, Type=kind, Tier="Standard", **options)
 
 
 def _check_delivered(response: AwsResponse) -> None:
