@@ -64,7 +64,7 @@ def agents_of(texts: Sequence[str], environment: Mapping[str, str]) -> dict[str,
     """Parse `--ssh` values. Raises InvalidArgument, OSError."""
     agents: dict[str, Agent] = {}
     for name, _, value in (text.partition("=") for text in texts):
-        paths = [Path(os.path.expanduser(each)) for each in value.split(",")]
+        paths = [Path(os.path.expanduser(part)) for part in value.split(",")]
         socket = str(paths[0]) if value else environment.get("SSH_AUTH_SOCK", "")
         if len(paths) == 1 and Path(socket).is_socket():
             agents[name] = socket

@@ -152,7 +152,7 @@ def _with_devices(old: Confinement, flags: Flags) -> Confinement:
     remaining = [device for device in old.devices if removed.isdisjoint((device.source, device.target))]
     cdi = [request for request in old.device_requests if request.driver == CDI]
     if requests or removed:
-        old_ids, new_ids = ([name for each in group for name in each.ids] for group in (cdi, requests))
+        old_ids, new_ids = ([name for item in group for name in item.ids] for group in (cdi, requests))
         names = merged(old_ids, new_ids, removed, str)
         cdi = [DeviceRequest(CDI, ids=names)] if names else []
     gpus = [request for request in old.device_requests if request.driver != CDI]

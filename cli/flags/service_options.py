@@ -35,7 +35,7 @@ from pyswarm.common.specs.log_settings import LOG_DRIVERS
 from pyswarm.proto.model.spec import MODES
 
 _FILE_USE = "NAME or source=…,target=…,uid=…,gid=…,mode=…,propagation=rolling|in-place,signal=…"
-"""How a secret or config is given to tasks (`parse_file_use`)."""
+"""The syntax of `--secret` and `--config` values; see `parse_file_use`."""
 _NETWORK_USE = "NAME or name=…,alias=…,driver-opt=KEY=VALUE"
 
 

@@ -1,6 +1,6 @@
-"""Flags → ServiceSpec: a new one for `service create`, a changed one for `service update` (pure).
+"""Build a ServiceSpec from the flags of `service create`, or apply those of `service update` to one (pure).
 
-`flags` maps an option's name (`limit_memory`) to its value; None or an empty tuple was not given.
+`flags` maps an option's name (`limit_memory`) to its value; the value is None or () if the option was not given.
 """
 
 from collections.abc import Mapping, Sequence
@@ -131,8 +131,8 @@ def changed_spec(
     )
     placement = replace(
         template.placement,
-        constraints=_listed(template.placement.constraints, flags, "constraint"),
-        affinities=_listed(template.placement.affinities, flags, "affinity"),
+        constraints=_changed_list(template.placement.constraints, flags, "constraint"),
+        affinities=_changed_list(template.placement.affinities, flags, "affinity"),
         preferences=merged(
             template.placement.preferences,
             label_preferences(map(parse_preference, flags.get("placement_pref_add", ()))),
@@ -217,7 +217,7 @@ def _default_mode(flags: Flags) -> str:
 
 def _schedule(schedule: CronSchedule | None, flags: Flags) -> CronSchedule | None:
     """Apply the cron flags to the schedule; an empty `--cron` removes it."""
-    given = {
+    settings = {
         "time_zone": flags.get("cron_time_zone"),
         "concurrency": flags.get("cron_concurrency"),
         "missed_run_window_seconds": flags.get("cron_missed_run_window"),
@@ -228,12 +228,12 @@ def _schedule(schedule: CronSchedule | None, flags: Flags) -> CronSchedule | Non
     if flags.get("cron") == "":
         return None
     if schedule is None and flags.get("cron") is None:
-        if any(value is not None for value in given.values()):
+        if any(value is not None for value in settings.values()):
             raise InvalidArgument(
                 "the --cron-* flags require a schedule", remedy='Set one, for example --cron "30 3 * * *".'
             )
         return None
-    return _given(schedule or CronSchedule(), expression=flags.get("cron"), **given)
+    return _with_overrides(schedule or CronSchedule(), expression=flags.get("cron"), **settings)
 
 
 def _job_size(job: ReplicatedJob, flags: Flags) -> ReplicatedJob:
@@ -272,7 +272,7 @@ def _with_values(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         spec = scaled(spec, flags["replicas"])
     template = with_privileges(spec.task_template, flags)
     entrypoint = flags.get("entrypoint")
-    container = _given(
+    container = _with_overrides(
         template.container_spec,
         command=None if entrypoint is None else words_of("--entrypoint", entrypoint),
         dir=flags.get("workdir"),
@@ -286,21 +286,21 @@ def _with_values(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         stop_grace_period_seconds=flags.get("stop_grace_period"),
     )
     resources = ResourceRequirements(
-        limits=_given(
+        limits=_with_overrides(
             template.resources.limits,
             nano_cpus=flags.get("limit_cpu"),
             memory_bytes=flags.get("limit_memory"),
             pids=PIDS_MAX if flags.get("limit_pids") == 0 else flags.get("limit_pids"),
             swap_bytes=flags.get("memory_swap"),
         ),
-        reservations=_given(
+        reservations=_with_overrides(
             template.resources.reservations,
             nano_cpus=flags.get("reserve_cpu"),
             memory_bytes=flags.get("reserve_memory"),
             pids=flags.get("reserve_pids"),
         ),
     )
-    restart = _given(
+    restart = _with_overrides(
         template.restart_policy,
         condition=flags.get("restart_condition"),
         delay_seconds=flags.get("restart_delay"),
@@ -317,7 +317,7 @@ def _with_values(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
             log_driver=_with_log_driver(template.log_driver, flags),
             networks=with_networks(template.networks, flags),
             restart_policy=restart,
-            placement=_given(
+            placement=_with_overrides(
                 template.placement,
                 max_replicas=flags.get("replicas_max_per_node"),
                 strategy=flags.get("strategy"),
@@ -326,9 +326,9 @@ def _with_values(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         ),
         update_config=_update_config(spec.update_config, flags, "update"),
         rollback_config=_update_config(spec.rollback_config, flags, "rollback"),
-        endpoint_spec=_given(spec.endpoint_spec, mode=flags.get("endpoint_mode")),
+        endpoint_spec=_with_overrides(spec.endpoint_spec, mode=flags.get("endpoint_mode")),
         schedule=_schedule(spec.schedule, flags),
-        move_config=_given(
+        move_config=_with_overrides(
             spec.move_config,
             parallelism=flags.get("move_parallelism"),
             order=flags.get("move_order"),
@@ -339,16 +339,16 @@ def _with_values(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
     )
 
 
-def _with_log_driver(present: LogDriver, flags: Mapping[str, Any]) -> LogDriver:
+def _with_log_driver(current: LogDriver, flags: Mapping[str, Any]) -> LogDriver:
     """Return the log driver and options in the flags. Options without a driver apply to the current one."""
     name, options = flags.get("log_driver"), flags.get("log_opt", ())
     if name is None and not options:
-        return present
-    return LogDriver(name=present.name if name is None else name, options=parse_labels(options))
+        return current
+    return LogDriver(name=current.name if name is None else name, options=parse_labels(options))
 
 
 def _update_config(config: UpdateConfig, flags: Flags, prefix: str) -> UpdateConfig:
-    return _given(
+    return _with_overrides(
         config,
         parallelism=flags.get(f"{prefix}_parallelism"),
         delay_seconds=flags.get(f"{prefix}_delay"),
@@ -361,15 +361,15 @@ def _update_config(config: UpdateConfig, flags: Flags, prefix: str) -> UpdateCon
     )
 
 
-def _given(record: S, **values: Any) -> S:
+def _with_overrides(record: S, **values: Any) -> S:
     return replace(record, **{name: value for name, value in values.items() if value is not None})
 
 
-def _changed_labels(labels: Mapping[str, str], flags: Flags, what: str) -> dict[str, str]:
-    removed = set(flags.get(f"{what}_rm", ()))
+def _changed_labels(labels: Mapping[str, str], flags: Flags, prefix: str) -> dict[str, str]:
+    removed = set(flags.get(f"{prefix}_rm", ()))
     return {
         **{name: value for name, value in labels.items() if name not in removed},
-        **parse_labels(flags.get(f"{what}_add", ())),
+        **parse_labels(flags.get(f"{prefix}_add", ())),
     }
 
 
@@ -379,27 +379,25 @@ def _changed_env(env: Sequence[str], flags: Flags, environment: Mapping[str, str
 
 
 def _changed_secrets(secrets: tuple[SecretReference, ...], flags: Flags) -> tuple[SecretReference, ...]:
-    """`--secret-add` concerns files only. A secret in a variable is removed by `--secret-rm` or `--env-rm`."""
+    """`--secret-add` applies only to files. A secret in a variable is removed by `--secret-rm` or `--env-rm`."""
     added, removed = [parse_secret(text) for text in flags.get("secret_add", ())], flags.get("secret_rm", ())
     files = [secret for secret in secrets if not secret.variable]
     changed_files = merged_versions(files, added, removed, lambda secret: secret.secret_name)
     variables = [secret for secret in secrets if secret.variable]
-    kept = [
-        each for each in variables if each.secret_name not in removed and each.variable not in flags.get("env_rm", ())
-    ]
-    return secrets if (list(changed_files), kept) == (files, variables) else (*changed_files, *kept)
+    remaining = [s for s in variables if s.secret_name not in removed and s.variable not in flags.get("env_rm", ())]
+    return secrets if (list(changed_files), remaining) == (files, variables) else (*changed_files, *remaining)
 
 
-def _listed(values: Sequence[str], flags: Flags, what: str) -> tuple[str, ...]:
-    return merged(values, flags.get(f"{what}_add", ()), flags.get(f"{what}_rm", ()), lambda text: text)
+def _changed_list(values: Sequence[str], flags: Flags, prefix: str) -> tuple[str, ...]:
+    return merged(values, flags.get(f"{prefix}_add", ()), flags.get(f"{prefix}_rm", ()), lambda text: text)
 
 
 def _capabilities(values: Sequence[str], flags: Flags, add: str, opposite: str) -> tuple[str, ...]:
-    """Adding a capability takes it off the opposite list."""
-    taken = {_capability(text) for text in flags.get(opposite, ())}
-    kept = [text for text in values if _capability(text) not in taken]
-    known = {_capability(text) for text in kept}
-    return (*kept, *(text for text in flags.get(add, ()) if _capability(text) not in known))
+    """Return the changed list for the flag `add`, without the capabilities that the `opposite` flag names."""
+    removed = {_capability(text) for text in flags.get(opposite, ())}
+    remaining = [text for text in values if _capability(text) not in removed]
+    existing = {_capability(text) for text in remaining}
+    return (*remaining, *(text for text in flags.get(add, ()) if _capability(text) not in existing))
 
 
 def _capability(text: str) -> str:

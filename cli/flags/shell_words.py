@@ -9,9 +9,9 @@ from typing import Final
 _TOKENS: Final = re.compile(
     r"""([ \t\r\n]+)          # between words
     | ([^ \t\r\n\\'"]+)       # plain
-    | \\(.)                   # a backslash keeps what follows it
+    | \\(.)                   # a backslash escapes any character
     | '([^']*)'
-    | "((?:[^"\\]++|\\.)*)"   # here it does so for itself and for quotation marks
+    | "((?:[^"\\]++|\\.)*)"   # in double quotes, it escapes only itself and a quote
     """,
     re.DOTALL | re.VERBOSE,
 )

@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class Parsed(click.ParamType, Generic[T]):  # type: ignore[type-arg, unused-ignore]
-    """A value read by a function that raises InvalidArgument."""
+    """A parameter type that wraps a parser. The parser's InvalidArgument becomes a usage error."""
 
     def __init__(self, name: str, parse: Callable[[str], T]) -> None:
         self.name = name

@@ -1,4 +1,4 @@
-"""The order of a service's updates and rollbacks if the user gives none (pure)."""
+"""Choose the default order of a service's updates and rollbacks (pure)."""
 
 from msgspec.structs import replace
 
@@ -8,7 +8,7 @@ from pyswarm.proto.model.states import UpdateOrder
 
 
 def with_default_order(spec: ServiceSpec, *, for_update: bool, for_rollback: bool) -> ServiceSpec:
-    """Tasks that must not overlap in an update do not overlap in a rollback either."""
+    """Set the default orders. If updates are stop-first, so are rollbacks: the tasks must not overlap."""
     order = default_update_order(spec)
     if for_update:
         spec = replace(spec, update_config=replace(spec.update_config, order=order))

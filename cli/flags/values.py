@@ -44,7 +44,7 @@ def parse_labels(texts: Iterable[str], *, what: str = "label") -> dict[str, str]
 
 
 def parse_env(texts: Iterable[str], environment: Mapping[str, str]) -> tuple[str, ...]:
-    """Return NAME=value entries; NAME alone takes its value from `environment` and is left out where it has none."""
+    """Return NAME=value entries. A bare NAME takes its value from `environment`, and is omitted if unset there."""
     values: dict[str, str] = {}
     for text in texts:
         name, equals, value = text.partition("=")
@@ -164,14 +164,14 @@ def _is_set(text: str, fields: Mapping[str, str], *names: str, what: str = "moun
 
 
 def parse_file_use(text: str, what: str) -> tuple[str, FileTarget]:
-    """Return (name, where it appears) for `NAME` or `source=NAME,target=PATH,uid=0,gid=0,mode=0440`.
+    """Return (name, target file) for `NAME` or `source=NAME,target=PATH,uid=0,gid=0,mode=0440`.
 
-    Besides Docker's keys, `propagation=in-place` (else rolling) and `signal=SIGHUP`: see FileTarget.
+    Also accepts `propagation=in-place` (default rolling) and `signal=SIGHUP`, which Docker lacks; see FileTarget.
     """
     if "=" not in text and "," not in text:
         return text, FileTarget(name=text)
-    known = {"source", "src", "target", "uid", "gid", "mode", "propagation", "signal"}
-    fields = _fields(text, what, known, flags=frozenset())
+    allowed = {"source", "src", "target", "uid", "gid", "mode", "propagation", "signal"}
+    fields = _fields(text, what, allowed, flags=frozenset())
     name = fields.get("source", fields.get("src", ""))
     if not name:
         raise InvalidArgument(f'{what} "{text}" has no source', remedy="Add source=NAME.")
@@ -210,19 +210,19 @@ def parse_preference(text: str) -> str:
 
 def parse_scale(texts: Sequence[str]) -> dict[str, int]:
     """Return {service: replicas} for `SERVICE=REPLICAS` texts."""
-    wanted = {}
+    replicas = {}
     for text in texts:
         name, equals, count = text.rpartition("=")
         if not equals or not name:
             raise InvalidArgument(f'invalid scale specifier "{text}"', remedy="Use SERVICE=REPLICAS.")
         if not (count.isascii() and count.isdigit() and len(count) <= 9):
             raise InvalidArgument(f'invalid replicas value "{count}" of {name}', remedy="Use SERVICE=REPLICAS.")
-        wanted[name] = int(count)
-    return wanted
+        replicas[name] = int(count)
+    return replicas
 
 
 def _fields(
-    text: str, what: str, known: set[str], *, flags: frozenset[str], pairs: frozenset[str] = frozenset()
+    text: str, what: str, allowed: set[str], *, flags: frozenset[str], pairs: frozenset[str] = frozenset()
 ) -> dict[str, str]:
     """Parse `key=value,…` into a mapping.
 
@@ -237,8 +237,8 @@ def _fields(
             name, _, value = value.partition("=")
             fields[f"{key}={name}"] = value
             continue
-        if key not in known or not (equals or key in flags):
-            remedy = f"Supported options: {', '.join(sorted(known | pairs))}."
+        if key not in allowed or not (equals or key in flags):
+            remedy = f"Supported options: {', '.join(sorted(allowed | pairs))}."
             raise InvalidArgument(f'{what} "{text}": invalid option "{part}"', remedy=remedy)
         fields[key] = value if equals else "true"
     return fields

@@ -11,11 +11,11 @@ from pyswarm.cli.kubernetes.workloads import api_access, autoscalers, rollout, t
 
 
 def _tables_of(*modules: object) -> tuple[Fields, ...]:
-    return tuple(value for module in modules for value in vars(module).values() if _is_own(value))
+    return tuple(value for module in modules for value in vars(module).values() if _is_specific_table(value))
 
 
-def _is_own(value: object) -> bool:
-    """Whether a module's variable is a table, and not one of the general ones that it imports."""
+def _is_specific_table(value: object) -> bool:
+    """Whether a module's variable is a field table, other than the general tables that many modules import."""
     return isinstance(value, Fields) and value is not kinds.METADATA and value is not kinds.OBJECT
 
 

@@ -1,4 +1,4 @@
-"""The classification of a Kubernetes type's fields: supported, without effect, warned of, or refused.
+"""The classification of a Kubernetes type's fields: supported, without effect, ignored with a warning, or refused.
 
 Each module declares the tables of the types that it translates, and docs/generate.py prints them. `reader.py` applies
 a table to a mapping of the manifest.

@@ -15,5 +15,5 @@ def fitted(name: str, characters_max: int, *, identity: str = "") -> str:
 def hashed(name: str, characters_max: int, *, identity: str) -> str:
     """Return as much of `name` as fits, in the characters of a service name, and a hash of `identity`."""
     digest = hashlib.sha256(identity.encode(errors="replace")).hexdigest()[:_HASH_CHARACTERS]
-    start = _NOT_IN_SERVICE_NAME.sub("-", name)[: max(characters_max - _HASH_CHARACTERS - 1, 0)].strip("-_")
-    return f"{start}-{digest}" if start else digest
+    prefix = _NOT_IN_SERVICE_NAME.sub("-", name)[: max(characters_max - _HASH_CHARACTERS - 1, 0)].strip("-_")
+    return f"{prefix}-{digest}" if prefix else digest

@@ -5,7 +5,7 @@ from collections import abc
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table
 
 Value = Node | str | int | bool | None | abc.Sequence["Value"] | abc.Mapping[str, "Value"]
-"""A node keeps its own position; everything else gets that of the node that is built around it."""
+"""A node keeps its own position; any other value gets the position of its parent node."""
 
 
 def table(entries: abc.Mapping[str, Value], location: FilePosition) -> Table:
@@ -14,11 +14,11 @@ def table(entries: abc.Mapping[str, Value], location: FilePosition) -> Table:
     for key, value in entries.items():
         if value is None:
             continue
-        built = node(value, location)
-        is_empty = not built.entries if isinstance(built, Table) else isinstance(built, Sequence) and not built.items
-        if built is value or not is_empty:
-            nodes[key] = built
-    return Table(nodes, {key: built.location for key, built in nodes.items()}, location)
+        child = node(value, location)
+        is_empty = not child.entries if isinstance(child, Table) else isinstance(child, Sequence) and not child.items
+        if child is value or not is_empty:
+            nodes[key] = child
+    return Table(nodes, {key: child.location for key, child in nodes.items()}, location)
 
 
 def node(value: Value, location: FilePosition) -> Node:

@@ -58,13 +58,13 @@ class Manifest:
 
 
 class Manifests:
-    """The objects to translate, and their one namespace."""
+    """The objects to translate, and their common namespace."""
 
     def __init__(self, manifests: Iterable[Manifest], namespace: str) -> None:
         self.namespace = namespace
         self._by_kind: dict[str, list[Manifest]] = defaultdict(list)
         self._by_name: dict[tuple[str, str], Manifest] = {}
-        for manifest in sorted(manifests, key=lambda each: (each.name, each.namespace)):
+        for manifest in sorted(manifests, key=lambda item: (item.name, item.namespace)):
             self._by_kind[manifest.kind].append(manifest)
             if manifest.namespace in ("", namespace) or not KINDS[manifest.kind].is_namespaced:
                 self._by_name[manifest.kind, manifest.name] = manifest
@@ -76,7 +76,7 @@ class Manifests:
         return self._by_name.get((kind, name))
 
     def required(self, kind: str, reference: Reader, field: str, *, optional: bool = False) -> Manifest | None:
-        """Return the object that `field` names, and report it there if it is missing and not optional."""
+        """Return the object that `field` names. If it is missing and not optional, report an error at that field."""
         name = reference.text(field) if optional else reference.required_text(field)
         manifest = self.get(kind, name)
         if manifest is None and name and not optional:
@@ -104,8 +104,8 @@ def collect(documents: Iterable[Node], *, namespace: str, skips: Iterable[str], 
     skipped = _Skips(skips)
     manifests = [manifest for document in documents for manifest in _manifests(document, report, "", "")]
     owners = {(manifest.kind, manifest.name) for manifest in manifests}
-    wanted = [each for each in manifests if not skipped.matches(each) and not _is_generated(each, owners)]
-    supported = [each for each in wanted if _is_installed(each) and _is_supported(each)]
+    selected = [item for item in manifests if not skipped.matches(item) and not _is_generated(item, owners)]
+    supported = [item for item in selected if _is_installed(item) and _is_supported(item)]
     skipped.warn_of_unused(report)
     namespace = _namespace(supported, namespace)
     return Manifests(_without_duplicates(supported, namespace), namespace)
@@ -153,8 +153,8 @@ class _Skips:
 
     def __init__(self, texts: Iterable[str]) -> None:
         self._texts: dict[tuple[str, str], str] = {}
-        self._used = {("kustomization", "")}  # the command applies this one to directories
-        for text in (part.strip() for each in texts for part in each.split(",")):
+        self._used = {("kustomization", "")}  # the command itself applies this skip to directories
+        for text in (part.strip() for value in texts for part in value.split(",")):
             if not _SKIP.fullmatch(text):
                 raise InvalidArgument(
                     f'invalid --skip "{text}"', remedy="Write KIND or KIND/NAME, such as RoleBinding or Ingress/web."
@@ -180,8 +180,8 @@ def _is_generated(manifest: Manifest, owners: set[tuple[str, str]]) -> bool:
     if manifest.kind not in WORKLOAD_KINDS:
         return False
     references = manifest.root.child("metadata").children("ownerReferences")
-    named = {(each.text("kind"), each.text("name")) for each in references} - {(manifest.kind, manifest.name)}
-    return any(owner[0] in WORKLOAD_KINDS and owner in owners for owner in named)
+    referenced = {(ref.text("kind"), ref.text("name")) for ref in references} - {(manifest.kind, manifest.name)}
+    return any(owner[0] in WORKLOAD_KINDS and owner in owners for owner in referenced)
 
 
 def _is_installed(manifest: Manifest) -> bool:
@@ -227,19 +227,19 @@ def _remedy_for_kind(manifest: Manifest, is_built_in: bool) -> str:
     if kind in ("Kustomization", "Component"):
         return "Deploy Kustomize's output instead: kustomize build DIRECTORY | pyswarm stack deploy -c - STACK."
     guess = suggestion(kind, KINDS, cutoff=0.87) if is_built_in else ""
-    # A custom resource may have the name of a built-in kind, whose objects are still wanted.
+    # A custom resource may be named like a built-in kind, whose objects must not be skipped.
     skip = manifest.subject if kind in KINDS else kind
     return guess if guess.startswith("Did") else f"Remove it, or leave it out with --skip {skip}."
 
 
-def _namespace(manifests: list[Manifest], given: str) -> str:
-    """Return the one namespace. Objects that name none are in the given one, or else in that of the others."""
+def _namespace(manifests: list[Manifest], requested: str) -> str:
+    """Return the stack's namespace. Objects without one use the requested namespace, or else that of the others."""
     first_in: dict[str, Manifest] = {}
-    for manifest in sorted(manifests, key=lambda each: (each.kind not in WORKLOAD_KINDS, each.subject, each.namespace)):
+    for manifest in sorted(manifests, key=lambda item: (item.kind not in WORKLOAD_KINDS, item.subject, item.namespace)):
         if KINDS[manifest.kind].is_namespaced and manifest.kind not in _ACCESS_KINDS:
-            first_in.setdefault(manifest.namespace or given, manifest)
+            first_in.setdefault(manifest.namespace or requested, manifest)
     first_in.pop("", None)
-    namespace = next(iter(first_in), given or DEFAULT_NAMESPACE)
+    namespace = next(iter(first_in), requested or DEFAULT_NAMESPACE)
     for other, manifest in list(first_in.items())[1:]:
         manifest.root.child("metadata").error(
             "namespace",

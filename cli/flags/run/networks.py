@@ -94,6 +94,7 @@ def _published(text: str) -> Iterator[tuple[str, str, str]]:
     if len(targets) == 1:
         yield f"{targets[0]}/{protocol}", address, host_ports
     elif len(targets) == len(published):
-        yield from ((f"{one}/{protocol}", address, str(port)) for one, port in zip(targets, published, strict=True))
+        pairs = zip(targets, published, strict=True)
+        yield from ((f"{target}/{protocol}", address, str(port)) for target, port in pairs)
     else:
         raise InvalidArgument(f'port "{text}" has ranges of different length', remedy=_FORM)

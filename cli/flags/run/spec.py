@@ -48,18 +48,18 @@ def new_container(flags: Flags, image: str, command: Sequence[str], caller: Call
     """Return the requested container's spec, and warnings. Raises InvalidArgument; file read errors propagate."""
     body = JsonObject(_body(flags, image, command, caller))
     spec, warnings = parse_create_request(body, name=flags["name"] or "", version=_VERSION)
-    more = [
+    mounts = [
         replace(mount, source=_absolute_source(mount.source, caller)) if mount.type is MountType.BIND else mount
         for mount in map(parse_mount, flags["mount"])
     ]
-    refuse_cluster_mounts(more)
-    if any(mount.exclusive for mount in more):
+    refuse_cluster_mounts(mounts)
+    if any(mount.exclusive for mount in mounts):
         raise InvalidArgument(
             "the mount option exclusive is only supported for services",
             remedy="Remove it, or run the container as a service: `pyswarm service create`.",
         )
-    inner = replace(spec.container_spec, mounts=(*spec.container_spec.mounts, *more))
-    return replace(spec, container_spec=inner, as_sent=""), warnings
+    container = replace(spec.container_spec, mounts=(*spec.container_spec.mounts, *mounts))
+    return replace(spec, container_spec=container, as_sent=""), warnings
 
 
 def _body(flags: Flags, image: str, command: Sequence[str], caller: Caller) -> Json:
@@ -67,8 +67,8 @@ def _body(flags: Flags, image: str, command: Sequence[str], caller: Caller) -> J
     body |= {
         "Image": image,
         "Cmd": list(command) or None,
-        "Env": list(parse_env([*_lines(flags["env_file"], caller), *flags["env"]], caller.environment)),
-        "Labels": parse_labels([*_lines(flags["label_file"], caller), *flags["label"]]),
+        "Env": list(parse_env([*_env_file_entries(flags["env_file"], caller), *flags["env"]], caller.environment)),
+        "Labels": parse_labels([*_env_file_entries(flags["label_file"], caller), *flags["label"]]),
         "StdinOnce": "stdin" in attached_streams(flags) and flags["interactive"],
     }
     if sum(bool(flags[f"health_{kind}"]) for kind in ("cmd", "http", "tcp")) > 1:
@@ -88,25 +88,25 @@ def _body(flags: Flags, image: str, command: Sequence[str], caller: Caller) -> J
 
 
 def update_body(flags: Flags) -> Json:
-    """Return what `container update` is to change."""
+    """Return the request body for `container update`."""
     changed: Json = body_fields(LIMITS, flags)["HostConfig"]
     return changed | _restart(flags)
 
 
 def attached_streams(flags: Flags) -> frozenset[str]:
-    named = frozenset(name.lower() for name in flags["attach"])
-    if unknown := sorted(named.difference(STREAMS)):
+    streams = frozenset(name.lower() for name in flags["attach"])
+    if unknown := sorted(streams.difference(STREAMS)):
         raise InvalidArgument(f'invalid --attach stream "{unknown[0]}"', remedy="Use stdin, stdout or stderr.")
     if flags.get("detach"):
-        if named:
+        if streams:
             raise InvalidArgument(
                 "conflicting options: cannot specify both --attach and --detach", remedy="Remove one."
             )
         return frozenset()
-    return (named or frozenset(STREAMS[1:])) | ({"stdin"} if flags["interactive"] else set())
+    return (streams or frozenset(STREAMS[1:])) | ({"stdin"} if flags["interactive"] else set())
 
 
-def _lines(files: Sequence[str], caller: Caller) -> list[str]:
+def _env_file_entries(files: Sequence[str], caller: Caller) -> list[str]:
     return [entry for file in files for entry in parse_env_file(file, caller.text_of(file))]
 
 
@@ -126,8 +126,8 @@ def _absolute_source(source: str, caller: Caller) -> str:
 def _restart(flags: Flags) -> Json:
     if flags["restart"] is None:
         return {}
-    name, colon, times = flags["restart"].partition(":")
-    count = whole_number(times, most=_NUMBER_MAX) if colon else 0
+    name, colon, retries = flags["restart"].partition(":")
+    count = whole_number(retries, most=_NUMBER_MAX) if colon else 0
     if count is None:
         raise InvalidArgument(f'invalid restart policy "{flags["restart"]}"', remedy="Use on-failure:TIMES.")
     return {"RestartPolicy": {"Name": name, "MaximumRetryCount": count}}
@@ -138,21 +138,21 @@ def _devices(flags: Flags) -> Json:
     return {
         "Devices": [
             {
-                "PathOnHost": d.source,
-                "PathInContainer": d.target or d.source,
-                "CgroupPermissions": d.permissions or "rwm",
+                "PathOnHost": device.source,
+                "PathInContainer": device.target or device.source,
+                "CgroupPermissions": device.permissions or "rwm",
             }
-            for d in devices
+            for device in devices
         ],
         "DeviceRequests": [
             {
-                "Driver": each.driver,
-                "Count": each.count,
-                "DeviceIDs": list(each.ids),
-                "Capabilities": [list(each.capabilities)] if each.capabilities else None,
-                "Options": dict(each.options),
+                "Driver": request.driver,
+                "Count": request.count,
+                "DeviceIDs": list(request.ids),
+                "Capabilities": [list(request.capabilities)] if request.capabilities else None,
+                "Options": dict(request.options),
             }
-            for each in (*map(parse_gpus, flags["gpus"]), *requests)
+            for request in (*map(parse_gpus, flags["gpus"]), *requests)
         ]
         or None,
     }
@@ -176,7 +176,7 @@ def _confinement(flags: Flags, caller: Caller) -> Json:
     limits = {limit.name: limit for limit in map(parse_ulimit, flags["ulimit"])}
     return {
         "SecurityOpt": [_with_profile(option, caller) for option in flags["security_opt"]] or None,
-        "Ulimits": [{"Name": each.name, "Soft": each.soft, "Hard": each.hard} for each in limits.values()] or None,
+        "Ulimits": [{"Name": lim.name, "Soft": lim.soft, "Hard": lim.hard} for lim in limits.values()] or None,
     }
 
 

@@ -79,7 +79,7 @@ class IngressPath:
 
 @dataclass(frozen=True)
 class Ingress:
-    """`hosts` are those of its rules. `tls` has the entry for each host or wildcard; under "", one that lists none."""
+    """`hosts` come from its rules. `tls` maps each host or wildcard to its entry, and "" to an entry without hosts."""
 
     root: Reader
     hosts: tuple[str, ...]
@@ -90,15 +90,15 @@ class Ingress:
 
 
 def read_ingresses(manifests: Manifests, services: list[KubernetesService]) -> Iterator[Ingress]:
-    """Yield the Ingresses that the proxy can serve, and warn of the others."""
+    """Yield the Ingresses that the proxy can serve, and warn about the others."""
     by_name = {service.name: service for service in services}
     for manifest in manifests.of_kind("Ingress"):
         ingress = _ingress(manifest, by_name)
         _check_annotations(manifest, has_tls=bool(ingress.tls))
         settings = {**manifest.annotations, "ingressClassName": manifest.root.child("spec").text("ingressClassName")}
-        obstacles = (_obstacle(key, value) for key, value in settings.items())
-        if obstacle := next(filter(None, obstacles), ""):
-            manifest.root.warn("", f"is not routed: {obstacle}")
+        reasons = (_unroutable_reason(key, value) for key, value in settings.items())
+        if reason := next(filter(None, reasons), ""):
+            manifest.root.warn("", f"is not routed: {reason}")
             continue
         if not ingress.paths and ingress.default is None:
             manifest.root.warn("", "has no backend, so it routes nothing")
@@ -110,7 +110,7 @@ def _ingress(manifest: Manifest, services: Mapping[str, KubernetesService]) -> I
     hosts, paths = [], []
     for rule in spec.children("rules", RULE):
         hosts.append(host := _host(rule, "host", rule.text("host")))
-        paths += [_path(each, host, services) for each in rule.child("http", HTTP_RULE).children("paths", PATH)]
+        paths += [_path(item, host, services) for item in rule.child("http", HTTP_RULE).children("paths", PATH)]
     backend = spec.child("defaultBackend" if spec.has("defaultBackend") else "backend", BACKEND)
     if spec.has("defaultBackend") and spec.has("backend"):
         spec.ignore("backend", "defaultBackend replaces it")
@@ -130,11 +130,11 @@ def _ingress(manifest: Manifest, services: Mapping[str, KubernetesService]) -> I
     )
 
 
-def _host(holder: Reader, key: str, text: str) -> str:
+def _host(parent: Reader, key: str, text: str) -> str:
     try:
         return parse_host(text) if text else ""
     except InvalidArgument as error:
-        holder.invalid(key, error)
+        parent.invalid(key, error)
         return ""
 
 
@@ -153,7 +153,7 @@ def _path(entry: Reader, host: str, services: Mapping[str, KubernetesService]) -
 def _port(backend: Reader, services: Mapping[str, KubernetesService]) -> ServicePort | None:
     service = backend.child("service", SERVICE_BACKEND)
     port = service.child("port", BACKEND_PORT)
-    wanted = port.integer("number") or port.text("name") or backend.integer_or_text("servicePort")
+    requested = port.integer("number") or port.text("name") or backend.integer_or_text("servicePort")
     name = service.text("name") or backend.text("serviceName")
     if name in services and services[name].ordinal is not None:
         backend.error(
@@ -162,7 +162,7 @@ def _port(backend: Reader, services: Mapping[str, KubernetesService]) -> Service
             "Route to a Service that selects the whole StatefulSet, or leave the Ingress out with --skip.",
         )
     ports = services[name].ports if name in services else ()
-    return next((each for each in ports if wanted in (each.name, each.port) and each.protocol == "tcp"), None)
+    return next((p for p in ports if requested in (p.name, p.port) and p.protocol == "tcp"), None)
 
 
 def _check_annotations(manifest: Manifest, *, has_tls: bool) -> None:
@@ -171,7 +171,7 @@ def _check_annotations(manifest: Manifest, *, has_tls: bool) -> None:
     for key, value in manifest.annotations.items():
         name = key.rpartition("/")[2].lower()
         is_fulfilled = has_tls and (key == _TLS_ACME or (name, value.lower()) in _HTTPS_ONLY)
-        if not value or key.startswith(_WITHOUT_EFFECT) or is_fulfilled or _obstacle(key, value):
+        if not value or key.startswith(_WITHOUT_EFFECT) or is_fulfilled or _unroutable_reason(key, value):
             continue
         if _CHANGES_REQUESTS.search(name) and value.lower() not in ("false", "none"):
             annotations.error(
@@ -191,7 +191,7 @@ def _check_annotations(manifest: Manifest, *, has_tls: bool) -> None:
         annotations.report.warn(annotations.position(ignored[0]), manifest.subject, message)
 
 
-def _obstacle(key: str, value: str) -> str:
+def _unroutable_reason(key: str, value: str) -> str:
     """Return why an Ingress with this annotation or field gets no routes, or ""."""
     name, value = key.rpartition("/")[2].lower(), value.lower()
     if (name, value) == ("canary", "true"):

@@ -1,4 +1,4 @@
-"""Warn of host names that put one of the input's Services into another namespace.
+"""Warn about host names that refer to a Service of the input under another namespace.
 
 `helm template -n prod` writes the namespace into host names, but often not into the objects. Deployed without `-n`, the
 Services then answer only to names in `default`.
@@ -17,7 +17,7 @@ _BASE64 = re.compile(r"[A-Za-z0-9+/]*+={0,2}")
 
 
 def warn_of_other_namespaces(manifests: Manifests) -> None:
-    """Only a warning, since such a name may also mean another stack's Service on a shared network."""
+    """This is not an error, because such a name may also refer to another stack's Service on a shared network."""
     for manifest in manifests.of_kind(*WORKLOAD_KINDS, "ConfigMap", "Secret"):
         for location, text in _texts(manifest):
             for host in _HOST_NAME.finditer(text) if ".svc" in text else ():

@@ -40,7 +40,7 @@ def check_network_policies(manifests: Manifests, index: PodIndex) -> None:
 
 
 def _limits_peers(rules: list[Reader], peers_key: str) -> bool:
-    """Rules add up, so one that allows every peer on every port outweighs the others."""
+    """Rules are additive, so a rule that allows every peer on every port overrides the others."""
     unlimited = [rule for rule in rules if _allows_all_peers(rule.children(peers_key))]
     return not rules or (len(unlimited) < len(rules) and all(rule.has("ports") for rule in unlimited))
 

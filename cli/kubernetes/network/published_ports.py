@@ -1,8 +1,8 @@
 """Decide which ports the stack publishes: host ports, node ports, and the ports of load balancers and Ingresses.
 
-Kubernetes gives each load balancer its own address, whereas the routing mesh has each port once. So a port that is
-wanted twice goes to the first that asks, in the order above and then by name, and the others get a free port.
-In a stack with routes, ports 80 and 443 are the proxy's.
+Kubernetes gives each load balancer its own address, but the routing mesh can publish a port only once. If a port is
+requested twice, the first request wins (in the order above, then by name), and the others get a free port. In a stack
+with routes, ports 80 and 443 are reserved for the proxy.
 """
 
 from collections import defaultdict
@@ -29,9 +29,9 @@ def published_ports(
     """Return `ports` by service. `ingresses` are those that send everything to one port of a Service."""
     ports = _PublishedPorts(reserved=_PROXY_PORTS if has_routes else {})
     for key, pod in pods.items():
-        for each in pod.ports:
-            if each.host_port and not pod.host_network:
-                ports.add(key, each.source, (each.host_port, each.protocol, each.port), mode="host")
+        for pod_port in pod.ports:
+            if pod_port.host_port and not pod.host_network:
+                ports.add(key, pod_port.source, (pod_port.host_port, pod_port.protocol, pod_port.port), mode="host")
     for service in services:
         for port in service.ports:
             if service.type == "NodePort" or (service.type == "LoadBalancer" and port.node_port):
@@ -49,23 +49,23 @@ class _PublishedPorts:
         self.entries: dict[str, dict[tuple[int, str, int], Table]] = defaultdict(dict)
         self._owners = dict(reserved)
 
-    def publish(self, wanted: int, port: ServicePort, source: Reader) -> None:
+    def publish(self, requested: int, port: ServicePort, source: Reader) -> None:
         for key, target in port.targets.items():
-            if (wanted, port.protocol, target) in self.entries[key]:
+            if (requested, port.protocol, target) in self.entries[key]:
                 continue
-            owner = self._owners.get((wanted, port.protocol)) if wanted else None
+            owner = self._owners.get((requested, port.protocol)) if requested else None
             first = next(iter(port.targets))
             if owner == source.subject and key != first:
-                # With a free port instead, a service would keep its number when the two change places.
+                # Do not give it a free port: if the two services swapped order, one would keep its old port number.
                 source.warn("", f"is published only for the service {first}, not for {key}: a port has one service")
                 continue
             if owner is not None:
                 source.warn(
                     "",
                     f"is published on a free port, which `pyswarm stack services` shows: {owner} already uses port "
-                    f"{wanted}/{port.protocol}",
+                    f"{requested}/{port.protocol}",
                 )
-            self.add(key, source, (wanted if owner is None else _FREE_PORT, port.protocol, target), mode=None)
+            self.add(key, source, (requested if owner is None else _FREE_PORT, port.protocol, target), mode=None)
 
     def add(self, key: str, source: Reader, port: tuple[int, str, int], *, mode: str | None) -> None:
         published, protocol, target = port

@@ -22,12 +22,12 @@ _TlsEntries = Mapping[str, tuple[Ingress, Reader]]
 
 
 def direct_ports(ingresses: Sequence[Ingress]) -> list[tuple[Reader, ServicePort]]:
-    """Return the one backend of each Ingress if none of them needs the proxy, so that port 80 can be published."""
+    """Return each Ingress's only backend, to be published on port 80, or nothing if any Ingress needs the proxy."""
     ports = []
     for ingress in ingresses:
         paths = (*ingress.paths, ingress.default) if ingress.default else ingress.paths
-        port = next((each.port for each in paths if not each.path), None)
-        if port is None or ingress.hosts or ingress.tls or any(each.port is not port for each in paths):
+        port = next((path.port for path in paths if not path.path), None)
+        if port is None or ingress.hosts or ingress.tls or any(path.port is not port for path in paths):
             return []
         ports.append((ingress.root, port))
     return ports
@@ -61,7 +61,7 @@ def ingress_routes(
 
 
 def _tls_entries(ingresses: Sequence[Ingress]) -> _TlsEntries:
-    """Return the TLS entry for each host or wildcard. One that names a Secret goes before one that does not."""
+    """Return the TLS entry for each host or wildcard. Entries that name a Secret take precedence."""
     candidates = []
     for ingress in ingresses:
         candidates += [(host, ingress, entry) for host, entry in ingress.tls.items() if host]
@@ -69,7 +69,7 @@ def _tls_entries(ingresses: Sequence[Ingress]) -> _TlsEntries:
             unlisted = (host for host in ingress.hosts if ingress.tls.keys().isdisjoint((host, _wildcard_for(host))))
             candidates += [(host, ingress, ingress.tls[""]) for host in unlisted]
     entries: dict[str, tuple[Ingress, Reader]] = {}
-    for host, ingress, entry in sorted(candidates, key=lambda each: not each[2].has("secretName")):
+    for host, ingress, entry in sorted(candidates, key=lambda item: not item[2].has("secretName")):
         _, first = entries.setdefault(host, (ingress, entry))
         if entry.text("secretName") not in ("", first.text("secretName")):
             entry.ignore("secretName", f"{host} has its certificate from {first.subject}")
@@ -82,10 +82,10 @@ def _wildcard_for(host: str) -> str:
 
 def _merged_paths(ingresses: Sequence[Ingress]) -> list[IngressPath]:
     """Return one entry for each host and path. Default backends get only the requests that match no rule."""
-    rules = _first_of_each([path for ingress in ingresses for path in _rule_paths(ingress)])
+    rules = _without_duplicates([path for ingress in ingresses for path in _rule_paths(ingress)])
     complete_hosts = {path.host for path in rules if not path.path}
     defaults = [path for ingress in ingresses for path in _default_paths(ingress) if path.host not in complete_hosts]
-    paths = rules + _first_of_each(defaults)
+    paths = rules + _without_duplicates(defaults)
     routed = {host for path in paths for host in (path.host, _wildcard_for(path.host))}
     for ingress in ingresses:
         for host, entry in ingress.tls.items():
@@ -94,7 +94,7 @@ def _merged_paths(ingresses: Sequence[Ingress]) -> list[IngressPath]:
     return paths
 
 
-def _first_of_each(paths: Sequence[IngressPath]) -> list[IngressPath]:
+def _without_duplicates(paths: Sequence[IngressPath]) -> list[IngressPath]:
     by_key: dict[tuple[str, str, bool], IngressPath] = {}
     for path in paths:
         first = by_key.setdefault((path.host, path.path, path.is_exact), path)
@@ -117,8 +117,8 @@ def _other_hosts(ingress: Ingress) -> list[str]:
     """Return the hosts for a rule without one. A backend that was meant for TLS is not exposed over plain HTTP."""
     if not ingress.tls:
         return [""]
-    named = set(ingress.hosts)
-    return [host for host in ingress.tls if host and host not in named]
+    rule_hosts = set(ingress.hosts)
+    return [host for host in ingress.tls if host and host not in rule_hosts]
 
 
 def _for_hosts(path: IngressPath, hosts: Sequence[str]) -> list[IngressPath]:

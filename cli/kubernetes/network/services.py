@@ -118,7 +118,7 @@ def service_variables(manifests: Manifests) -> dict[str, str]:
 def read_services(
     manifests: Manifests, index: PodIndex, workloads: Mapping[str, Workload], pods: Mapping[str, Pod]
 ) -> list[KubernetesService]:
-    stateful_sets = {each.manifest.name: key for key, each in workloads.items() if each.kind == "StatefulSet"}
+    stateful_sets = {item.manifest.name: key for key, item in workloads.items() if item.kind == "StatefulSet"}
     return [_service(manifest, index, workloads, pods, stateful_sets) for manifest in manifests.of_kind("Service")]
 
 
@@ -146,12 +146,12 @@ def _service(
 
 def _check_load_balancer(manifest: Manifest, spec: Reader) -> None:
     annotations = manifest.annotation_reader()
-    for holder, key, ranges in (
+    for parent, key, ranges in (
         (spec, "loadBalancerSourceRanges", spec.texts("loadBalancerSourceRanges")),
         (annotations, _RANGES_ANNOTATION, annotations.text(_RANGES_ANNOTATION).replace(",", " ").split()),
     ):
         if ranges and _ALL_ADDRESSES.isdisjoint(ranges):
-            holder.error(key, "is not supported", _NO_FILTER)
+            parent.error(key, "is not supported", _NO_FILTER)
     for key, value in manifest.annotations.items():
         if value.lower() == "internal" or (key.endswith("-internal") and value.lower() != "false"):
             annotations.error(key, f"is not supported: {_EVERY_NODE}", _NOT_INTERNAL)
@@ -165,8 +165,8 @@ def _matching(
     if selected or labels.keys().isdisjoint((POD_NAME_LABEL, POD_INDEX_LABEL)):
         return selected, None
     if POD_NAME_LABEL in labels:
-        named = stateful_sets.get(labels[POD_NAME_LABEL].rpartition("-")[0])
-        candidates = [named] if named else []
+        owner = stateful_sets.get(labels[POD_NAME_LABEL].rpartition("-")[0])
+        candidates = [owner] if owner else []
     else:
         candidates = index.select(equality_selector({key: labels[key] for key in labels if key != POD_INDEX_LABEL}))
     ordinals = {key: n for key in candidates if (n := workloads[key].ordinal_selected_by(labels)) is not None}
@@ -193,7 +193,7 @@ def _selected(manifest: Manifest, spec: Reader, selected: list[str], pods: Mappi
 def _backends(
     spec: Reader, selected: tuple[str, ...], workloads: Mapping[str, Workload], pods: Mapping[str, Pod]
 ) -> tuple[str, ...]:
-    """Return those of several selected workloads that get connections, the one with the most replicas first.
+    """Return the selected workloads that get connections, in descending order of replicas.
 
     Charts give workers and jobs the labels of their server. Each workload that has the Service's names gets an equal
     share of its clients, and only the first gets its published ports.
@@ -257,7 +257,7 @@ def _target(port: Reader, pod: Pod) -> int | None:
     if isinstance(target, int):
         return target
     protocol = port.text("protocol", "TCP").lower()
-    return next((each.port for each in pod.ports if (each.name, each.protocol) == (target, protocol)), None)
+    return next((p.port for p in pod.ports if (p.name, p.protocol) == (target, protocol)), None)
 
 
 @dataclass
@@ -307,7 +307,7 @@ def _map_port(attachment: Attachment, port: ServicePort, target: int, workload: 
             f"{port.port} leads to port {target} of {subject}, but in {other.subject} to port {other_target}",
             "Give the two different port numbers: all Services of a workload share its virtual IP.",
         )
-    elif target != port.port and any((each.port, each.protocol) == (port.port, port.protocol) for each in pod.ports):
+    elif target != port.port and any((p.port, p.protocol) == (port.port, port.protocol) for p in pod.ports):
         port.source.error(
             "port",
             f"{port.port} leads to port {target}, which would hide the containerPort {port.port} of {subject}",

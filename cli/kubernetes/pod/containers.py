@@ -61,7 +61,7 @@ class Role(Enum):
 
 @dataclass(frozen=True)
 class PodScope:
-    """What the containers of one pod share. `resources` is by container name."""
+    """State shared by the containers of one pod. `resources` is keyed by container name."""
 
     context: PodContext
     downward_api: DownwardApi

@@ -33,7 +33,7 @@ _RESOURCES = tuple(
 
 
 class DownwardApi:
-    """What one pod can learn about itself. `resources` is by container name."""
+    """Resolves the downward API references of one pod. `resources` is keyed by container name."""
 
     def __init__(self, spec: Reader, context: PodContext, resources: Mapping[str, ContainerResources]) -> None:
         self._spec = spec

@@ -24,11 +24,11 @@ from pyswarm.common.specs.variable_expansion import Reference, escape_references
 from pyswarm.common.validation.specs import MAX_SERVICE_BYTES
 
 HELPER_PREFIX = "PYSWARM_SECRET_"
-"""Names a variable for a secret that other values contain, but whose own variable was redefined later."""
+"""The prefix of helper variables, which hold a secret that other values use after its own variable was redefined."""
 
 _PASSWORD_SUFFIXES = ("PASSWORD", "PASSWD", "_PASS")
 _PASSWORD_CHARACTERS_MIN = 8
-"""Leaves out switches such as ALLOW_EMPTY_PASSWORD=yes."""
+"""The minimum length excludes switches such as ALLOW_EMPTY_PASSWORD=yes."""
 
 _OPTIONAL = "a missing object or key sets no variable"
 
@@ -212,8 +212,8 @@ class Environment:
         word: _Word = []
         for token in split_references(text):
             value = None if isinstance(token, str) else self._look_up(token)
-            known = str(token) if value is None else literal_text(value)
-            word.append(token if known is None else known)
+            literal = str(token) if value is None else literal_text(value)
+            word.append(token if literal is None else literal)
         return word
 
     def _look_up(self, reference: Reference) -> Parts | None:
@@ -222,7 +222,7 @@ class Environment:
         return (self._service_variables[reference.name],) if reference.name in self._service_variables else None
 
     def _counted(self, value: Parts) -> Parts:
-        """Bound what references add, since each variable can double the length of the one before it."""
+        """Count the value against the expansion limit, because each variable can double the length of the previous one."""
         if self._substituted_characters > MAX_SERVICE_BYTES:
             return ()
         self._substituted_characters += sum(len(part) if isinstance(part, str) else 16 for part in value)
@@ -232,7 +232,7 @@ class Environment:
         return value
 
     def _entries(self, *, expands: bool) -> dict[str, Value]:
-        """Nodes define secret variables first, so that every other value can refer to them."""
+        """Return `environment`. Nodes define secret variables first, so that every other value can refer to them."""
         secrets = {
             name: parts[0]
             for name, parts in self._variables.items()

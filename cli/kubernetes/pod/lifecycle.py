@@ -30,7 +30,7 @@ TABLES = (LIFECYCLE, HANDLER, SLEEP)
 
 @dataclass(frozen=True)
 class Lifecycle:
-    """A `sleep` hook needs no program in the image, so it is not a command: the pod makes it the drain delay."""
+    """A `sleep` hook becomes the drain delay instead of a command, because the image may have no sleep program."""
 
     keys: Mapping[str, Value]
     sleep_seconds: int = 0
@@ -54,7 +54,7 @@ def read_lifecycle(container: Reader, scope: ProbeScope) -> Lifecycle:
 
 
 def _request_command(request: HttpRequest) -> tuple[str, ...]:
-    """Both programs take `--header`. Like the kubelet, they do not verify the certificate."""
+    """Build a curl or wget command. Both accept `--header`; like the kubelet, neither verifies the certificate."""
     headers = [word for header in request.headers for word in ("--header", header)]
     arguments = shlex.join([*headers, f"{request.scheme.lower()}://127.0.0.1:{request.target}"])
     curl = f"curl --silent --insecure --globoff --noproxy '*' --output /dev/null {arguments}"

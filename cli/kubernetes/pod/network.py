@@ -94,7 +94,7 @@ def _dns_keys(spec: Reader, *, host_network: bool) -> dict[str, Value]:
     elif config.has("nameservers"):
         # In Kubernetes they are asked only if the cluster's DNS server is down; `dns` would replace the node's servers.
         config.ignore("nameservers", "they are used only with dnsPolicy: None")
-    options = [(each.required_text("name"), each.text("value")) for each in config.children("options", DNS_OPTION)]
+    options = [(item.required_text("name"), item.text("value")) for item in config.children("options", DNS_OPTION)]
     return {
         "dns": config.texts("nameservers") if policy == "None" else None,
         "dns_search": [domain.removesuffix(".") or "." for domain in config.texts("searches")],

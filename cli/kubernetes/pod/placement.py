@@ -105,7 +105,7 @@ def placement_keys(spec: Reader, context: PodContext, volume_selectors: Iterable
     """Return `deploy.placement`. `volume_selectors` are the NodeSelectors of the volumes that the pod mounts."""
     affinity = spec.child("affinity", AFFINITY)
     selectors = (affinity.child("nodeAffinity", NODE_AFFINITY).child(_REQUIRED), *volume_selectors)
-    constraints = (*_selector_constraints(spec), *(text for each in selectors for text in _node_selector(each)))
+    constraints = (*_selector_constraints(spec), *(text for item in selectors for text in _node_selector(item)))
     affinities = dict.fromkeys(_pod_affinities(affinity, context))
     one_per_node = f"service!={context.service}"
     return {
@@ -176,14 +176,14 @@ def _constraint_key(label: str) -> str:
 
 def _pod_affinities(affinity: Reader, context: PodContext) -> Iterator[str]:
     for term in affinity.child("podAffinity", POD_AFFINITY).children(_REQUIRED, POD_TERM):
-        services, domain = _selected_services(term, context), _domain(term)
+        services, domain = _selected_services(term, context), _topology_suffix(term)
         if len(services) == 1:
             yield f"service=={services[0]}{domain}"
         else:
             predicate = f"must match exactly one workload in the input, but matches {len(services)}"
             term.error("labelSelector", predicate, "Select the labels of one workload's pods, or remove the rule.")
     for term in affinity.child("podAntiAffinity", POD_ANTI_AFFINITY).children(_REQUIRED, POD_TERM):
-        services, domain = _selected_services(term, context), _domain(term)
+        services, domain = _selected_services(term, context), _topology_suffix(term)
         if not services:
             term.ignore("labelSelector", "it matches no workload in the input")
         yield from (f"service!={service}{domain}" for service in services)
@@ -196,13 +196,13 @@ def _selected_services(term: Reader, context: PodContext) -> list[str]:
     return context.pods.select(selector) if term.is_written("labelSelector") and not is_elsewhere else []
 
 
-def _domain(term: Reader) -> str:
+def _topology_suffix(term: Reader) -> str:
     label = term.required_text("topologyKey")
     return "" if label == HOSTNAME_LABEL else f"@node.labels.{label}"
 
 
 def _spread_keys(spec: Reader) -> list[str]:
-    labels = [each.required_text("topologyKey") for each in spec.children("topologySpreadConstraints", SPREAD)]
+    labels = [item.required_text("topologyKey") for item in spec.children("topologySpreadConstraints", SPREAD)]
     if labels:
         spec.warn("topologySpreadConstraints", "is only a preference: replicas are spread, but maxSkew is not enforced")
     return [f"node.labels.{label}" for label in dict.fromkeys(labels) if label != HOSTNAME_LABEL]
