@@ -1,1 +1,1 @@
-"""The `pyswarm` command: a client of the control API, of pyswarmd and of the local runtime. Imports `proto` only."""
+"""The `pyswarm` command: a client of the control API, pyswarmd and the local runtime. Imports no daemon's code."""

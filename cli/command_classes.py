@@ -37,10 +37,10 @@ class Command(click.Command):
 
 
 class CommandGroup(click.Group):
-    """A group of such commands, for example `service`. `list` and `remove` are aliases of `ls` and `rm`.
+    """A group of `Command`s, for example `service`. `list` and `remove` are aliases of `ls` and `rm`.
 
-    The commands in `lazy` are imported when they are used. Until then, a summary with the first sentence of their help
-    takes their place in the group's help, in completion and in Click's suggestions.
+    The commands in `lazy` are imported when they are used. Until then, a placeholder with the first sentence of their
+    help stands in for them in the group's help, in completion and in Click's suggestions.
     """
 
     command_class = Command
@@ -88,12 +88,12 @@ def _normalize(words: Sequence[str], options: dict[str, click.Option], *, is_mix
         if option is not None and option.is_flag and equals and value.lower() in _VALUES:
             yield from _boolean_flag(name, option, is_on=_VALUES[value.lower()])
             continue
-        at = _short_option_value_index(word, options)
-        if at and word[at : at + 1] == "=" and len(word) > at + 1:
-            yield word[:at] + word[at + 1 :]
+        value_start = _short_option_value_index(word, options)
+        if value_start and word[value_start : value_start + 1] == "=" and len(word) > value_start + 1:
+            yield word[:value_start] + word[value_start + 1 :]
             continue
         yield word
-        if at == len(word) or (option is not None and not option.is_flag and not equals):
+        if value_start == len(word) or (option is not None and not option.is_flag and not equals):
             yield from islice(rest, 1)
     yield from rest
 

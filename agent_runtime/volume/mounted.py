@@ -126,7 +126,7 @@ class MountedVolumes:
         return work
 
     async def _run_locked(self, name: str, operation: Callable[[], None]) -> SwarmError | None:
-        """Run `operation` under the volume's lock. Errors are returned, not raised, since the caller may have timed out."""
+        """Run `operation` under the volume's lock. Errors are returned, since the caller may have timed out."""
         async with self._locks.setdefault(name, asyncio.Lock()):
             try:
                 await run_in_dedicated_thread(operation, name=f"volume {name}")

@@ -20,14 +20,14 @@ from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition
 
 SOCKETS: Final = Path(PLUGIN_SOCKETS)
-ANSWER_SECONDS: Final = 30.0
+_TIMEOUT_SECONDS: Final = 30.0
 _RESPONSE_BYTES_MAX = 1024 * 1024
 """A response normally has only a few lines."""
 
 
 class _Connection(http.client.HTTPConnection):
     def __init__(self, path: Path) -> None:
-        super().__init__("localhost", timeout=ANSWER_SECONDS)
+        super().__init__("localhost", timeout=_TIMEOUT_SECONDS)
         self._path = path
 
     def connect(self) -> None:

@@ -48,7 +48,7 @@ class ContainersClient:
         filters = await resolve_bounds(filters or Filters(), self.find)
         containers, images = await self.snapshot(filters)
         matching = container_list.filter_containers(containers, images, filters, include_all=with_stopped)
-        return [_container(each.container, each.standalone if each.is_standalone else None) for each in matching]
+        return [_container(view.container, view.standalone if view.is_standalone else None) for view in matching]
 
     async def snapshot(self, filters: Filters) -> tuple[list[ContainerView], container_list.Images]:
         """Return the containers as Docker's API lists them, and the images if the filters need them."""
@@ -94,15 +94,15 @@ class ContainersClient:
         from pyswarm.common.docker_api.container_json import inspect_json
 
         message = await self.get(name)
-        known = _container(message)
+        stored = _container(message)
         image: Mapping[str, Any] = {}
         volumes = await self._runtime.volumes()
         with suppress(NotFound):  # it may have been removed since
             image = (await self._runtime.image_config(message.image_id)).get("config") or {}
-        if known.is_standalone:
+        if stored.is_standalone:
             async with connect_standalone(self._settings) as standalone:
                 return inspect_json(ContainerView(message, await standalone.get(message.id)), image)
-        return container_json(message, name=known.name, state=known.state, volumes=volumes, image=image)
+        return container_json(message, name=stored.name, state=stored.state, volumes=volumes, image=image)
 
     async def stop(self, name: str, grace_seconds: int | None, signal: str) -> None:
         """Send the stop signal, and kill the container after the grace period.
@@ -219,7 +219,7 @@ class ContainersClient:
         return message.config.tty
 
     async def stat_file(self, container_id: str, path: str, *, follow: bool) -> pb.FileStat | None:
-        """Stat a path in a container; None if it does not exist. `follow`: follow a symbolic link."""
+        """Stat a path in a container; None if it does not exist. With `follow`, symbolic links are followed."""
         request = pb.FileRequest(id=container_id, path=path, follow=follow)
         try:
             return await self._stub.StatFile(request, timeout=CALL_TIMEOUT_SECONDS)

@@ -48,7 +48,7 @@ class ControlClient:
         return response
 
     async def cluster(self, *, with_tokens: bool = True) -> Cluster:
-        """Reading the join tokens is recorded in the audit log."""
+        """Return the cluster object. Reading its join tokens is recorded in the audit log."""
         request = pb.GetClusterRequest(omit_join_tokens=not with_tokens)
         return _decode_for_update(await self._stub.GetCluster(request, timeout=CALL_TIMEOUT_SECONDS), Cluster)
 
@@ -95,9 +95,9 @@ class ControlClient:
 
     async def node(self, name: str) -> Node:
         """Return the node with this id, hostname or unique id prefix; `self` is the manager that answers."""
-        wanted = (await self.info()).node_id if name == "self" else name
-        _check_name(wanted, "node")
-        response = await self._stub.ListNodes(pb.ListNodesRequest(ids=[wanted]), timeout=CALL_TIMEOUT_SECONDS)
+        reference = (await self.info()).node_id if name == "self" else name
+        _check_name(reference, "node")
+        response = await self._stub.ListNodes(pb.ListNodesRequest(ids=[reference]), timeout=CALL_TIMEOUT_SECONDS)
         if not response.nodes:
             raise NotFound(f"no such node: {name}", remedy="Run `pyswarm node ls` to list the nodes.")
         return _decode_for_update(response.nodes[0], Node)
@@ -117,8 +117,8 @@ class ControlClient:
         request = pb.ListServicesRequest(ids=names, stack=stack)
         response = await self._stub.ListServices(request, timeout=CALL_TIMEOUT_SECONDS)
         counts = {status.service_id: (status.running, status.desired, status.completed) for status in response.statuses}
-        rows, read = response.services, (_decode_for_update if names else from_message)
-        return [ServiceRow(read(row, Service), *counts.get(row.id, (0, 0, 0))) for row in rows]
+        rows, decode = response.services, (_decode_for_update if names else from_message)
+        return [ServiceRow(decode(row, Service), *counts.get(row.id, (0, 0, 0))) for row in rows]
 
     async def service(self, name: str) -> Service:
         """Return the service with this id, name or unique id prefix."""
@@ -132,7 +132,7 @@ class ControlClient:
         return rows[0]
 
     async def create_service(self, spec: ServiceSpec, *, logins: Mapping[str, Login] | None = None) -> Service:
-        """`logins` are by registry. The service stores the one for its image, and nodes pull with it."""
+        """`logins` are keyed by registry. The service stores the one for its image, and nodes pull with it."""
         request = pb.CreateServiceRequest(spec=to_message(spec, types_pb2.ServiceSpec), logins=_login_messages(logins))
         return from_message(await self._stub.CreateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
 
@@ -400,8 +400,8 @@ async def connect(settings: Settings) -> AsyncIterator[ControlClient]:
     else:
         await check_local_manager(settings)
         channel = open_local_channel(settings.paths.manager_socket)
-    async with channel as opened:
-        yield ControlClient(opened)
+    async with channel as connected:
+        yield ControlClient(connected)
 
 
 def _check_name(name: str, kind: str) -> None:

@@ -30,11 +30,11 @@ async def ensure_running(settings: Settings) -> None:
         return
     if settings.paths.root == Path("/") and _has_unit():
         await _start_unit()
-        await _wait_until_responding(settings, None, see=f"`journalctl -u {UNIT}`")
+        await _wait_until_responding(settings, None, log_hint=f"`journalctl -u {UNIT}`")
         return
     check_interpreter()
-    started = _start_in_background(settings)
-    await _wait_until_responding(settings, started, see=str(settings.paths.logs / "pyswarmd.log"))
+    process = _start_in_background(settings)
+    await _wait_until_responding(settings, process, log_hint=str(settings.paths.logs / "pyswarmd.log"))
 
 
 def _has_unit() -> bool:
@@ -76,19 +76,23 @@ def _start_in_background(settings: Settings) -> "subprocess.Popen[bytes]":
         )
 
 
-async def _wait_until_responding(settings: Settings, started: "subprocess.Popen[bytes] | None", *, see: str) -> None:
+async def _wait_until_responding(
+    settings: Settings, process: "subprocess.Popen[bytes] | None", *, log_hint: str
+) -> None:
     try:
         async with asyncio.timeout(START_TIMEOUT_SECONDS):
             # Poll: asyncio cannot wait for a socket file to appear without a file watch.
             while not await _is_responding(settings):
-                if started is not None and started.poll() is not None:
+                if process is not None and process.poll() is not None:
                     raise Unavailable(
-                        f"pyswarmd exited during startup with exit status {started.returncode}", remedy=f"See {see}."
+                        f"pyswarmd exited during startup with exit status {process.returncode}",
+                        remedy=f"See {log_hint}.",
                     )
                 await asyncio.sleep(0.05)
     except TimeoutError as error:
         raise Unavailable(
-            f"pyswarmd was started but does not answer after {START_TIMEOUT_SECONDS:g} seconds", remedy=f"See {see}."
+            f"pyswarmd was started but does not answer after {START_TIMEOUT_SECONDS:g} seconds",
+            remedy=f"See {log_hint}.",
         ) from error
 
 

@@ -26,21 +26,19 @@ NO_MOVE_SECONDS = 15.0
 
 
 async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, say: Callable[[str], None]) -> str:
-    """Return "" once no task is left here, or else the reason for giving up. `seconds` defaults to the
-    node's timeout.
-    """
+    """Return "" once no task is left here, or the reason for giving up. `seconds` defaults to the node's timeout."""
     if is_refused_as_duplicate(paths):
         return "this machine is a clone of another node, and the tasks belong to that node"
     pool = open_manager_pool(paths, node)
     now = asyncio.get_running_loop().time
-    last_response_at, left, problem = now(), 0, "no manager answers"
-    ends_at = None if seconds is None else now() + seconds
+    last_response_at, tasks_left, problem = now(), 0, "no manager answers"
+    deadline = None if seconds is None else now() + seconds
 
     async def request_drain(channel: grpc.aio.Channel) -> pb.DrainResponse:
-        return await _request_drain(channel, seconds=None if ends_at is None else max(0.0, ends_at - now()))
+        return await _request_drain(channel, seconds=None if deadline is None else max(0.0, deadline - now()))
 
     try:
-        async with asyncio.timeout_at(ends_at):
+        async with asyncio.timeout_at(deadline):
             while now() - last_response_at < UNHEARD_SECONDS:
                 try:
                     response = await pool.call(request_drain)
@@ -49,10 +47,10 @@ async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, sa
                 else:
                     if not response.tasks:
                         return ""
-                    if response.tasks != left:
+                    if response.tasks != tasks_left:
                         say(f"tasks left on this node: {response.tasks}")
-                    last_response_at, left = now(), response.tasks
-                    problem = f"timed out; tasks left: {left}"
+                    last_response_at, tasks_left = now(), response.tasks
+                    problem = f"timed out; tasks left: {tasks_left}"
                     if response.seconds_left <= 0:
                         break
                 await asyncio.sleep(LOOK_SECONDS)

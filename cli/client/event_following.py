@@ -30,7 +30,7 @@ async def follow_events(
 
     Messages for which `is_event` is false are notices; they are not deduplicated.
     """
-    retry, last, delivered = ReconnectPolicy(may_be_silent=True), 0.0, set[bytes]()
+    retry, last_at, delivered = ReconnectPolicy(may_be_silent=True), 0.0, set[bytes]()
     start = since
     while True:
         try:
@@ -40,13 +40,13 @@ async def follow_events(
                     yield event
                     continue
                 serialized = event.SerializeToString(deterministic=True)
-                if event.at == last and serialized in delivered:
+                if event.at == last_at and serialized in delivered:
                     continue
-                if event.at != last:
-                    last, delivered = event.at, set()
+                if event.at != last_at:
+                    last_at, delivered = event.at, set()
                 delivered.add(serialized)
                 yield event
             return
-        except Unavailable as failure:
-            await retry.wait_or_raise(failure)
-        start = last or since or now
+        except Unavailable as error:
+            await retry.wait_or_raise(error)
+        start = last_at or since or now

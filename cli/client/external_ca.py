@@ -12,7 +12,7 @@ from pyswarm.proto.v1 import root_rotation_pb2_grpc
 
 
 async def update_external_cas(client: ControlClient, cluster: Cluster, spec: ClusterSpec, flags: Sequence[str]) -> None:
-    """Write `spec` and the servers in `flags` atomically, if one of those signs. Raises SwarmError."""
+    """Write `spec` and the servers in `flags` atomically, if one of those servers can sign. Raises SwarmError."""
     external_cas = parse_external_cas(flags)
     if not cluster.root_ca.external_cas:
         raise FailedPrecondition(

@@ -54,7 +54,7 @@ async def join_any(
     immediately.
     """
     now = asyncio.get_running_loop().time
-    ends_at, retries = now() + wait_seconds, 0
+    deadline, retries = now() + wait_seconds, 0
     reasons: dict[str, Unavailable] = {}
     op = "join-with-engine" if "engine_address" in options else "join"
     while True:
@@ -73,17 +73,17 @@ async def join_any(
                 if remote not in reasons or reasons[remote].message != error.message:
                     say(error.message)
                 reasons[remote] = error
-        if now() >= ends_at:
+        if now() >= deadline:
             raise _join_failed(remotes, reasons, wait_seconds)
         if not retries:
-            say(f"waiting for a manager, for {ends_at - now():.0f} s at most")
-        await asyncio.sleep(min(PAUSES.delay_seconds(retries, random.random()), ends_at - now()))
+            say(f"waiting for a manager, for {deadline - now():.0f} s at most")
+        await asyncio.sleep(min(PAUSES.delay_seconds(retries, random.random()), deadline - now()))
         retries += 1
 
 
 def _join_failed(remotes: Sequence[str], reasons: Mapping[str, Unavailable], wait_seconds: float) -> Unavailable:
     within = f" within {wait_seconds:g} s" if wait_seconds else ""
-    lines = [f"  {each}: {reasons[each].message if each in reasons else 'failed to connect'}" for each in remotes]
+    lines = [f"  {addr}: {reasons[addr].message if addr in reasons else 'failed to connect'}" for addr in remotes]
     return Unavailable(
         "\n".join([f"could not join through any manager{within}:", *lines]),
         remedy=f"Run `pyswarm doctor {remotes[0]}` to check connectivity.",

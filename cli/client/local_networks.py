@@ -43,7 +43,7 @@ class LocalNetworksClient:
         request = pb.ListLocalNetworksRequest(networks=names)
         response = await self._stub.ListLocalNetworks(request, timeout=CALL_TIMEOUT_SECONDS)
         return NetworkList(
-            tuple(from_message(each, Network) for each in response.networks), frozenset(response.used_ids)
+            tuple(from_message(message, Network) for message in response.networks), frozenset(response.used_ids)
         )
 
     async def remove(self, id: str) -> None:

@@ -28,7 +28,7 @@ def require_local_node(settings: Settings) -> None:
 
 
 def require_own_runtime(settings: Settings) -> None:
-    """Raise FailedPrecondition on a node that uses Docker Engine. Call it once the runtime's socket is found absent."""
+    """Raise FailedPrecondition on a node that uses Docker Engine. Call this when the runtime's socket is missing."""
     from pyswarm.common.node.node_record import read_node_record
 
     try:

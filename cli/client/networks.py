@@ -44,7 +44,7 @@ class NetworksClient:
         return from_message(response.network, Network), tuple(response.warnings)
 
     async def networks(self, names: Sequence[str] = (), *, with_views: bool = False) -> NetworkList:
-        """Return the stored networks of these ids, names or unique id prefixes; all, if none is named."""
+        """Return the networks with these ids, names or unique id prefixes, or all networks if `names` is empty."""
         request = pb.ListNetworksRequest(ids=names, with_views=with_views)
         response = await none_if_unknown(self._call("ListNetworks", request))
         if response is None:
@@ -57,7 +57,7 @@ class NetworksClient:
         )
 
     async def network(self, name: str, *, with_view: bool = False) -> tuple[Network, NetworkViewUpdate]:
-        """Return the network with this id, name or unique id prefix, and with `with_view` what is attached to it."""
+        """Return the network with this id, name or unique id prefix. `with_view` adds what is attached to it."""
         _check_name(name)
         result = await self.networks([name], with_views=with_view)
         if not result.networks:
@@ -65,20 +65,20 @@ class NetworksClient:
         return result.networks[0], result.views[0] if result.views else NetworkViewUpdate()
 
     async def by_id(self, ids: Collection[str]) -> Mapping[str, Network]:
-        """Return those of these networks that still exist. Makes no call if `ids` is empty."""
+        """Return the networks in `ids` that still exist. Makes no call if `ids` is empty."""
         stored = (await self.networks()).networks if ids else ()
         return {network.id: network for network in stored if network.id in ids}
 
     async def of_services(self, services: Sequence[Service]) -> Mapping[str, Network]:
         """Return the networks on which the services have virtual IPs, by id."""
-        return await self.by_id({each.network_id for service in services for each in service.virtual_addresses})
+        return await self.by_id({vip.network_id for service in services for vip in service.virtual_addresses})
 
     async def remove(self, name: str) -> None:
         _check_name(name)
         await self._call("RemoveNetwork", pb.RemoveNetworkRequest(id=name))
 
     async def prune(self, ids: Sequence[str]) -> Sequence[str]:
-        """Remove those of these networks that nothing uses; return their names."""
+        """Remove the networks in `ids` that nothing uses, and return their names."""
         return tuple((await self._call("PruneNetworks", pb.PruneNetworksRequest(ids=ids))).names) if ids else ()
 
     async def connect(self, network_id: str, container_id: str, *, aliases: Sequence[str], address: str) -> Attachment:

@@ -38,7 +38,7 @@ class LiveContainer(Struct, frozen=True):
 
 
 async def live_containers(settings: Settings) -> Sequence[LiveContainer]:
-    """Return the containers of this node that have not ended; none where no runtime runs."""
+    """Return this node's containers that have not exited, or none if the runtime is not running."""
     if not is_served(settings.paths.runtime_socket):
         return ()
     async with runtime_channel(settings) as channel:
@@ -46,14 +46,14 @@ async def live_containers(settings: Settings) -> Sequence[LiveContainer]:
         response = await stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
     return [
         LiveContainer(
-            each.id,
-            name_of(each),
-            each.pid,
-            own_address(each.config),
-            _built_in_of(each.config),
+            container.id,
+            name_of(container),
+            container.pid,
+            own_address(container.config),
+            _built_in_of(container.config),
         )
-        for each in response.containers
-        if each.state != pb.STOPPED and (each.pid or not each.config.restartable)
+        for container in response.containers
+        if container.state != pb.STOPPED and (container.pid or not container.config.restartable)
     ]
 
 
@@ -89,5 +89,5 @@ def addresses_of(pid: int) -> set[str] | None:
         lines = Path(f"/proc/{pid}/net/fib_trie").read_text().splitlines()
     except (FileNotFoundError, ProcessLookupError):
         return None
-    # A leaf of the kernel's routing tree is a line with its address, and below it one for each route.
+    # Each leaf of the kernel's routing trie is a line with its address, followed by one line for each route.
     return {leaf.split()[-1] for leaf, route in pairwise(lines) if "|--" in leaf and "/32 host LOCAL" in route}

@@ -1,4 +1,4 @@
-"""The reads of the dashboard, most of them from the Overview service. `channel` is a `ControlClient`'s."""
+"""The dashboard's queries, most of which go to the Overview service. `channel` is `ControlClient.channel`."""
 
 from typing import Any
 
@@ -22,13 +22,13 @@ async def get_overview(channel: Any, *, after_version: int = 0, all_counts: bool
 async def list_task_page(channel: Any, request: pb.ListTaskPageRequest) -> tuple[TaskList, pb.ListTaskPageResponse]:
     """Return the page's decoded tasks, and the response for its other fields."""
     response: pb.ListTaskPageResponse = await _call(channel, "ListTaskPage", request)
-    listed = TaskList(
+    tasks = TaskList(
         tuple(from_message(message, Task) for message in response.tasks),
         {message.id: from_message(message, Revision) for message in response.revisions},
         {message.id: from_message(message, Node) for message in response.nodes},
         {message.id: from_message(message, Service) for message in response.services},
     )
-    return listed, response
+    return tasks, response
 
 
 async def get_restriction(channel: Any, service_id: str) -> str:

@@ -94,7 +94,7 @@ class RelayStream:
             raise
 
     async def process_outputs(self) -> AsyncIterator[runtime_pb2.ExecOutput]:
-        """For exec and attach: yield `pid`, `stdout` and `stderr`, and last `end`. Raises as `outputs` does.
+        """For exec and attach: yield `pid`, `stdout` and `stderr`, and finally `end`. Raises like `outputs`.
 
         Only a detached exec has no `end`.
         """
@@ -106,7 +106,7 @@ class RelayStream:
             raise StreamBroken(self.task, "it ended without an exit status")
 
     async def wait(self) -> None:
-        """For operations without output: return when the operation is complete. Raises as `outputs` does."""
+        """For operations without output: return when the operation is complete. Raises like `outputs`."""
         async for _ in self.outputs():
             pass
 
@@ -131,10 +131,10 @@ class RelayStream:
     async def _requests(self) -> AsyncIterator[pb.RelayInput]:
         yield pb.RelayInput(request=self._request)
         while (first := await self._inputs.get()) is not None:
-            waiting = [first]
-            while not self._inputs.empty() and (following := self._inputs.get_nowait()) is not None:
-                waiting.append(following)
-            for message in combine_data(waiting):
+            batch = [first]
+            while not self._inputs.empty() and (queued := self._inputs.get_nowait()) is not None:
+                batch.append(queued)
+            for message in combine_data(batch):
                 yield pb.RelayInput(input=message)
 
     def _close(self) -> None:
@@ -149,7 +149,7 @@ class RelayClient:
     """A `target` is a service, SERVICE.SLOT, or a task's name or id. Opening a stream raises the managers' errors."""
 
     def __init__(self, channel: Any, *, container: str = "") -> None:
-        """`channel` is that of a `ControlClient`. `container` names the one to enter instead of a task's main one."""
+        """`channel` is `ControlClient.channel`. `container` selects a container other than the task's main one."""
         self.channel = channel
         self._container = container
 

@@ -49,7 +49,7 @@ async def passed_over(
     stub = cast("needs_pb2_grpc.NeedsAsyncStub", needs_pb2_grpc.NeedsStub(control.channel))
     request = needs_pb2.ListPassedOverRequest(services=[to_message(spec, types_pb2.ServiceSpec) for spec in specs])
     services = (await stub.ListPassedOver(request, timeout=_CHECK_TIMEOUT_SECONDS)).services
-    return {each.service: tuple(each.keys) for each in services}, [each.warning for each in services]
+    return {item.service: tuple(item.keys) for item in services}, [item.warning for item in services]
 
 
 def _has_requirements(spec: ServiceSpec) -> bool:

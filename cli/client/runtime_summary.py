@@ -1,4 +1,4 @@
-"""What `pyswarm info` and `pyswarm version` ask this node's runtime.
+"""Query this node's runtime for `pyswarm info` and `pyswarm version`.
 
 Users run both commands when daemons are down, so a runtime that does not respond yields nothing instead of an error.
 """

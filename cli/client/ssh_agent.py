@@ -94,16 +94,16 @@ async def _open_agent(agent: Agent) -> AsyncIterator[Ask]:
 
 
 def _reply_from_keys(keys: Sequence[Any], message: bytes) -> bytes:
-    known = {_public_key_blob(key): key for key in keys}
+    by_blob = {_public_key_blob(key): key for key in keys}
     if message[:1] == _REQUEST_IDENTITIES:
         return (
-            _IDENTITIES_ANSWER + len(known).to_bytes(4) + b"".join(_string(public) + _string(b"") for public in known)
+            _IDENTITIES_ANSWER + len(by_blob).to_bytes(4) + b"".join(_string(blob) + _string(b"") for blob in by_blob)
         )
-    public, rest = _split_string(message[1:])
+    blob, rest = _split_string(message[1:])
     data, flags = _split_string(rest)
-    if public not in known:
+    if blob not in by_blob:
         return _AGENT_FAILURE
-    kind, signature = _sign(known[public], _split_string(public)[0], data, int.from_bytes(flags[:4]))
+    kind, signature = _sign(by_blob[blob], _split_string(blob)[0], data, int.from_bytes(flags[:4]))
     return _SIGN_RESPONSE + _string(_string(kind) + _string(signature)) if signature else _AGENT_FAILURE
 
 

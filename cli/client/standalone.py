@@ -86,15 +86,15 @@ class StandaloneClient:
     async def watch_for(self, container: str, condition: str) -> Callable[[], Awaitable[int]]:
         """Register a wait with the worker; return a function that awaits the condition and returns the exit code."""
         request = pb.WaitOwnContainerRequest(container=container, condition=condition)
-        ends = aiter(self._stub.WaitOwnContainer(request))
-        await anext(ends)
+        responses = aiter(self._stub.WaitOwnContainer(request))
+        await anext(responses)
 
-        async def until_it_holds() -> int:
-            async for end in ends:
-                return end.exit_code
+        async def wait_for_exit_code() -> int:
+            async for response in responses:
+                return response.exit_code
             raise Unavailable("the worker closed the call without a response", remedy="Try again.")
 
-        return until_it_holds
+        return wait_for_exit_code
 
 
 @asynccontextmanager

@@ -14,10 +14,10 @@ from pyswarm.proto.errors import NotFound
 async def one_task(client: ControlClient, reference: str) -> TaskList:
     """Return a list with the one task that `reference` names. Raises NotFound, InvalidArgument."""
     match = await _find_task(Managers(client.channel), reference)
-    listed = await client.tasks(ids=[match.task.id]) if match else None
-    if listed is None or not listed.tasks:
+    task_list = await client.tasks(ids=[match.task.id]) if match else None
+    if task_list is None or not task_list.tasks:
         raise NotFound(f"no such task: {reference}", remedy="`pyswarm service ps SERVICE` lists a service's tasks.")
-    return listed
+    return task_list
 
 
 async def find_task_from_any_node(settings: Settings, reference: str) -> TaskMatch | None:

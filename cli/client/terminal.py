@@ -32,13 +32,13 @@ def raw_terminal() -> Iterator[None]:
     import termios
     import tty
 
-    before = termios.tcgetattr(sys.stdin)
+    saved_attributes = termios.tcgetattr(sys.stdin)
     # TCSANOW: the default, TCSAFLUSH, would discard type-ahead.
     tty.setraw(sys.stdin, termios.TCSANOW)
     try:
         yield
     finally:
-        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, before)
+        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, saved_attributes)
 
 
 def terminal_size() -> tuple[int, int]:
@@ -71,12 +71,12 @@ async def caught_signals(numbers: Sequence[int]) -> AsyncIterator[int]:
     caught: asyncio.Queue[int] = asyncio.Queue(_SIGNALS_MAX)
     loop = asyncio.get_running_loop()
 
-    def note(number: int) -> None:
+    def enqueue(number: int) -> None:
         if not caught.full():  # with a full queue, further signals are coalesced
             caught.put_nowait(number)
 
     for number in numbers:
-        loop.add_signal_handler(number, note, number)
+        loop.add_signal_handler(number, enqueue, number)
     try:
         while True:
             yield await caught.get()
@@ -116,7 +116,7 @@ async def _read_when_ready(descriptor: int) -> bytes:
 
 
 async def _read_in_thread(descriptor: int) -> bytes:
-    """Windows cannot poll a pipe or a console. Not in an executor: the command would wait for that read at exit."""
+    """Windows cannot poll a pipe or a console. An executor is not used, because it would block the command's exit."""
     from concurrent.futures import Future
 
     result: Future[bytes] = Future()

@@ -1,4 +1,4 @@
-"""Client for the Usage service. `channel` is a `ControlClient`'s."""
+"""Client for the Usage service. `channel` is `ControlClient.channel`."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager
@@ -29,7 +29,7 @@ async def watch_usage(
 
     `on_failure` is called before each retry. Raises Unavailable when no leader has answered for a minute.
     """
-    # Not at the top: a single call works without asyncio, which is slow to import.
+    # Imported here: a single call works without asyncio, which is slow to import.
     import asyncio
 
     from pyswarm.common.rpc.reconnect import ReconnectPolicy
@@ -43,10 +43,10 @@ async def watch_usage(
             try:
                 response = await get_usage(channel, request)
                 break
-            except Unavailable as failure:
+            except Unavailable as error:
                 if on_failure is not None:
-                    on_failure(failure)
-                await retry.wait_or_raise(failure)
+                    on_failure(error)
+                await retry.wait_or_raise(error)
 
 
 async def get_usage_history(

@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class VolumesClient:
-    """A `node` is a name, an id or `self`. It may be empty unless several nodes have a volume of the name."""
+    """A `node` is a name, an id or `self`. It may be empty unless several nodes have a volume with that name."""
 
     def __init__(self, control: ControlClient) -> None:
         self.control = control
@@ -64,7 +64,7 @@ class VolumesClient:
         for part in plan.volumes:
             reports = await self.reports(part.name, with_backups=bool(id))
             unrecorded = VolumeReport(ManagedVolume(part.volume_id, name=part.name, node_id=node))
-            report = next((each for each in reports if each.volume.id == part.volume_id), unrecorded)
+            report = next((item for item in reports if item.volume.id == part.volume_id), unrecorded)
             sources.append((report, part.backup_id))
         return RestorePlan(tuple(sources), tuple(plan.unchanged))
 

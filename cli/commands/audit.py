@@ -36,17 +36,17 @@ _TIME_HELP = "a timestamp (2026-01-02T13:23:37Z) or relative time (42m)"
 @pass_settings
 def audit(settings: Settings, since: str, until: str, user: str, follow: bool, format_: str) -> None:
     now = SYSTEM_CLOCK.now()
-    wanted = pb.AuditFilter(since=parse_since(since, now=now), until=parse_since(until, now=now), user=user)
-    if 0 < wanted.until < wanted.since:
+    audit_filter = pb.AuditFilter(since=parse_since(since, now=now), until=parse_since(until, now=now), user=user)
+    if 0 < audit_filter.until < audit_filter.since:
         raise InvalidArgument(f"--until {until} is before --since {since}", remedy="Swap them.")
-    run(_print_records(settings, wanted, follow=follow, as_json=format_ == "json"))
+    run(_print_records(settings, audit_filter, follow=follow, as_json=format_ == "json"))
 
 
-async def _print_records(settings: Settings, wanted: pb.AuditFilter, *, follow: bool, as_json: bool) -> None:
-    # After the first response, so that a refusal prints nothing but its error.
+async def _print_records(settings: Settings, audit_filter: pb.AuditFilter, *, follow: bool, as_json: bool) -> None:
+    # The header is printed only after the first response, so that a refused request prints nothing but its error.
     lines = [] if as_json else [HEADER]
     async with connect(settings) as client:
-        async for response in list_audit_records(client.channel, wanted, follow=follow):
+        async for response in list_audit_records(client.channel, audit_filter, follow=follow):
             for line in response.records:
                 lines += [escape_line(line.decode(errors="replace"))] if as_json else _table_lines(line)
             if lines:

@@ -76,13 +76,13 @@ def _attach(settings: Settings, name: str, *, reads_input: bool, keys: DetachKey
     check_attachable(is_terminal=is_terminal, reads_input=reads_input)
     rows, columns = terminal_size() if is_terminal and sys.stdout.isatty() else (0, 0)
     size = pb.TerminalSize(rows=rows, columns=columns)
-    first = pb.AttachConfig(container=container_id, stdin=reads_input, size=size, from_start=was_awaited)
+    config = pb.AttachConfig(container=container_id, stdin=reads_input, size=size, from_start=was_awaited)
 
     async def stream() -> int:
         async with connect_containers(settings) as client:
             return await stream_stdio(
                 client.attach,
-                pb.ExecInput(attach=first),
+                pb.ExecInput(attach=config),
                 reads_input=reads_input,
                 sends_size=bool(rows),
                 keys=keys if is_terminal else None,

@@ -109,12 +109,12 @@ def list_containers(
     no_trunc: bool,
 ) -> None:
     count = 1 if latest else last
-    wanted = parse_filters(filters, container_list.FILTERS)
+    parsed_filters = parse_filters(filters, container_list.FILTERS)
 
     async def find() -> tuple[list[StoredContainer], Mapping[str, int]]:
         async with connect_containers(settings) as client:
-            listed = await client.listed(wanted, with_stopped=show_all or count > 0)
-            return listed, await client.written_bytes() if with_size else {}
+            matching = await client.listed(parsed_filters, with_stopped=show_all or count > 0)
+            return matching, await client.written_bytes() if with_size else {}
 
     containers, sizes = run_query(find())
     rows = container_rows(containers, now=SYSTEM_CLOCK.now(), no_trunc=no_trunc, sizes=sizes)
@@ -138,7 +138,7 @@ def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
     async def find(client: ContainersClient, name: str) -> None:
         objects.append(await with_container_networks(settings, await client.inspect(name)))
 
-    failures = run(_each(settings, names, find))
+    failures = run(_for_each_container(settings, names, find))
     echo_objects(objects, format_)
     echo_each_failure(failures)
 
@@ -166,14 +166,14 @@ def logs(
     if tail != "all" and not (tail.isascii() and tail.isdigit() and len(tail) <= 9):
         raise InvalidArgument(f'invalid number of lines "{tail}"', remedy="Specify a number, or `all`.")
     lines, now = -1 if tail == "all" else int(tail), SYSTEM_CLOCK.now()
-    begins, ends = parse_since(since, now=now), parse_since(until, now=now)
+    start, end = parse_since(since, now=now), parse_since(until, now=now)
 
     style = LogStyle(timestamps=timestamps, raw=True, details=details)
 
     async def print_all() -> None:
         async with connect_containers(settings) as client:
             container_id = (await find_when_started(settings, client, name)).id if follow else name
-            async for record in client.logs(container_id, follow=follow, tail=lines, since=begins, until=ends):
+            async for record in client.logs(container_id, follow=follow, tail=lines, since=start, until=end):
                 single_line = LogLines(timestamp=record.timestamp, stream=record.stream, data=record.data)
                 chunks = record.pieces or [single_line]  # a runtime of an older version sends a line at a time
                 write_chunks((chunk.stream, log_lines(chunk, record.details, "", style)) for chunk in chunks)
@@ -181,7 +181,7 @@ def logs(
     def remote(target: str) -> None:
         from pyswarm.cli.commands.services.logs import print_logs
 
-        print_logs(settings, target, style, follow=follow, tail=lines, since=begins, until=ends, until_exit=True)
+        print_logs(settings, target, style, follow=follow, tail=lines, since=start, until=end, until_exit=True)
 
     on_container_or_task(settings, name, local=lambda: run(print_all()), remote=remote)
 
@@ -198,11 +198,11 @@ def stop(settings: Settings, seconds: int | None, signal: str, names: Sequence[s
     async def stop_all() -> list[SwarmError]:
         """Stop them concurrently, so that the grace periods do not add up."""
         async with connect_containers(settings) as client:
-            stopped = await asyncio.gather(
+            outcomes = await asyncio.gather(
                 *(client.stop(name, seconds, signal) for name in names), return_exceptions=True
             )
-        failures = [outcome for outcome in stopped if isinstance(outcome, SwarmError)]
-        for name, outcome in zip(names, stopped, strict=True):
+        failures = [outcome for outcome in outcomes if isinstance(outcome, SwarmError)]
+        for name, outcome in zip(names, outcomes, strict=True):
             if outcome is None:
                 click.echo(name)
             elif not isinstance(outcome, SwarmError):
@@ -259,22 +259,22 @@ def wait(settings: Settings, names: Sequence[str]) -> None:
     async def wait_for(client: ContainersClient, name: str) -> None:
         click.echo(str(await client.wait((await find_when_started(settings, client, name)).id)))
 
-    echo_each_failure(run(_each(settings, names, wait_for)))
+    echo_each_failure(run(_for_each_container(settings, names, wait_for)))
 
 
 def _echo_each(
-    settings: Settings, names: Sequence[str], act: Callable[[ContainersClient, str], Awaitable[None]]
+    settings: Settings, names: Sequence[str], action: Callable[[ContainersClient, str], Awaitable[None]]
 ) -> None:
     async def act_and_echo(client: ContainersClient, name: str) -> None:
-        await act(client, name)
+        await action(client, name)
         click.echo(name)
 
-    echo_each_failure(run(_each(settings, names, act_and_echo)))
+    echo_each_failure(run(_for_each_container(settings, names, act_and_echo)))
 
 
-async def _each(
-    settings: Settings, names: Sequence[str], act: Callable[[ContainersClient, str], Awaitable[None]]
+async def _for_each_container(
+    settings: Settings, names: Sequence[str], action: Callable[[ContainersClient, str], Awaitable[None]]
 ) -> list[SwarmError]:
-    """Run `act` for each container in order; return the failures."""
+    """Run `action` for each container in order; return the failures."""
     async with connect_containers(settings) as client:
-        return await collect_failures(names, partial(act, client))
+        return await collect_failures(names, partial(action, client))
