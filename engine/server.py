@@ -32,7 +32,7 @@ class Server:
     def __init__(self, node: Node, router: Router | None = None) -> None:
         self._node = node
         self._router = router or Router(routes.MODULES, routes.__name__)
-        self._open = 0
+        self._connection_count = 0
         self._changed = asyncio.Event()
 
     async def serve(self, listener: socket.socket, admit: Admit = admit_all) -> None:
@@ -43,7 +43,7 @@ class Server:
             while True:
                 await slots.acquire()
                 connection = await _accept(listener)
-                self._count(+1)
+                self._adjust_count(+1)
                 group.create_task(self._serve(connection, admit)).add_done_callback(lambda _: slots.release())
 
     async def until_idle(self, seconds: float) -> None:
@@ -51,14 +51,14 @@ class Server:
         while True:
             self._changed.clear()
             try:
-                async with asyncio.timeout(None if self._open else seconds):
+                async with asyncio.timeout(None if self._connection_count else seconds):
                     await self._changed.wait()
             except TimeoutError:
-                if not self._open:
+                if not self._connection_count:
                     return
 
-    def _count(self, change: int) -> None:
-        self._open += change
+    def _adjust_count(self, change: int) -> None:
+        self._connection_count += change
         self._changed.set()
 
     async def _serve(self, connection: socket.socket, admit: Admit) -> None:
@@ -73,7 +73,7 @@ class Server:
         except Exception:
             log.exception("unexpected error while serving a connection")
         finally:
-            self._count(-1)
+            self._adjust_count(-1)
 
     async def _serve_client(self, wire: Wire) -> None:
         if wire.user_certificate is None:

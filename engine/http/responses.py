@@ -89,8 +89,8 @@ def progress(
 
     async def lines() -> AsyncGenerator[bytes, None]:
         async with aclosing(messages):
-            async for each in messages:
-                yield b"" if each is None else json_line(each, b"\r\n")
+            async for message in messages:
+                yield b"" if message is None else json_line(message, b"\r\n")
 
     def format_error(message: str) -> bytes:
         # The CLI reads the first, docker-py the second.

@@ -18,8 +18,8 @@ from pyswarm.proto.v1 import local_pb2, runtime_pb2
 
 routes = Routes()
 
-_REPLACED = ("User", "WorkingDir", "StopSignal", "Env", "Entrypoint", "Cmd", "Shell", "OnBuild", "Healthcheck")
-_MERGED = ("Labels", "ExposedPorts", "Volumes")
+_REPLACED_FIELDS = ("User", "WorkingDir", "StopSignal", "Env", "Entrypoint", "Cmd", "Shell", "OnBuild", "Healthcheck")
+_MERGED_FIELDS = ("Labels", "ExposedPorts", "Volumes")
 
 
 @routes.on("GET", "/containers/{name}/changes")
@@ -29,13 +29,13 @@ async def changes(request: Request) -> Response:
         await request.node.builder.ListChanges(runtime_pb2.ContainerId(id=container.id), timeout=FOREVER_SECONDS)
     ).changes
     return json_response(
-        [{"Path": each.path.decode(errors="replace"), "Kind": each.kind} for each in file_changes] or None
+        [{"Path": change.path.decode(errors="replace"), "Kind": change.kind} for change in file_changes] or None
     )
 
 
 @routes.on("POST", "/commit")
 async def commit(request: Request) -> Response:
-    given = await request.json(typed=True)
+    body = await request.json(typed=True)
     container = await find_container(request.node, request.text("container"))
     config: dict[str, Any] = {}
     if is_standalone(container):
@@ -48,19 +48,19 @@ async def commit(request: Request) -> Response:
         comment=request.text("comment"),
         changes=request.texts("changes"),
         no_pause=not request.flag("pause", True),
-        config_json=msgspec.json.encode(_merge_config(config, given)),
+        config_json=msgspec.json.encode(_merge_config(config, body)),
     )
     return json_response(
         {"Id": (await request.node.builder.CommitContainer(rpc_request, timeout=FOREVER_SECONDS)).image_id}, 201
     )
 
 
-def _merge_config(config: dict[str, Any], given: JsonObject) -> dict[str, Any]:
-    sent = {name.lower(): value for name, value in given.sent.items() if value}
-    config = config | {name: sent[name.lower()] for name in _REPLACED if name.lower() in sent}
-    for name in _MERGED:
-        if isinstance(more := sent.get(name.lower()), dict):
-            config[name] = {**config.get(name, {}), **more}
+def _merge_config(config: dict[str, Any], body: JsonObject) -> dict[str, Any]:
+    sent = {name.lower(): value for name, value in body.sent.items() if value}
+    config = config | {name: sent[name.lower()] for name in _REPLACED_FIELDS if name.lower() in sent}
+    for name in _MERGED_FIELDS:
+        if isinstance(additions := sent.get(name.lower()), dict):
+            config[name] = {**config.get(name, {}), **additions}
     return config
 
 

@@ -49,22 +49,22 @@ async def create(request: Request) -> Response:
     spec, warnings = parse_create_request(
         await request.json(typed=True), name=request.text("name"), version=request.version
     )
-    inner = spec.container_spec
+    container = spec.container_spec
     platform = platform_in(request.text("platform"))
-    if platform and (message := platform_mismatch(inner.image, await find_image(node, inner.image), platform)):
+    if platform and (message := platform_mismatch(container.image, await find_image(node, container.image), platform)):
         raise NotFound(message, remedy="")
-    if spec.no_entrypoint and not inner.args:
+    if spec.no_entrypoint and not container.args:
         # An empty `Entrypoint` keeps the image's command, which the runtime's `no_entrypoint` does not.
-        command = (await _image_settings(node, inner.image)).get("Cmd") or ()
-        spec = replace(spec, container_spec=replace(inner, args=tuple(command)))
-    warnings += await kernel_warnings(node, inner.tuning, spec.limits)
+        command = (await _image_settings(node, container.image)).get("Cmd") or ()
+        spec = replace(spec, container_spec=replace(container, args=tuple(command)))
+    warnings += await kernel_warnings(node, container.tuning, spec.limits)
     rpc_request = local_pb2.CreateOwnContainerRequest(spec=to_message(spec, local_pb2.StandaloneSpec))
     created = await node.local.CreateOwnContainer(rpc_request, timeout=_CHANGE_SECONDS)
     return json_response({"Id": created.container.id, "Warnings": [*warnings, *created.warnings]}, 201)
 
 
 @routes.on("GET", "/containers/json")
-async def listed(request: Request) -> Response:
+async def list_containers(request: Request) -> Response:
     filters = request.filters(*container_list.FILTERS)
     bounds = {key: (request.text(key),) for key in ("before", "since") if request.text(key)}
     filters = await resolve_bounds(Filters({**filters.given, **bounds}), partial(find_container_id, request.node))
@@ -76,8 +76,8 @@ async def listed(request: Request) -> Response:
     if not with_sizes:
         _rows.retain(containers)
         return Buffered(200, _rows.encoded(matching, images, now=SYSTEM_CLOCK.now(), version=request.version), JSON)
-    written, now = await _writable_layer_sizes(request.node, matching), SYSTEM_CLOCK.now()
-    return json_response(container_list.list_json(matching, images, now=now, version=request.version, written=written))
+    sizes, now = await _writable_layer_sizes(request.node, matching), SYSTEM_CLOCK.now()
+    return json_response(container_list.list_json(matching, images, now=now, version=request.version, written=sizes))
 
 
 async def list_containers_and_images(
@@ -90,7 +90,7 @@ async def list_containers_and_images(
         pb.ListImagesRequest(with_details=True, with_sizes=with_sizes), timeout=_CHANGE_SECONDS
     )
     responses = await asyncio.gather(containers, records, images)
-    return join_records(responses[0].containers, responses[1]), {each.id: each for each in responses[2].images}
+    return join_records(responses[0].containers, responses[1]), {image.id: image for image in responses[2].images}
 
 
 @routes.on("GET", "/containers/{name}/json")
@@ -116,17 +116,17 @@ async def inspect(request: Request) -> Response:
 
 async def _container_view(node: Node, name: str) -> ContainerView:
     async def for_standalone() -> ContainerView:
-        began = SYSTEM_CLOCK.now()
+        requested_at = SYSTEM_CLOCK.now()
         record = await node.local.GetOwnContainer(local_pb2.ContainerSelector(container=name))
         container = await node.runtime.GetContainer(pb.ContainerId(id=record.id))
-        if container.started_at >= began:
+        if container.started_at >= requested_at:
             # It has started in between, and would be shown running without its addresses and ports.
             record = await node.local.GetOwnContainer(local_pb2.ContainerSelector(container=record.id))
         return ContainerView(container, record)
 
     async def for_task(container: pb.Container) -> ContainerView:
         records = await node.local.ListOwnContainers(local_pb2.ListOwnContainersRequest(without_as_sent=True))
-        return ContainerView(container, *(each for each in records.tasks if each.id == container.id))
+        return ContainerView(container, *(task for task in records.tasks if task.id == container.id))
 
     return await dispatch_by_owner(node, name, for_standalone, for_task)
 
@@ -143,7 +143,7 @@ async def _image_settings(node: Node, image: str) -> Mapping[str, Any]:
 async def _writable_layer_sizes(node: Node, containers: list[ContainerView]) -> Mapping[str, int]:
     if not containers:
         return {}
-    rpc_request = pb.GetDiskUsageRequest(containers_only=True, ids=[each.container.id for each in containers])
+    rpc_request = pb.GetDiskUsageRequest(containers_only=True, ids=[view.container.id for view in containers])
     return dict((await node.runtime.GetDiskUsage(rpc_request, timeout=FOREVER_SECONDS)).written)
 
 
@@ -178,12 +178,12 @@ async def _remove(node: Node, name: str, *, force: bool, with_volumes: bool) -> 
 async def prune(request: Request) -> Response:
     node, filters = request.node, request.filters(*COMMON_FILTERS)
     matching = select_containers(*await list_containers_and_images(node), filters, now=SYSTEM_CLOCK.now())
-    written = await _writable_layer_sizes(node, matching)
+    sizes = await _writable_layer_sizes(node, matching)
     deleted, reclaimed = [], 0
     for view in matching:
         with suppress(NotFound, FailedPrecondition):  # it was removed or started meanwhile
             await _remove(node, view.container.id, force=False, with_volumes=False)
             deleted.append(view.id)
-            reclaimed += written.get(view.container.id, 0)
+            reclaimed += sizes.get(view.container.id, 0)
     await node.runtime.TellEvent(prune_event("container", reclaimed))
     return json_response({"ContainersDeleted": deleted or None, "SpaceReclaimed": reclaimed})

@@ -43,7 +43,7 @@ _DISCARDED_IN_UPDATES: Final = ("Init", "IOMaximumIOps", "IOMaximumBandwidth")
 async def dispatch_by_owner(
     node: Node, name: str, for_standalone: Callable[[], Awaitable[T]], for_task: Callable[[pb.Container], Awaitable[T]]
 ) -> T:
-    """Call `for_standalone`, which the worker resolves without a listing, or else `for_task` for a task's container."""
+    """Try `for_standalone` first, since the worker needs no listing. Call `for_task` if the container is a task's."""
     if len(name) < _SHORT_ID_LENGTH and may_be_shown_id(name):
         # The worker knows no tasks, so it would not notice that a short prefix also matches one.
         await find_container(node, name)
@@ -69,7 +69,7 @@ async def start(request: Request) -> Response:
     if len(await request.body()) > _EMPTY_BODY_BYTES:
         raise InvalidArgument(
             "starting container with non-empty request body was deprecated since API v1.22 and removed in v1.24",
-            remedy="Give HostConfig when the container is created.",
+            remedy="Pass HostConfig when the container is created.",
         )
 
     async def for_standalone() -> bool:
@@ -102,13 +102,13 @@ async def stop(request: Request) -> Response:
     async def for_task(container: pb.Container) -> bool:
         if ContainerView(container).state not in UP:
             return True
-        stopping = pb.StopContainerRequest(
+        stop_request = pb.StopContainerRequest(
             id=container.id,
             grace_seconds=FOREVER_SECONDS if rpc_request.grace_seconds < 0 else rpc_request.grace_seconds,
             use_default_grace=not rpc_request.HasField("grace_seconds"),
             signal=rpc_request.signal,
         )
-        await node.runtime.StopContainer(stopping, timeout=FOREVER_SECONDS)
+        await node.runtime.StopContainer(stop_request, timeout=FOREVER_SECONDS)
         return False
 
     return empty(304 if await dispatch_by_owner(node, request.name, for_standalone, for_task) else 204)
@@ -231,13 +231,13 @@ async def update(request: Request) -> Response:
     return json_response({"Warnings": warnings or None})
 
 
-def _require_running(view: ContainerView, before: str = "") -> None:
+def _require_running(view: ContainerView, prefix: str = "") -> None:
     if view.state not in UP:
-        raise FailedPrecondition(f"{before}Container {view.id} is not running", remedy="")
+        raise FailedPrecondition(f"{prefix}Container {view.id} is not running", remedy="")
 
 
-def _reject_for_task(container: pb.Container, what: str) -> NoReturn:
+def _reject_for_task(container: pb.Container, action: str) -> NoReturn:
     raise FailedPrecondition(
-        f"Container {ContainerView(container).name} belongs to a task, and cannot be {what}",
+        f"Container {ContainerView(container).name} belongs to a task, and cannot be {action}",
         remedy="Update its service instead, or run `docker stop` to make the service replace it.",
     )

@@ -32,11 +32,11 @@ async def disk_usage(request: Request) -> Response:
     usage = await node.runtime.GetDiskUsage(pb.GetDiskUsageRequest(), timeout=FOREVER_SECONDS)
     volumes = (await node.runtime.ListVolumes(pb.ListVolumesRequest())).volumes
     cache = await _build_cache(node) if "build-cache" in kinds else []
-    users = Counter(each.container.image_id for each in containers)
+    users = Counter(view.container.image_id for view in containers)
     by_kind = {
-        "image": [summary_json(each, version, containers=users[each.id], is_shared=True) for each in images.values()],
+        "image": [summary_json(img, version, containers=users[img.id], is_shared=True) for img in images.values()],
         "container": list_json(containers, images, now=SYSTEM_CLOCK.now(), version=version, written=usage.written),
-        "volume": [volume_json(each, usage.volumes) for each in volumes],
+        "volume": [volume_json(volume, usage.volumes) for volume in volumes],
         "build-cache": cache,
     }
     layers = {layer for image in usage.images for layer in image.layers} if "image" in kinds else set()
@@ -44,7 +44,7 @@ async def disk_usage(request: Request) -> Response:
         {
             "LayersSize": sum(usage.layers.get(layer, 0) for layer in layers),
             **{field: by_kind[kind] if kind in kinds else None for kind, field in _FIELDS.items()},
-            **({"BuilderSize": sum(each["Size"] for each in cache)} if version < (1, 42) else {}),
+            **({"BuilderSize": sum(record["Size"] for record in cache)} if version < (1, 42) else {}),
         }
     )
 
@@ -53,15 +53,15 @@ async def _build_cache(node: Node) -> list[dict[str, Any]]:
     cache = await node.builder.ListBuildCache(build_pb2.ListBuildCacheRequest(), timeout=FOREVER_SECONDS)
     return [
         {
-            "ID": each.id,
-            "Type": each.kind,
-            "Description": each.description,
-            "InUse": each.is_in_use,
-            "Shared": each.is_shared,
-            "Size": each.size_bytes,
-            "CreatedAt": rfc3339(each.created_at),
-            "LastUsedAt": rfc3339(each.used_at) if each.used_at else None,
+            "ID": record.id,
+            "Type": record.kind,
+            "Description": record.description,
+            "InUse": record.is_in_use,
+            "Shared": record.is_shared,
+            "Size": record.size_bytes,
+            "CreatedAt": rfc3339(record.created_at),
+            "LastUsedAt": rfc3339(record.used_at) if record.used_at else None,
             "UsageCount": 1,
         }
-        for each in cache.records
+        for record in cache.records
     ]

@@ -33,8 +33,7 @@ async def events(request: Request) -> Response:
         raise InvalidArgument(
             f"`since` time ({request.text('since')}) cannot be after `until` time ({request.text('until')})"
         )
-    # To Docker, `since=0` means from the beginning, and `until` alone means everything before it. To the daemons, 0
-    # means now.
+    # In Docker, `since=0`, or `until` alone, means from the beginning. The daemons read 0 as "now".
     if request.text("since") or until:
         since = max(since, 1.0)
     if node.has_local_access:
@@ -46,9 +45,9 @@ async def events(request: Request) -> Response:
         yield b""
         if since:
             end = until if is_past else now
-            past = [each for source in (_node_events, cluster_events) async for each in source(node, since, end)]
-            past.sort(key=lambda each: each["timeNano"])
-            yield b"".join(json_line(each) for each in past if matches_filters(each, filters))
+            past = [e for source in (_node_events, cluster_events) async for e in source(node, since, end)]
+            past.sort(key=lambda e: e["timeNano"])
+            yield b"".join(json_line(e) for e in past if matches_filters(e, filters))
         while not is_past and (event := await queue.get()) is not None:
             if matches_filters(event, filters):
                 yield json_line(event)
@@ -81,6 +80,6 @@ async def _node_events(node: Node, since: float, until: float) -> AsyncGenerator
         call.cancel()
 
 
-async def _forward(source: AsyncIterator[Event], into: "asyncio.Queue[Event | None]") -> None:
+async def _forward(source: AsyncIterator[Event], queue: "asyncio.Queue[Event | None]") -> None:
     async for event in source:
-        await into.put(event)
+        await queue.put(event)

@@ -44,7 +44,7 @@ async def create(request: Request) -> Response:
     config = pb.ExecConfig(
         id=os.urandom(32).hex(), container=container.id, args=command, dir=body.text("WorkingDir"),
         # A name without a value is a variable that was unset in the client's environment.
-        env=[each for each in body.texts("Env") if "=" in each],
+        env=[entry for entry in body.texts("Env") if "=" in entry],
         user=body.text("User"), tty=body.flag("Tty"), stdin=body.flag("AttachStdin"),
         privileged=body.flag("Privileged"), size=_console_size(request, body),
     )  # fmt: skip
@@ -68,8 +68,8 @@ async def start(request: Request) -> Response:
     except SwarmError as error:
         if detach:
             raise
-        # As dockerd does. A hijacking client would show only the number of an error status, and Compose starts an
-        # exec that it has attached to a second time, and gives up unless that succeeds.
+        # Report the error in the stream, as dockerd does. A hijacking client would show only the status code, and
+        # Compose starts an attached exec a second time and gives up unless that succeeds.
         failure = escape_message(error.message)
     if failure and detach:
         raise InvalidArgument(failure)
@@ -183,7 +183,7 @@ async def _start_process(node: Node, instance: Exec, size: pb.TerminalSize | Non
 
 
 async def _follow(instance: Exec, relay: Relay) -> None:
-    """Record the exit code before the client reads EOF, because that is when it asks for it."""
+    """Record the exit code before the client reads EOF, because the client then asks for the code."""
     assert instance.call is not None
     try:
         await relay.until_the_process_ends()

@@ -1,4 +1,4 @@
-"""Routes for a container's files, running or not: those of `docker cp` and `docker export`."""
+"""The routes behind `docker cp` and `docker export`. They also work on stopped containers."""
 
 import base64
 import stat
@@ -73,8 +73,8 @@ async def _stat(request: Request, file: pb.FileRequest) -> pb.FileStat:
 
 
 def _stat_header(request: Request, file_stat: pb.FileStat) -> dict[str, str]:
-    written = json_line(stat_json(request.text("path"), file_stat), b"")
-    return {"X-Docker-Container-Path-Stat": base64.b64encode(written).decode()}
+    encoded = json_line(stat_json(request.text("path"), file_stat), b"")
+    return {"X-Docker-Container-Path-Stat": base64.b64encode(encoded).decode()}
 
 
 async def _tar(

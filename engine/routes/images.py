@@ -28,7 +28,7 @@ routes = Routes()
 
 
 @routes.on("GET", "/images/json")
-async def listed(request: Request) -> Response:
+async def list_images(request: Request) -> Response:
     filters = request.filters(*image_list.FILTERS)
     if request.text("filter") and request.version < (1, 41):
         filters = filters.adding("reference", request.text("filter"))
@@ -72,7 +72,7 @@ async def remove(request: Request) -> Response:
     node, force = request.node, request.flag("force")
     image = await find_image(node, request.name)
     containers = (await node.runtime.ListContainers(pb.ListContainersRequest())).containers
-    check_removal(request.name, image, [each for each in containers if each.image_id == image.id], force=force)
+    check_removal(request.name, image, [c for c in containers if c.image_id == image.id], force=force)
     rpc_request = pb.RemoveImageRequest(reference=request.name, force=force)
     if not force and len(image.references) > 1 and not image_list.is_called(image, request.name):
         await _untag_all_but_one(node, image)
@@ -88,16 +88,16 @@ async def _untag_all_but_one(node: Node, image: pb.Image) -> None:
 @routes.on("POST", "/images/prune")
 async def prune(request: Request) -> Response:
     node, filters = request.node, request.filters(*IMAGE_FILTERS)
-    before = await all_images(node)
-    used = {each.image_id for each in (await node.runtime.ListContainers(pb.ListContainersRequest())).containers}
+    images = await all_images(node)
+    used = {c.image_id for c in (await node.runtime.ListContainers(pb.ListContainersRequest())).containers}
     kept = read_kept_images(node.paths.kept_images_file)
     removals = []
-    for image in select_images(before, filters, used_ids=used, kept=kept, now=SYSTEM_CLOCK.now()):
+    for image in select_images(images, filters, used_ids=used, kept=kept, now=SYSTEM_CLOCK.now()):
         with suppress(NotFound, FailedPrecondition):  # removed meanwhile, or a container now uses it
             await _untag_all_but_one(node, image)
             removed = await node.runtime.RemoveImage(pb.RemoveImageRequest(reference=image.id), timeout=FOREVER_SECONDS)
             removals += removal_json(image, removed)
-    deleted = {each["Deleted"] for each in removals if "Deleted" in each}
-    reclaimed = image_list.freed_bytes(before, deleted)
+    deleted = {removal["Deleted"] for removal in removals if "Deleted" in removal}
+    reclaimed = image_list.freed_bytes(images, deleted)
     await node.runtime.TellEvent(prune_event("image", reclaimed))
     return json_response({"ImagesDeleted": removals or None, "SpaceReclaimed": reclaimed})

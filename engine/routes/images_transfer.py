@@ -46,26 +46,28 @@ async def create(request: Request) -> Response:
     if request.text("fromSrc") and not request.text("fromImage"):
         return import_image(request)
     if not request.text("fromImage"):
-        raise InvalidArgument("no image specified", remedy="Give fromImage to pull one, or fromSrc to import one.")
-    wanted, is_all = reference_in(request.text("fromImage"), request.text("tag"))
+        raise InvalidArgument("no image specified", remedy="Set fromImage to pull one, or fromSrc to import one.")
+    reference, all_tags = reference_in(request.text("fromImage"), request.text("tag"))
     rpc_request = pb.PullImageRequest(login=_login(request), platform=platform_in(request.text("platform")))
-    return progress(_pull_progress(request.node, wanted, rpc_request, is_all=is_all), on_disconnect=OnDisconnect.FINISH)
+    return progress(
+        _pull_progress(request.node, reference, rpc_request, is_all=all_tags), on_disconnect=OnDisconnect.FINISH
+    )
 
 
 async def _pull_progress(
-    node: Node, wanted: ImageReference, rpc_request: pb.PullImageRequest, *, is_all: bool
+    node: Node, requested: ImageReference, rpc_request: pb.PullImageRequest, *, is_all: bool
 ) -> _Lines:
-    references, is_newer = [wanted], False
+    references, is_newer = [requested], False
     try:
-        with docker_registry_errors(wanted.registry):
+        with docker_registry_errors(requested.registry):
             if is_all:
-                listing = pb.ResolveImageRequest(reference=str(wanted), login=rpc_request.login)
+                listing = pb.ResolveImageRequest(reference=str(requested), login=rpc_request.login)
                 tags = (await node.runtime.ListRemoteTags(listing, timeout=_REGISTRY_SECONDS)).tags
-                references = [replace(wanted, tag=tag) for tag in tags]
+                references = [replace(requested, tag=tag) for tag in tags]
             for reference in references:
-                before = pb.Image()
+                existing = pb.Image()
                 with suppress(NotFound):
-                    before = await find_image(node, str(reference))
+                    existing = await find_image(node, str(reference))
                 rpc_request.reference, lines = str(reference), PullLines(reference)
                 async for step in node.runtime.PullImage(rpc_request):
                     for line in lines.of(step):
@@ -73,30 +75,30 @@ async def _pull_progress(
                     if step.HasField("image"):
                         if message := platform_mismatch(reference.familiar, step.image, rpc_request.platform):
                             raise NotFound(message, remedy="", reason=Reason.WRONG_PLATFORM)
-                        is_newer = is_newer or step.image.id != before.id
+                        is_newer = is_newer or step.image.id != existing.id
     except (NotFound, PermissionDenied) as error:
-        raise pull_error(wanted, error) from error
+        raise pull_error(requested, error) from error
     except Unavailable as error:
         raise HttpError(500, error.message, remedy=error.remedy) from error
-    yield pulled_line((replace(wanted, tag="") if is_all else wanted).familiar, is_newer=is_newer)
+    yield pulled_line((replace(requested, tag="") if is_all else requested).familiar, is_newer=is_newer)
 
 
 @routes.on("POST", "/images/{name}/push")
 async def push(request: Request) -> Response:
-    wanted, is_all = reference_in(request.name, request.text("tag"))
-    rpc_request = pb.PushImageRequest(reference=str(wanted), all_tags=is_all, login=_login(request))
+    reference, all_tags = reference_in(request.name, request.text("tag"))
+    rpc_request = pb.PushImageRequest(reference=str(reference), all_tags=all_tags, login=_login(request))
 
     async def lines() -> _Lines:
-        yield {"status": f"The push refers to repository [{wanted.name}]"}
+        yield {"status": f"The push refers to repository [{reference.name}]"}
         try:
-            with docker_registry_errors(wanted.registry):
+            with docker_registry_errors(reference.registry):
                 async for step in request.node.runtime.PushImage(rpc_request):
                     for line in push_lines(step):
                         yield line
         except NotFound as error:
             if error.reason != Reason.IMAGE_NOT_FOUND:
                 raise
-            local = replace(wanted, tag="")
+            local = replace(reference, tag="")
             raise NotFound(f"An image does not exist locally with the tag: {local.familiar}", remedy="") from error
         except PermissionDenied as error:
             raise PermissionDenied(f"denied: {error.message}", remedy="Log in with `docker login`.") from error
@@ -106,9 +108,9 @@ async def push(request: Request) -> Response:
 
 @routes.on("GET", "/distribution/{name}/json")
 async def distribution(request: Request) -> Response:
-    wanted, _ = reference_in(request.name, "")
-    with docker_registry_errors(wanted.registry):
-        image = await _describe_remote_image(request.node, str(wanted), _login(request))
+    reference, _ = reference_in(request.name, "")
+    with docker_registry_errors(reference.registry):
+        image = await _describe_remote_image(request.node, str(reference), _login(request))
     return json_response(distribution_json(image))
 
 
@@ -132,7 +134,7 @@ def _login(request: Request) -> pb.RegistryLogin:
 
 @routes.on("POST", "/images/load", precondition=400)
 async def load(request: Request) -> Response:
-    broken: list[Exception] = []
+    body_errors: list[Exception] = []
 
     async def chunks() -> AsyncIterator[pb.LoadImageChunk]:
         # gRPC would turn a failure in here into a cancellation. The runtime rejects a truncated archive.
@@ -140,14 +142,14 @@ async def load(request: Request) -> Response:
             async for chunk in request.large_chunks():
                 yield pb.LoadImageChunk(data=chunk)
         except (SwarmError, ClientDisconnected) as error:
-            broken.append(error)
+            body_errors.append(error)
 
     try:
         with streaming_heap_thresholds():
             loaded = await request.node.runtime.LoadImage(chunks(), timeout=FOREVER_SECONDS)
     except SwarmError as error:
-        if broken or not isinstance(error, InvalidArgument):
-            raise (broken[0] if broken else error) from None
+        if body_errors or not isinstance(error, InvalidArgument):
+            raise (body_errors[0] if body_errors else error) from None
         return progress(_failed_stream(error))
 
     async def lines() -> _Lines:
@@ -175,7 +177,7 @@ async def save(request: Request) -> Response:
 
 def _save_response(node: Node, names: list[str]) -> Response:
     if not names:
-        raise InvalidArgument("no image specified", remedy="Give `names`.")
+        raise InvalidArgument("no image specified", remedy="Set the `names` parameter.")
 
     async def archive_chunks() -> AsyncGenerator[bytes, None]:
         call = node.runtime.SaveImages(pb.SaveImagesRequest(references=names))

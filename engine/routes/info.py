@@ -41,7 +41,7 @@ async def _node_info(node: Node) -> tuple[Json, list[str]]:
         _machine(node.paths), runtime, containers.containers, settings_of(effective.settings),
         images=len(images.images), now=SYSTEM_CLOCK.now(), newest=node.newest_version,
     )  # fmt: skip
-    return result, [f"WARNING: {each}" for each in effective.warnings]
+    return result, [f"WARNING: {warning}" for warning in effective.warnings]
 
 
 def _public_info(node: Node) -> Json:

@@ -41,7 +41,7 @@ async def logs(request: Request) -> Response:
         tail=-1 if tail is None else tail, since=request.timestamp("since"), until=request.timestamp("until"),
         in_pieces=True, joined=not timestamps,
     )  # fmt: skip
-    # The `docker` CLI only copies frames, with one system call each, which costs more than a line costs here.
+    # The `docker` CLI makes one system call per frame, so it gets large frames rather than one per line.
     by_lines = not request.headers.get("user-agent", "").startswith("Docker-Client/")
 
     async def chunks() -> AsyncGenerator[bytes, None]:
@@ -67,15 +67,15 @@ async def wait(request: Request) -> Response:
     condition = request.text("condition") if request.version >= (1, 30) else ""
     if condition and condition not in CONDITIONS and request.version >= (1, 42):
         raise InvalidArgument(f'invalid condition: "{condition}"', remedy=f"Use one of: {', '.join(CONDITIONS)}.")
-    began = SYSTEM_CLOCK.now()
+    since = SYSTEM_CLOCK.now()
     container = await find_container(request.node, request.name)
-    ends = _wait_results(request.node, container, condition if condition in CONDITIONS else CONDITIONS[0], began)
+    results = _wait_results(request.node, container, condition if condition in CONDITIONS else CONDITIONS[0], since)
 
     async def chunks() -> AsyncGenerator[bytes, None]:
-        async with aclosing(ends):
-            async for end in ends:
+        async with aclosing(results):
+            async for result in results:
                 # The client starts the container as soon as it has the headers.
-                yield _result(end.exit_code, end.error) if end.has_ended else b""
+                yield _result(result.exit_code, result.error) if result.has_ended else b""
 
     return Streamed(
         chunks(), JSON, on_disconnect=OnDisconnect.CANCEL, format_error=lambda message: _result(_ENGINE_FAILED, message)
@@ -87,20 +87,20 @@ def _result(exit_code: int, error: str) -> bytes:
 
 
 async def _wait_results(
-    node: Node, container: pb.Container, condition: str, began: float
+    node: Node, container: pb.Container, condition: str, since: float
 ) -> AsyncGenerator[local_pb2.WaitResult, None]:
     """Yield an empty message once the wait is registered, then the exit status."""
     if is_standalone(container):
         # The worker responds once the name and ports are released. While it is down, the runtime's events suffice.
         with suppress(Unavailable):
             rpc_request = local_pb2.WaitOwnContainerRequest(container=container.id, condition=condition)
-            async for end in node.local.WaitOwnContainer(rpc_request):
-                yield end
+            async for result in node.local.WaitOwnContainer(rpc_request):
+                yield result
             return
     yield local_pb2.WaitResult()
     exit_code = container.exit_code
     if condition != "not-running" or is_up(container):
-        async for event in node.runtime.WatchEvents(pb.WatchEventsRequest(since=began)):
+        async for event in node.runtime.WatchEvents(pb.WatchEventsRequest(since=since)):
             if event.id != container.id:
                 continue
             if event.action == "die":

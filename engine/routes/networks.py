@@ -66,7 +66,7 @@ async def create(request: Request) -> Response:
     if is_of_cluster:
         node.require_manager()
         conflict = AlreadyExists(f"network with name {spec.name} already exists", remedy="Choose another name.")
-        if any(each.spec.name.casefold() == spec.name.casefold() for each in (await local_networks(node))[0]):
+        if any(net.spec.name.casefold() == spec.name.casefold() for net in (await local_networks(node))[0]):
             raise conflict
         try:
             created = await call_managers(node, "CreateNetwork", rpc_request)
@@ -117,7 +117,7 @@ async def disconnect(request: Request) -> Response:
         await node.local_networks.DisconnectOwnContainer(rpc_request, timeout=CONNECT_SECONDS)
     else:
         disconnect_request = pb.DisconnectContainerRequest(
-            network=(await _for_task(request)).id, container_id=container.id
+            network=(await _network_for_task(request)).id, container_id=container.id
         )
         await call_managers(node, "DisconnectContainer", disconnect_request)
     return empty(200)
@@ -135,7 +135,7 @@ async def prune(request: Request) -> Response:
             await node.local_networks.RemoveLocalNetwork(pb.RemoveNetworkRequest(id=network.id))
             names.append(network.spec.name)
     if (record := node.record()) is not None and record.is_manager:
-        ids = [each.id for each in unused(*await cluster_networks(node))]
+        ids = [net.id for net in unused(*await cluster_networks(node))]
         names += (await call_managers(node, "PruneNetworks", pb.PruneNetworksRequest(ids=ids))).names if ids else ()
     await node.runtime.TellEvent(prune_event("network", 0))
     return json_response({"NetworksDeleted": names or None})
@@ -144,12 +144,12 @@ async def prune(request: Request) -> Response:
 async def _containers_on(node: Node, network: Network) -> shown.Json:
     records = await node.local.ListOwnContainers(local_pb2.ListOwnContainersRequest(without_as_sent=True))
     containers = (await node.runtime.ListContainers(runtime_pb2.ListContainersRequest())).containers
-    live = {each.id: name_of(each) for each in containers if is_up(each)}
+    live = {container.id: name_of(container) for container in containers if is_up(container)}
     return shown.containers_on(network, records, live, shown_id)
 
 
 async def _connect_task(request: Request, id: str, endpoint: StandaloneEndpoint) -> None:
-    network = await _for_task(request)
+    network = await _network_for_task(request)
     if endpoint != StandaloneEndpoint(endpoint.network, endpoint.aliases, endpoint.address):
         raise HttpError(
             400, "unsupported endpoint settings: a task's container supports only aliases and an IPv4 address"
@@ -160,7 +160,7 @@ async def _connect_task(request: Request, id: str, endpoint: StandaloneEndpoint)
     await call_managers(request.node, "ConnectContainer", rpc_request)
 
 
-async def _for_task(request: Request) -> Network:
+async def _network_for_task(request: Request) -> Network:
     network, _ = await find_network(request.node, request.name)
     if is_standalone_id(network.id):
         raise FailedPrecondition(

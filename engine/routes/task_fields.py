@@ -1,4 +1,4 @@
-"""The task's fields that a container's inspect response includes when it is addressed by the task's full id.
+"""Add a task's fields to its container's inspect response, if the request used the task's full id.
 
 `docker inspect ID` means the task, and `docker exec ID` its container, but both begin with the same request for a
 container. One response with both sets of fields serves both: their names differ, except for `Id` and `ID`.

@@ -49,12 +49,12 @@ async def stats(request: Request) -> Response:
         return json_response(stats_json(await _sample(node, container.id), first, **names))
 
     async def samples() -> AsyncGenerator[bytes, None]:
-        before, now = pb.ContainerStats(), first
+        previous, current = pb.ContainerStats(), first
         while True:
-            yield json_line(stats_json(now, before, **names))
+            yield json_line(stats_json(current, previous, **names))
             await asyncio.sleep(SAMPLE_SECONDS)
             try:
-                before, now = now, await _sample(node, container.id)
+                previous, current = current, await _sample(node, container.id)
             except NotFound:
                 return
 
@@ -64,7 +64,7 @@ async def stats(request: Request) -> Response:
 async def _sample(node: Node, container_id: str) -> pb.ContainerStats:
     """Return empty stats while the container is not running. Raises NotFound once it is removed."""
     response = await node.runtime.GetStats(pb.GetStatsRequest(ids=[container_id], details=True))
-    return next((each for each in response.stats if each.HasField("details")), pb.ContainerStats())
+    return next((sample for sample in response.stats if sample.HasField("details")), pb.ContainerStats())
 
 
 @routes.on("GET", "/containers/{name}/checkpoints")

@@ -1,6 +1,6 @@
 """Create, list, inspect and remove the node's volumes, and on a manager the cluster's.
 
-As in Docker, a volume of this node hides a cluster volume of the same name, which its id still finds.
+As in Docker, a volume of this node hides a cluster volume of the same name, which can still be found by its id.
 """
 
 import secrets
@@ -34,12 +34,12 @@ _CLUSTER_VOLUMES_VERSION: Final = (1, 42)
 
 
 @routes.on("GET", "/volumes")
-async def listed(request: Request) -> Response:
+async def list_volumes(request: Request) -> Response:
     filters = request.filters(*FILTERS)
     matching = filter_volumes(await _volumes(request.node), filters)
     cluster = await _cluster_volumes_if_served(request)
-    of_cluster, warnings = await cluster.matching(filters) if cluster else ([], [])
-    return json_response({"Volumes": [*map(volume_json, matching), *of_cluster], "Warnings": warnings or None})
+    clustered, warnings = await cluster.matching(filters) if cluster else ([], [])
+    return json_response({"Volumes": [*map(volume_json, matching), *clustered], "Warnings": warnings or None})
 
 
 @routes.on("GET", "/volumes/{name}")

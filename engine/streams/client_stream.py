@@ -31,8 +31,7 @@ class ClientStream:
         """Send data that is already framed, if it needs to be."""
         if not self._has_begun:
             self._has_begun = True
-            # docker-py reads the headers through a buffer and the rest from the socket, so data sent with the headers
-            # is lost.
+            # docker-py buffers the headers but then reads the raw socket, so it loses data that arrives with them.
             await self.wire.until_consumed()
         await self.wire.write(data)
 

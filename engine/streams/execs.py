@@ -35,34 +35,34 @@ class Exec:
 
 class Execs:
     def __init__(self) -> None:
-        self._all: dict[str, tuple[Exec, int]] = {}
+        self._by_id: dict[str, tuple[Exec, int]] = {}
         self._by_container: dict[str, dict[str, Exec]] = {}
         self._bytes = 0
 
-    def add(self, new: Exec) -> None:
+    def add(self, instance: Exec) -> None:
         """Raises ResourceExhausted."""
-        size = _RECORD_BYTES + new.config.ByteSize()
+        size = _RECORD_BYTES + instance.config.ByteSize()
         while self._bytes + size > BYTES_MAX:
             self._evict_oldest()
-        self._all[new.config.id] = new, size
-        self._by_container.setdefault(new.config.container, {})[new.config.id] = new
+        self._by_id[instance.config.id] = instance, size
+        self._by_container.setdefault(instance.config.container, {})[instance.config.id] = instance
         self._bytes += size
 
     def get(self, exec_id: str) -> Exec:
-        if exec_id not in self._all:
+        if exec_id not in self._by_id:
             raise NotFound(f"No such exec instance: {exec_id}")
-        return self._all[exec_id][0]
+        return self._by_id[exec_id][0]
 
     def ids_of(self, container_id: str) -> list[str]:
         """Return the ids of a container's execs that have not exited. `container_id` is the runtime's id."""
-        known = self._by_container.get(container_id, {})
-        return [exec_id for exec_id, each in known.items() if each.is_running or not each.was_started]
+        execs = self._by_container.get(container_id, {})
+        return [exec_id for exec_id, instance in execs.items() if instance.is_running or not instance.was_started]
 
     def _evict_oldest(self) -> None:
-        oldest = next((each.config for each, _ in self._all.values() if each.call is None), None)
+        oldest = next((instance.config for instance, _ in self._by_id.values() if instance.call is None), None)
         if oldest is None:
-            raise ResourceExhausted(f"too many running execs: the limit is {len(self._all)}", remedy="End some.")
-        self._bytes -= self._all.pop(oldest.id)[1]
+            raise ResourceExhausted(f"too many running execs: the limit is {len(self._by_id)}", remedy="Stop some.")
+        self._bytes -= self._by_id.pop(oldest.id)[1]
         del self._by_container[oldest.container][oldest.id]
         if not self._by_container[oldest.container]:
             del self._by_container[oldest.container]

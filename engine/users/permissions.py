@@ -80,7 +80,7 @@ PERMISSIONS: Final[Mapping[str, Permission]] = {
     **dict.fromkeys(_ADMIN, Permission(UserRole.ADMIN)),
     **dict.fromkeys(_ADMIN_AUDITED, Permission(UserRole.ADMIN, is_audited=True)),
 }
-"""By `Route.pattern`."""
+"""Keyed by `Route.pattern`."""
 
 
 class RoleTooLow(PermissionDenied):

@@ -46,7 +46,7 @@ class UserNode(Node):
         return self._root.record()
 
     async def managers(self) -> Managers:
-        """Never a worker's pool, which presents the node's certificate: the node may have been demoted meanwhile."""
+        """Never use a worker's pool, which presents the node's certificate. The node may have been demoted meanwhile."""
         self.require_manager()
         return self._local_manager
 
@@ -72,8 +72,8 @@ class _ChannelWithMetadata:
         self.stream_unary = partial(self._method, channel.stream_unary)
         self.stream_stream = partial(self._method, channel.stream_stream)
 
-    def _method(self, kind: Callable[..., Any], *description: Any, **options: Any) -> Callable[..., Any]:
-        method = kind(*description, **options)
+    def _method(self, factory: Callable[..., Any], *arguments: Any, **options: Any) -> Callable[..., Any]:
+        method = factory(*arguments, **options)
 
         def call(request: Any, *, timeout: float | None = None) -> Any:
             return method(request, timeout=timeout, metadata=self._metadata)

@@ -1,7 +1,7 @@
 """The checks that the API applies to a caller's requests and plans (pure).
 
 Root and admins pass them all. The rules are imported on the first call by another role, so that a cluster without
-viewers and operators does not pay for their memory.
+viewers and operators does not spend memory on them.
 """
 
 from collections.abc import Sequence
@@ -26,7 +26,7 @@ def authorize(rights: Rights, snapshot: Snapshot, changes: Sequence[Change]) -> 
 
 
 def permitted(rights: Rights, snapshot: Snapshot, changes: Sequence[Change]) -> Sequence[Change]:
-    """Return those of some independent changes that the caller may make: for commands that act on everything."""
+    """Filter independent changes down to those that the caller may make. Used by commands that act on everything."""
     if rights.is_admin:
         return changes
     from pyswarm.manager.access.writes import PlanCheck

@@ -91,8 +91,8 @@ def _findings(record: Struct, path: str) -> Iterator[tuple[str, str, str]]:
                     yield f"companions.{companion.name}.{field}", f"in container {companion.name}, {clause}", remedy
         elif isinstance(value, tuple) and value and isinstance(value[0], Struct):
             # One finding for each item is enough: a bind mount needs an admin whatever its options are.
-            firsts = (next(_findings(item, ""), None) for item in value)
-            yield from ((path + name, first[1], first[2]) for first in firsts if first is not None)
+            findings = (next(_findings(item, ""), None) for item in value)
+            yield from ((path + name, finding[1], finding[2]) for finding in findings if finding is not None)
 
 
 def _mount_type(mount: spec.Mount, kind: MountType) -> Iterator[str]:
@@ -229,4 +229,4 @@ def _rule(name: str, field: SpecField) -> Rule | None:
 FIELDS: Final[Mapping[type, Mapping[str, Rule | None]]] = {
     record: rules_of(record) for record in nested_types(spec.ServiceSpec) if issubclass(record, Struct)
 }
-"""The records in an ordinary field are examined in turn."""
+"""The rules of each record type. Records nested in an ordinary field are checked recursively."""

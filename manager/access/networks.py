@@ -28,7 +28,7 @@ _SUBNET_REMEDY: Final = "Leave the subnet out: the cluster chooses a free one."
 
 
 def network_refusals(rights: Rights, snapshot: Snapshot, spec: NetworkSpec) -> Iterator[Refusal]:
-    """Yield why an operator may not create this network, apart from its name and its stack."""
+    """Yield the reasons why an operator may not create this network. Its name and stack are checked elsewhere."""
     for field, message, remedy in _findings(rights, snapshot, spec):
         yield Refusal("network", spec.name, field, message, remedy)
 
@@ -43,8 +43,8 @@ def _findings(rights: Rights, snapshot: Snapshot, spec: NetworkSpec) -> Iterator
         base = snapshot.named(Network, spec.config_from) or snapshot.find(Network, spec.config_from)
         if base is None or not rights.shows(base):
             yield "config_from", f"network {spec.config_from} was not found in your stacks", "Leave it out."
-    for each in spec.subnets:
-        subnet = parse_subnet(each.subnet)
+    for config in spec.subnets:
+        subnet = parse_subnet(config.subnet)
         if rights.scope is not None:
             yield "subnets", f"choosing the subnet {subnet} needs a user who is not limited to stacks", _SUBNET_REMEDY
         elif overlaps_nodes(snapshot, subnet) or not any(

@@ -1,8 +1,8 @@
 """Remove from visible objects and messages what a user may not read (pure). view.py decides which objects are visible.
 
-A state's reason has the name of another object as an argument, and its sentence is made anew without it. `mask` is for
-stored text without arguments. Errors and warnings hide names where they insert them (manager/hidden_names.py). All keep
-only names that belong to the scope, so the result does not depend on whether the other object exists.
+If a state's reason has another object's name as an argument, its message is rebuilt without the name. `mask` handles
+stored text without arguments. Errors and warnings hide names as they are composed (manager/hidden_names.py). In each
+case only names in the scope remain, so the result does not depend on whether the other object exists.
 """
 
 import re
@@ -67,7 +67,7 @@ def mask(text: str, scope: Scope) -> str:
 
 
 def mask_error(error: SwarmError, scope: Scope) -> None:
-    """Finish a decider's error in place. A remedy that names a hidden object is one that only an admin could follow."""
+    """Mask a decider's error in place. A remedy that names a hidden object is replaced: it needs an admin anyway."""
     if HIDDEN in error.remedy:
         error.remedy = "Something outside your stacks uses it: ask an admin."
     if isinstance(error, Conflict) and error.kind == "service" and not error.expected:  # that service has the name
@@ -89,7 +89,7 @@ def _mask_matches(text: str, scope: Scope, *fallback: re.Pattern[str]) -> str:
 
 
 def _mask_owner(text: str, sentence: str, masked: Callable[[re.Match[str]], str]) -> str:
-    """Find the owner in a quoted reason by the words that its sentence has around it."""
+    """Mask the owner's name in a quoted reason, locating it by the surrounding words of the reason's template."""
     head, _, tail = sentence.partition(f"{{{OWNER_ARGUMENT}}}")
     before, after = head.rpartition("}")[2], tail.partition("{")[0]
 
@@ -170,7 +170,7 @@ def _without_other_stacks(subject: Object, scope: Scope) -> Object:
             return replace(subject, spec=replace(subject.spec, labels=labels))
         case Node(status=node_status) if node_status.message or node_status.network_troubles:
             reason, message = _masked_state(node_status.reason, node_status.message, scope)
-            problems = tuple(replace(each, what=mask(each.what, scope)) for each in node_status.network_troubles)
+            problems = tuple(replace(item, what=mask(item.what, scope)) for item in node_status.network_troubles)
             node_status = replace(node_status, message=message, reason=reason, network_troubles=problems)
             return replace(subject, status=node_status)
         case ManagedVolume(status=backup_status):
@@ -183,9 +183,9 @@ def _without_other_stacks(subject: Object, scope: Scope) -> Object:
                 cluster=subject.cluster and _cluster_without_causes(subject.cluster),
             )
         case VolumeOperation():
-            own = tuple(volume for volume in subject.volumes if scope.has_name(volume.name))
+            visible = tuple(volume for volume in subject.volumes if scope.has_name(volume.name))
             error = subject.error and VOLUME_ERROR
-            return replace(subject, volumes=own, error=error, remedy="", retry=_without_cause(subject.retry))
+            return replace(subject, volumes=visible, error=error, remedy="", retry=_without_cause(subject.retry))
     return subject
 
 

@@ -24,7 +24,7 @@ Spec = ServiceSpec | SecretSpec | ConfigSpec | NetworkSpec
 
 
 def request_refusals(rights: Rights, snapshot: Snapshot, specs: Sequence[Spec]) -> Iterator[Refusal]:
-    """Yield whatever valid specs name outside the caller's scope."""
+    """Yield a refusal for everything outside the caller's scope that these valid specs refer to."""
     plan_check, rules = PlanCheck(rights, snapshot, ()), ServiceRules(rights, snapshot)
     for spec in specs:
         yield from _refusals(rights, snapshot, spec, plan_check, rules)
@@ -44,9 +44,9 @@ def _refusals(
     if isinstance(spec, NetworkSpec) and visible is None:
         yield from network_refusals(rights, snapshot, spec)
     if isinstance(spec, ServiceSpec):
-        # What an admin gave the service may stay, so that it can be scaled, and its stack deployed.
-        given = set(rules.restrictions(visible.spec) if isinstance(visible, Service) else ())
-        yield from (refusal for refusal in rules.restrictions(spec) if refusal not in given)
+        # Settings that an admin has made may stay, so that the user can scale the service and deploy its stack.
+        granted = set(rules.restrictions(visible.spec) if isinstance(visible, Service) else ())
+        yield from (refusal for refusal in rules.restrictions(spec) if refusal not in granted)
 
 
 def _requested_and_existing(snapshot: Snapshot, spec: Spec) -> tuple[Labelled, Labelled | None]:

@@ -1,4 +1,4 @@
-"""A caller's role and scope (pure). Root, nodes and admins have the same rights here: all."""
+"""A caller's role and scope (pure). Root, nodes and admins are all unrestricted here."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

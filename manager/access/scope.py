@@ -1,7 +1,7 @@
 """A scope: the stacks that a user is limited to, with their names, shared networks and ports (pure).
 
-An object belongs to the stack in its label, and a volume to its recorded owner. For what does not exist yet, a scope
-also has the names that start with `STACK_`. Two stacks whose names overlap in this way cannot be kept apart.
+An object belongs to the stack in its label, and a volume to its recorded owner. For objects that do not exist yet, a
+scope also covers names that start with `STACK_`. Two stacks whose names overlap in this way cannot be kept apart.
 """
 
 from collections.abc import Iterator
@@ -32,14 +32,14 @@ class Scope(Struct, frozen=True):
 
     def has_stack(self, stack: str) -> bool:
         return bool(stack) and any(
-            stack.startswith(each[:-1]) if each.endswith("*") else stack == each for each in self.stacks
+            stack.startswith(entry[:-1]) if entry.endswith("*") else stack == entry for entry in self.stacks
         )
 
     def has_name(self, name: str) -> bool:
         """Whether a name starts with `STACK_` for one of the stacks. It says nothing about an object that exists."""
         return any(
-            name.startswith(prefix) and (not each.endswith("*") or "_" in name[len(prefix) :])
-            for each, prefix in zip(self.stacks, self._prefixes(), strict=True)
+            name.startswith(prefix) and (not stack.endswith("*") or "_" in name[len(prefix) :])
+            for stack, prefix in zip(self.stacks, self._prefixes(), strict=True)
         )
 
     def has_service(self, snapshot: Snapshot, name: str) -> bool:
@@ -61,14 +61,14 @@ class Scope(Struct, frozen=True):
         return self.has_stack(stack or "")
 
     def has_port(self, port: int) -> bool:
-        return any(port in each for each in self.ports)
+        return any(port in port_range for port_range in self.ports)
 
     def has_host(self, host: str) -> bool:
         """`*.DOMAIN` grants all names below the domain, wildcards too. Nothing grants a route without a host."""
-        return any(host.endswith(each[1:]) if each.startswith("*.") else host == each for each in self.domains)
+        return any(host.endswith(name[1:]) if name.startswith("*.") else host == name for name in self.domains)
 
     def shares_network(self, name: str) -> bool:
-        return any(name.casefold() == each.casefold() for each in self.networks)
+        return any(name.casefold() == network.casefold() for network in self.networks)
 
     def owns(self, subject: Labelled) -> bool:
         return self.has_stack(stack_of(subject))
@@ -78,12 +78,12 @@ class Scope(Struct, frozen=True):
 
     def collides_with(self, stack: str) -> bool:
         """Whether this stack is outside the scope, but could have the same names as one inside: `shop` and `shop_x`."""
-        theirs = f"{stack}_".casefold()
+        other = f"{stack}_".casefold()
         prefixes = (prefix.casefold() for prefix in self._prefixes())
-        return not self.has_stack(stack) and any(theirs.startswith(p) or p.startswith(theirs) for p in prefixes)
+        return not self.has_stack(stack) and any(other.startswith(p) or p.startswith(other) for p in prefixes)
 
     def _prefixes(self) -> Iterator[str]:
-        return (each[:-1] if each.endswith("*") else f"{each}_" for each in self.stacks)
+        return (stack[:-1] if stack.endswith("*") else f"{stack}_" for stack in self.stacks)
 
 
 def stack_of(subject: Labelled) -> str:
@@ -109,10 +109,12 @@ def check_scope(snapshot: Snapshot, spec: UserSpec) -> None:
                 f"the scope {', '.join(spec.stacks)} would cover names and volumes of stack {stack}", remedy=remedy
             )
     for other in _scoped_users(snapshot):
-        theirs = Scope.of(other.spec)
-        if other.spec.name.casefold() != spec.name.casefold() and (_collide(scope, theirs) or _collide(theirs, scope)):
+        other_scope = Scope.of(other.spec)
+        if other.spec.name.casefold() != spec.name.casefold() and (
+            _collide(scope, other_scope) or _collide(other_scope, scope)
+        ):
             raise FailedPrecondition(
-                f"the scope {', '.join(spec.stacks)} and the scope {', '.join(theirs.stacks)} of user "
+                f"the scope {', '.join(spec.stacks)} and the scope {', '.join(other_scope.stacks)} of user "
                 f"{other.spec.name} would cover each other's names and volumes",
                 remedy="Give both users both stacks, or use stack names of which none is a prefix of another.",
             )

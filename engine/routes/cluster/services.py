@@ -59,10 +59,10 @@ _WARNINGS_SECONDS: Final = 5.0
 async def services(request: Request) -> Response:
     filters = request.filters(*SERVICE_FILTERS)
     check_filter_values(filters)
-    listed = await list_services(request.node, stack=stack_in(filters))
-    networks, with_status, is_whole = _networks(listed), request.flag("status"), has_full_view(request.node)
+    listing = await list_services(request.node, stack=stack_in(filters))
+    networks, with_status, is_whole = _networks(listing), request.flag("status"), has_full_view(request.node)
     results = []
-    for message, status in zip(listed.services, listed.statuses, strict=True):
+    for message, status in zip(listing.services, listing.statuses, strict=True):
         if service_matches(service := from_message(message, Service), filters):
             counts = {
                 "RunningTasks": status.running,
@@ -76,12 +76,12 @@ async def services(request: Request) -> Response:
 
 @routes.on("GET", "/services/{name}")
 async def inspect(request: Request) -> Response:
-    listed = await list_services(request.node, request.name)
-    service = from_message(listed.services[0], Service)
+    listing = await list_services(request.node, request.name)
+    service = from_message(listing.services[0], Service)
     defaults, is_whole = request.flag("insertDefaults"), has_full_view(request.node)
-    replicas = listed.statuses[0].desired
+    replicas = listing.statuses[0].desired
     return json_response(
-        service_response(service, _networks(listed), replicas=replicas, insert_defaults=defaults, is_whole=is_whole)
+        service_response(service, _networks(listing), replicas=replicas, insert_defaults=defaults, is_whole=is_whole)
     )
 
 
@@ -113,10 +113,10 @@ async def update(request: Request) -> Response:
     async with manager(request.node) as control:
         version, rollback = requested_version(request, "service"), request.text("rollback", "none")
         if rollback not in ("none", "previous"):
-            raise InvalidArgument(f"unrecognized rollback option {rollback}", remedy="Write rollback=previous.")
+            raise InvalidArgument(f"unrecognized rollback option {rollback}", remedy="Use rollback=previous.")
         body = RecordingObject((await request.json()).sent)
-        listed = await list_services(request.node, request.name)
-        service = from_message(listed.services[0], Service)
+        listing = await list_services(request.node, request.name)
+        service = from_message(listing.services[0], Service)
         check_version(service.version, version)
         _check_registry_auth_from(request, service)
         rpc_request = pb.UpdateServiceRequest(id=service.id, version=version, rollback=rollback == "previous")
@@ -126,7 +126,7 @@ async def update(request: Request) -> Response:
         user_agent = request.headers.get("user-agent", "")
         spec = merge_service_update(service.spec, body, version=request.version, user_agent=user_agent)
         spec, notes = await _pin_image(request, spec, service.spec)
-        spec, scaling_notes = without_manual_scaling(service.spec, spec, current=listed.statuses[0].desired)
+        spec, scaling_notes = without_manual_scaling(service.spec, spec, current=listing.statuses[0].desired)
         notes += scaling_notes
         notes += await _add_login(request, rpc_request, spec)
         if spec != service.spec:
@@ -170,11 +170,11 @@ async def _write(
 async def _pin_image(request: Request, spec: ServiceSpec, stored: ServiceSpec | None) -> tuple[ServiceSpec, list[str]]:
     """Return the spec with its image pinned as the CLI would, and messages for the client. Raises InvalidReference."""
     node, image = request.node, spec.task_template.container_spec.image
-    deployed, when = () if stored is None else (stored,), LOCAL
+    deployed, pin_when = () if stored is None else (stored,), LOCAL
     if stored is not None and image == stored.task_template.container_spec.image:
         if spec.task_template.force_update == stored.task_template.force_update:
             return spec, []
-        when = RELOADED
+        pin_when = RELOADED
     record = node.record()
     if record is None or not image:
         return spec, []
@@ -186,7 +186,7 @@ async def _pin_image(request: Request, spec: ServiceSpec, stored: ServiceSpec | 
         node_id=lambda: record.node_id,
         logins={parse_reference(image).registry: _login(request)},
     )
-    result = await pinner.pin([spec], deployed=deployed, when=when)
+    result = await pinner.pin([spec], deployed=deployed, when=pin_when)
     return result.specs[0], [*result.notes, *result.warnings]
 
 
@@ -230,17 +230,17 @@ def _check_registry_auth_from(request: Request, service: Service) -> None:
     if _login(request).ByteSize() or source in ("", "spec"):
         return
     if source != "previous-spec":
-        raise InvalidArgument("unsupported registryAuthFrom value", remedy="Write spec or previous-spec.")
+        raise InvalidArgument("unsupported registryAuthFrom value", remedy="Use spec or previous-spec.")
     if service.previous_spec is None:
-        raise InvalidArgument("service does not have a previous spec", remedy="Write registryAuthFrom=spec.")
+        raise InvalidArgument("service does not have a previous spec", remedy="Use registryAuthFrom=spec.")
 
 
 def _login(request: Request) -> runtime_pb2.RegistryLogin:
     return login_of(request.headers.get("x-registry-auth", ""))
 
 
-def _networks(listed: pb.ListServicesResponse) -> dict[str, Network]:
-    return {network.id: from_message(network, Network) for network in listed.networks}
+def _networks(listing: pb.ListServicesResponse) -> dict[str, Network]:
+    return {network.id: from_message(network, Network) for network in listing.networks}
 
 
 @asynccontextmanager
@@ -251,7 +251,7 @@ async def docker_port_conflict(node: Node, spec: ServiceSpec, service_id: str = 
     except AlreadyExists as error:
         if error.reason == Reason.NAME_TAKEN:
             raise
-        others = (from_message(each, Service) for each in (await list_services(node)).services if each.id != service_id)
+        others = (from_message(s, Service) for s in (await list_services(node)).services if s.id != service_id)
         if (conflict := port_conflict(spec, others)) is None:
             raise
         raise InvalidArgument(f"rpc error: code = InvalidArgument desc = {conflict}", remedy=error.remedy) from error
@@ -259,17 +259,17 @@ async def docker_port_conflict(node: Node, spec: ServiceSpec, service_id: str = 
 
 def port_conflict(spec: ServiceSpec, others: Iterable[Service]) -> str | None:
     """Describe the first port of `spec` that is taken. Two ports in host mode may share a number."""
-    wanted = [port for port in spec.endpoint_spec.ports if port.published_port]
+    requested = [port for port in spec.endpoint_spec.ports if port.published_port]
     for service in others:
-        for held in (*service.spec.endpoint_spec.ports, *service.ports):
-            is_ingress = held.publish_mode is PublishMode.INGRESS
+        for used in (*service.spec.endpoint_spec.ports, *service.ports):
+            is_ingress = used.publish_mode is PublishMode.INGRESS
             if any(
-                (port.published_port, port.protocol) == (held.published_port, held.protocol)
+                (port.published_port, port.protocol) == (used.published_port, used.protocol)
                 and (is_ingress or port.publish_mode is PublishMode.INGRESS)
-                for port in wanted
+                for port in requested
             ):
                 return (
-                    f"port '{held.published_port}' is already in use by service '{service.spec.name}' ({service.id}) "
+                    f"port '{used.published_port}' is already in use by service '{service.spec.name}' ({service.id}) "
                     f"as {'an ingress' if is_ingress else 'a host-published'} port"
                 )
     return None

@@ -35,8 +35,8 @@ _TASKS_PER_CHUNK: Final = 200
 async def tasks(request: Request) -> Response:
     filters = request.filters(*TASK_FILTERS)
     check_filter_values(filters)
-    named = await list_nodes(request.node, *filters.values("node")) if "node" in filters else None
-    node_ids = {node.id for node in named.nodes} if named is not None else set()
+    nodes = await list_nodes(request.node, *filters.values("node")) if "node" in filters else None
+    node_ids = {node.id for node in nodes.nodes} if nodes is not None else set()
     services = list(filters.values("service"))
     if len(services) > 1:
         # Deduplicate, so that a service given by both name and id has its tasks listed once.
@@ -44,49 +44,49 @@ async def tasks(request: Request) -> Response:
     rpc_request = pb.ListTasksRequest(
         service_ids=services, node_ids=sorted(node_ids), ids=filters.values("id"), stack=stack_in(filters)
     )
-    listed = await list_tasks(request.node, rpc_request)
-    return Streamed(_chunks(listed, _task_responses(request, listed), filters, node_ids), JSON)
+    listing = await list_tasks(request.node, rpc_request)
+    return Streamed(_chunks(listing, _task_responses(request, listing), filters, node_ids), JSON)
 
 
 async def _chunks(
-    listed: pb.ListTasksResponse, responses: TaskResponses, filters: Filters, node_ids: set[str]
+    listing: pb.ListTasksResponse, responses: TaskResponses, filters: Filters, node_ids: set[str]
 ) -> AsyncGenerator[bytes, None]:
-    alike = frozenset(listed.alike_revisions)
-    before = b"["
-    for first in range(0, len(listed.tasks), _TASKS_PER_CHUNK):
-        batch = (from_message(each, Task) for each in listed.tasks[first : first + _TASKS_PER_CHUNK])
+    equivalent = frozenset(listing.alike_revisions)
+    separator = b"["
+    for start in range(0, len(listing.tasks), _TASKS_PER_CHUNK):
+        batch = (from_message(message, Task) for message in listing.tasks[start : start + _TASKS_PER_CHUNK])
         matching = [
             responses.of(task)
             for task in batch
             if (not node_ids or task.node_id in node_ids)
-            and task_matches(task, *responses.origin_of(task), filters, is_alike=task.revision_id in alike)
+            and task_matches(task, *responses.origin_of(task), filters, is_alike=task.revision_id in equivalent)
         ]
         if matching:
-            yield before + msgspec.json.encode(matching)[1:-1]
-            before = b","
+            yield separator + msgspec.json.encode(matching)[1:-1]
+            separator = b","
         await asyncio.sleep(0)
-    yield b"[]\n" if before == b"[" else b"]\n"
+    yield b"[]\n" if separator == b"[" else b"]\n"
 
 
 @routes.on("GET", "/tasks/{name}")
 async def inspect(request: Request) -> Response:
-    listed = await one_task(request.node, request.name)
-    return json_response(_task_responses(request, listed).of(from_message(listed.tasks[0], Task)))
+    listing = await one_task(request.node, request.name)
+    return json_response(_task_responses(request, listing).of(from_message(listing.tasks[0], Task)))
 
 
 async def one_task(node: Node, name: str) -> pb.ListTasksResponse:
     """Return a list with the one task that has this name, slot, id or prefix. Raises NotFound, InvalidArgument."""
     match = await find_cluster_task(node, name, docker_slots=True)
-    listed = await list_tasks(node, pb.ListTasksRequest(ids=[match.task.id])) if match else None
-    if listed is None or not listed.tasks:
+    listing = await list_tasks(node, pb.ListTasksRequest(ids=[match.task.id])) if match else None
+    if listing is None or not listing.tasks:
         raise NotFound(f"task {name} not found")
-    return listed
+    return listing
 
 
-def _task_responses(request: Request, listed: pb.ListTasksResponse) -> TaskResponses:
+def _task_responses(request: Request, listing: pb.ListTasksResponse) -> TaskResponses:
     return TaskResponses(
-        {each.id: from_message(each, Service) for each in listed.services},
-        {each.id: from_message(each, Revision) for each in listed.revisions},
-        {each.id: from_message(each, Network) for each in listed.networks},
+        {service.id: from_message(service, Service) for service in listing.services},
+        {revision.id: from_message(revision, Revision) for revision in listing.revisions},
+        {network.id: from_message(network, Network) for network in listing.networks},
         is_whole=has_full_view(request.node),
     )

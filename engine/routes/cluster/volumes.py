@@ -45,8 +45,8 @@ class ClusterVolumeRequests:
         if version != info.volume.version:
             raise OutOfSequence(f"cannot update volume {name}: its version is {info.volume.version}, not {version}")
         # Clients send back the whole spec, in which a size such as 50G has become a number.
-        wanted, current = cluster_options(requested)._asdict(), cluster_options(info.cluster.options)._asdict()
-        changed = {field.replace("_", "-") for field in wanted if wanted[field] != current[field]}
+        desired, current = cluster_options(requested)._asdict(), cluster_options(info.cluster.options)._asdict()
+        changed = {field.replace("_", "-") for field in desired if desired[field] != current[field]}
         if options := {key: value for key, value in requested.items() if key in changed}:
             await self._client.update(info.volume.name, options, version=version)
 
