@@ -25,12 +25,9 @@ _MERGED_FIELDS = ("Labels", "ExposedPorts", "Volumes")
 @routes.on("GET", "/containers/{name}/changes")
 async def changes(request: Request) -> Response:
     container = await find_container(request.node, request.name)
-    file_changes = (
-        await request.node.builder.ListChanges(runtime_pb2.ContainerId(id=container.id), timeout=FOREVER_SECONDS)
-    ).changes
-    return json_response(
-        [{"Path": change.path.decode(errors="replace"), "Kind": change.kind} for change in file_changes] or None
-    )
+    response = await request.node.builder.ListChanges(runtime_pb2.ContainerId(id=container.id), timeout=FOREVER_SECONDS)
+    rows = [{"Path": change.path.decode(errors="replace"), "Kind": change.kind} for change in response.changes]
+    return json_response(rows or None)
 
 
 @routes.on("POST", "/commit")
@@ -50,9 +47,8 @@ async def commit(request: Request) -> Response:
         no_pause=not request.flag("pause", True),
         config_json=msgspec.json.encode(_merge_config(config, body)),
     )
-    return json_response(
-        {"Id": (await request.node.builder.CommitContainer(rpc_request, timeout=FOREVER_SECONDS)).image_id}, 201
-    )
+    committed = await request.node.builder.CommitContainer(rpc_request, timeout=FOREVER_SECONDS)
+    return json_response({"Id": committed.image_id}, 201)
 
 
 def _merge_config(config: dict[str, Any], body: JsonObject) -> dict[str, Any]:

@@ -46,9 +46,8 @@ _CHANGE_SECONDS = 600.0
 @routes.on("POST", "/containers/create", precondition=400)
 async def create(request: Request) -> Response:
     node = request.node
-    spec, warnings = parse_create_request(
-        await request.json(typed=True), name=request.text("name"), version=request.version
-    )
+    body = await request.json(typed=True)
+    spec, warnings = parse_create_request(body, name=request.text("name"), version=request.version)
     container = spec.container_spec
     platform = platform_in(request.text("platform"))
     if platform and (message := platform_mismatch(container.image, await find_image(node, container.image), platform)):
@@ -70,9 +69,8 @@ async def list_containers(request: Request) -> Response:
     filters = await resolve_bounds(Filters({**filters.given, **bounds}), partial(find_container_id, request.node))
     limit, with_sizes = max(request.integer("limit") or 0, 0), request.flag("size")
     containers, images = await list_containers_and_images(request.node, with_sizes=with_sizes)
-    matching = container_list.filter_containers(
-        containers, images, filters, include_all=request.flag("all") or limit > 0
-    )[: limit or None]
+    include_all = request.flag("all") or limit > 0
+    matching = container_list.filter_containers(containers, images, filters, include_all=include_all)[: limit or None]
     if not with_sizes:
         _rows.retain(containers)
         return Buffered(200, _rows.encoded(matching, images, now=SYSTEM_CLOCK.now(), version=request.version), JSON)

@@ -49,9 +49,8 @@ async def create(request: Request) -> Response:
         privileged=body.flag("Privileged"), size=_console_size(request, body),
     )  # fmt: skip
     streams = tuple(stream for stream, name in ((STDOUT, "AttachStdout"), (STDERR, "AttachStderr")) if body.flag(name))
-    request.node.execs.add(
-        Exec(config=config, streams=streams, keys=parse_keys(body.text("DetachKeys") or DEFAULT_KEYS))
-    )
+    keys = parse_keys(body.text("DetachKeys") or DEFAULT_KEYS)
+    request.node.execs.add(Exec(config=config, streams=streams, keys=keys))
     await emit_event(request.node, container, "exec_create", command=" ".join(command), execID=config.id)
     return json_response({"Id": config.id}, 201)
 
@@ -81,14 +80,11 @@ async def start(request: Request) -> Response:
         elif detach:
             # The connection's task keeps running, to record the exit code.
             wire.close()
-            await _follow(
-                instance, Relay(instance.call, ClientStream(wire, (), framed=False), InputOptions(is_read=False))
-            )
+            no_output = ClientStream(wire, (), framed=False)
+            await _follow(instance, Relay(instance.call, no_output, InputOptions(is_read=False)))
         else:
-            input_options = InputOptions(
-                is_read=instance.config.stdin, keys=instance.keys if instance.config.tty else b""
-            )
-            await _follow(instance, Relay(instance.call, client, input_options))
+            options = InputOptions(is_read=instance.config.stdin, keys=instance.keys if instance.config.tty else b"")
+            await _follow(instance, Relay(instance.call, client, options))
 
     if detach:
         return Hijacked(handler, headers={"Content-Length": "0", "Connection": "close"})

@@ -92,10 +92,9 @@ async def _list_from_managers(node: Node, request: pb.ListNetworksRequest, *, re
     if node.record() is None:
         return None
     required = required or not node.has_local_access
+    seconds = CALL_TIMEOUT_SECONDS if required else BEST_EFFORT_SECONDS
     try:
-        return await call_managers(
-            node, "ListNetworks", request, seconds=CALL_TIMEOUT_SECONDS if required else BEST_EFFORT_SECONDS
-        )
+        return await call_managers(node, "ListNetworks", request, seconds=seconds)
     except SwarmError as error:
         if required or isinstance(error, NotFound | InvalidArgument):
             raise

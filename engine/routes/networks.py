@@ -116,9 +116,8 @@ async def disconnect(request: Request) -> Response:
         )
         await node.local_networks.DisconnectOwnContainer(rpc_request, timeout=CONNECT_SECONDS)
     else:
-        disconnect_request = pb.DisconnectContainerRequest(
-            network=(await _network_for_task(request)).id, container_id=container.id
-        )
+        network = await _network_for_task(request)
+        disconnect_request = pb.DisconnectContainerRequest(network=network.id, container_id=container.id)
         await call_managers(node, "DisconnectContainer", disconnect_request)
     return empty(200)
 

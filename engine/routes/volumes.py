@@ -115,11 +115,9 @@ async def prune(request: Request) -> Response:
         filters = request.filters("label", "label!").adding("all", "true")
     service_data = read_kept_volumes(node.paths.kept_volumes_file)
     matching = select_volumes(await _volumes(node), filters, service_data=service_data, now=SYSTEM_CLOCK.now()).removed
-    usage = (
-        await node.runtime.GetDiskUsage(pb.GetDiskUsageRequest(), timeout=FOREVER_SECONDS)
-        if matching
-        else pb.DiskUsage()
-    )
+    usage = pb.DiskUsage()
+    if matching:
+        usage = await node.runtime.GetDiskUsage(pb.GetDiskUsageRequest(), timeout=FOREVER_SECONDS)
     deleted = []
     for name in matching:
         with suppress(NotFound, FailedPrecondition):  # removed meanwhile, or a container now uses it

@@ -47,6 +47,5 @@ def check_stack_request(rights: Rights, stack: str) -> None:
     """Raise PermissionDenied for a deploy of a stack outside the caller's scope."""
     if rights.scope is not None and not rights.scope.has_stack(stack):
         remedy = "Deploy one of those, or ask an admin: `pyswarm user update --stack`."
-        raise_refusals(
-            [Refusal("stack", stack, "", f"not one of your stacks ({', '.join(rights.scope.stacks)})", remedy)]
-        )
+        message = f"not one of your stacks ({', '.join(rights.scope.stacks)})"
+        raise_refusals([Refusal("stack", stack, "", message, remedy)])

@@ -6,7 +6,7 @@ case only names in the scope remain, so the result does not depend on whether th
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final, TypeVar, cast
 
 from msgspec.structs import replace
@@ -94,9 +94,8 @@ def _mask_owner(text: str, sentence: str, masked: Callable[[re.Match[str]], str]
     before, after = head.rpartition("}")[2], tail.partition("{")[0]
 
     def masked_if_owner(name: re.Match[str]) -> str:
-        return (
-            masked(name) if text.endswith(before, 0, name.start()) and text.startswith(after, name.end()) else name[0]
-        )
+        is_owner = text.endswith(before, 0, name.start()) and text.startswith(after, name.end())
+        return masked(name) if is_owner else name[0]
 
     return _NAME.sub(masked_if_owner, text) if before in text and after in text else text
 
@@ -147,9 +146,7 @@ def _mount_without_values(mount: Mount) -> Mount:
     if mount.volume is None or is_cluster_mount(mount):
         return mount
     public = _PUBLIC_VOLUME_OPTIONS if mount.volume.driver in ("", LOCAL) else ()
-    options: Mapping[str, str] = {
-        name: text if name in public else HIDDEN for name, text in mount.volume.options.items()
-    }
+    options = {name: text if name in public else HIDDEN for name, text in mount.volume.options.items()}
     return replace(mount, volume=replace(mount.volume, options=options))
 
 

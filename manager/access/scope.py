@@ -99,10 +99,8 @@ def check_scope(snapshot: Snapshot, spec: UserSpec) -> None:
     """Raise FailedPrecondition if a user's scope would collide with a stack, or with another user's scope."""
     if not spec.is_scoped:
         return
-    scope, remedy = (
-        Scope.of(spec),
-        "Add that stack to the scope, or use stack names of which none is a prefix of another.",
-    )
+    scope = Scope.of(spec)
+    remedy = "Add that stack to the scope, or use stack names of which none is a prefix of another."
     for stack in sorted(existing_stacks(snapshot)):
         if scope.collides_with(stack):
             raise FailedPrecondition(
