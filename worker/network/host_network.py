@@ -75,10 +75,10 @@ class NodeNetwork:
         overlay_namespace: Path | None = None,
     ) -> None:
         self.failures = RepairFailures()
-        named = _parsed(subnet) if subnet is not None else None
+        network = _parse_subnet(subnet) if subnet is not None else None
         overlay = overlay_namespace or namespaces_directory.with_name("overlay")
         self._settings = HostSettings(
-            namespaces_directory, named, resolver_file, data_path or DataPath(), 1 << mark_bit, firewall, overlay
+            namespaces_directory, network, resolver_file, data_path or DataPath(), 1 << mark_bit, firewall, overlay
         )
         self._addresses = Addresses(state_file)
         self._published: dict[str, Ports] = {}
@@ -107,7 +107,7 @@ class NodeNetwork:
         )
 
     async def start(self, expected: Mapping[str, Ports], own: Collection[Sandbox] = ()) -> None:
-        """Create the bridge, keep what belongs to `expected` tasks (their open ports by id) and `own`, remove the rest.
+        """Create the bridge, keep the `expected` tasks (open ports by id) and the `own` sandboxes, remove the rest.
 
         The rules are replaced by ones with the same ports, so a restart of the worker interrupts no traffic.
         """
@@ -115,13 +115,13 @@ class NodeNetwork:
             self._addresses.assign(sandbox.id, sandbox.address, sandbox.joining)
         members = {task_id: self._member(task_id) for task_id in self._addresses.held}
         self._published = {task_id: ports for task_id, ports in expected.items() if ports and task_id in members}
-        # First, so that the firewall which replaces the previous worker's protects the same addresses.
-        await self._run(lambda: self._recreate_side().start_standalone(own))
+        # Do this first, so that the new firewall protects the same addresses as the previous worker's.
+        await self._run(lambda: self._recreate_host_side().start_standalone(own))
         await self._run(lambda: self._side.start(members, expected))
         self._is_started = True
         if (views := self._views) is not None:
             await self._run_logging_errors(lambda: self._side.mesh.converge(views))
-        await self._detach_all_but({*expected, *(each.id for each in own)})
+        await self._detach_all_except({*expected, *(each.id for each in own)})
 
     async def run(self) -> None:
         """Restore the rules and the mesh periodically, and probe the nodes that use Docker Engine, until cancelled."""
@@ -167,7 +167,7 @@ class NodeNetwork:
         return gateway_of(self._side.bridge.subnet)
 
     def bridge_address_of(self, task_id: str) -> tuple[str, int, Joining] | None:
-        """Return a container's bridge address with its prefix length, and its joining, if it has an address."""
+        """Return a container's bridge address, prefix length and attachment options, or None if it has no address."""
         address = self._addresses.held.get(task_id)
         subnet = self._side.bridge.subnet_of(address) if address else None
         return (address, subnet.prefixlen, self._addresses.joining_of(task_id)) if address and subnet else None
@@ -185,13 +185,13 @@ class NodeNetwork:
     async def publish(self, task_id: str, ports: Ports) -> None:
         """Open a running task's ports. Raises AlreadyExists when another process of the machine uses one."""
         check_ports(ports)
-        wanted = self._member(task_id).opens(ports)
+        desired = self._member(task_id).opens(ports)
         if not ports and task_id not in self._published:
             return  # most tasks have no rules
-        if wanted:
+        if desired:
             await self.check(ports)
         self._published[task_id] = ports
-        await self._run(lambda: self._side.open(task_id, wanted))
+        await self._run(lambda: self._side.open(task_id, desired))
 
     async def unpublish(self, task_id: str) -> None:
         """Close a task's ports: no new connection reaches it from now on."""
@@ -231,7 +231,6 @@ class NodeNetwork:
             await self._run(lambda: self._side.mesh.converge(views))
 
     async def follow(self, views: Views, changes: Changes) -> None:
-        """Apply `changes` to the mesh."""
         self._views = views
         if changes.place or has_engine_shares(changes):
             self._has_engine_changes.set()
@@ -239,7 +238,7 @@ class NodeNetwork:
             await self._run(lambda: self._side.mesh.follow(views, changes))
 
     async def set_reached(self, reached: frozenset[int]) -> None:
-        """Pass the mesh the peers that answer through its tunnel. `start` must come first, and resets them."""
+        """Tell the mesh which peers answer through its tunnel. Call it after `start`, which resets them."""
         self._reached = reached
         if self._engine_prober is not None:
             reached |= self._engine_prober.reached
@@ -256,12 +255,12 @@ class NodeNetwork:
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
         """Return the problems that prevent this node from answering on other nodes' published ports."""
-        of_engines = () if self._engine_prober is None else self._engine_prober.problems()
-        return (*self._side.mesh.problems, *of_engines) if self._is_started else ()
+        engine_problems = () if self._engine_prober is None else self._engine_prober.problems()
+        return (*self._side.mesh.problems, *engine_problems) if self._is_started else ()
 
     async def remove_tasks(self) -> None:
         """Remove all tasks, for a node that leaves its cluster and has standalone containers."""
-        await self._detach_all_but([id for id in self._addresses.held if is_standalone_id(id)])
+        await self._detach_all_except([id for id in self._addresses.held if is_standalone_id(id)])
         await self._run(self._side.mesh.remove_everything)
         self._addresses.remove()
 
@@ -270,7 +269,7 @@ class NodeNetwork:
         if not self._is_started:
             await self.start({})
         self._is_started, self._views = False, None
-        await self._detach_all_but({})
+        await self._detach_all_except({})
         await self._run(self._side.remove_everything)
         self._addresses.remove()
 
@@ -309,7 +308,7 @@ class NodeNetwork:
             await self.set_reached(self._reached)
         await self.set_unreachable(self._unreachable)
 
-    def _recreate_side(self) -> HostSide:
+    def _recreate_host_side(self) -> HostSide:
         if self._host_side is not None:
             self._host_side.close()
         self._host_side = HostSide(self._settings)
@@ -318,9 +317,9 @@ class NodeNetwork:
     def _member(self, task_id: str) -> Member:
         return Member(self._addresses.held[task_id], self._addresses.joining_of(task_id))
 
-    async def _detach_all_but(self, kept: Collection[str]) -> None:
-        present = await self._run(lambda: [path.name for path in self._settings.namespaces_directory.iterdir()])
-        for task_id in sorted({*self._addresses.held, *present} - set(kept)):
+    async def _detach_all_except(self, keep_ids: Collection[str]) -> None:
+        existing = await self._run(lambda: [path.name for path in self._settings.namespaces_directory.iterdir()])
+        for task_id in sorted({*self._addresses.held, *existing} - set(keep_ids)):
             await self.detach(task_id)
 
     async def _run_logging_errors(self, work: Callable[[], None]) -> None:
@@ -338,7 +337,7 @@ def _veth_identity(member: Member) -> tuple[str, str, bool]:
     return member.address, member.joining.link, member.joining.has_ipv6
 
 
-def _parsed(subnet: str) -> ipaddress.IPv4Network:
+def _parse_subnet(subnet: str) -> ipaddress.IPv4Network:
     try:
         return ipaddress.IPv4Network(subnet)
     except ValueError as error:

@@ -20,12 +20,12 @@ log = get_logger(__name__)
 _TABLE = "ip pyswarm_own_name"
 
 
-def redirect_ports_to(named: str, *, namespace: Path, link: str, on_link: str) -> None:
-    """Redirect traffic for `on_link`, the address of the container's `link`, to `named`. Blocks; idempotent."""
+def redirect_ports_to(target: str, *, namespace: Path, link: str, on_link: str) -> None:
+    """Redirect traffic for the address of the container's `link` to `target`. Blocks; idempotent."""
     try:
-        namespaces.visit(namespace, lambda: run_once(_rules(IPv4Address(named), link, IPv4Address(on_link))))
+        namespaces.visit(namespace, lambda: run_once(_rules(IPv4Address(target), link, IPv4Address(on_link))))
     except Internal as error:
-        # Few programs need it, and a kernel may lack nft_socket.
+        # Only warn: few programs need the redirect, and a kernel may lack nft_socket.
         log.warning(
             "failed to redirect published ports; they will not reach programs bound to the container's hostname",
             reason=error.message,
@@ -33,12 +33,12 @@ def redirect_ports_to(named: str, *, namespace: Path, link: str, on_link: str) -
 
 
 def stop_redirecting(namespace: Path) -> None:
-    """Undo `redirect_ports_to` once its link is gone, since another may get that name. Blocks; idempotent."""
+    """Undo `redirect_ports_to` once its link is gone, since the link's name may be reused. Blocks; idempotent."""
     namespaces.visit(namespace, lambda: run_once(f"add table {_TABLE}\ndelete table {_TABLE}\n"))
 
 
-def _rules(named: IPv4Address, link: str, on_link: IPv4Address) -> str:
-    """Of the `socket` expression's keys, only `transparent` also matches opening or closing connections."""
+def _rules(target: IPv4Address, link: str, on_link: IPv4Address) -> str:
+    """`transparent` is the only key of the `socket` expression that also matches opening and closing connections."""
     table = f"{_TABLE}_{link}" if link == PROXY_LINK else _TABLE
     return f"""\
 add table {table}
@@ -48,11 +48,11 @@ table {table} {{
     type filter hook prerouting priority raw;
     iifname != "{link}" accept
     socket transparent <= 1 accept
-    ip daddr {on_link} meta l4proto {{ tcp, udp }} ip frag-off & 0x1fff == 0 ip daddr set {named}
+    ip daddr {on_link} meta l4proto {{ tcp, udp }} ip frag-off & 0x1fff == 0 ip daddr set {target}
   }}
   chain going {{
     type filter hook postrouting priority 300;
-    oifname "{link}" ip saddr {named} ip saddr set {on_link}
+    oifname "{link}" ip saddr {target} ip saddr set {on_link}
   }}
 }}
 """

@@ -39,14 +39,14 @@ class LinkState(NamedTuple):
 
     def without_ipv6(self) -> "LinkState":
         return self._replace(
-            addresses=tuple(each for each in self.addresses if ":" not in each[0]),
-            neighbours=tuple(each for each in self.neighbours if ":" not in each.address),
-            routes=tuple(each for each in self.routes if ":" not in each.destination),
+            addresses=tuple(address for address in self.addresses if ":" not in address[0]),
+            neighbours=tuple(neighbour for neighbour in self.neighbours if ":" not in neighbour.address),
+            routes=tuple(route for route in self.routes if ":" not in route.destination),
         )
 
 
 Repairs = dict[str, list[Request]]
-"""The requests that restore each missing item, by a description for the log, in the order to send them."""
+"""The requests that restore each missing item, in the order to send them, keyed by a description for the log."""
 
 
 def prefix_route(network: str, prefix_length: int, address: str) -> Route:
@@ -59,9 +59,9 @@ def prefix_route(network: str, prefix_length: int, address: str) -> Route:
 def setup_requests(state: LinkState, index: int, *, add_route: Callable[[Route], Request]) -> list[Request]:
     """Return the requests that give a new link its addresses, neighbours and routes."""
     return [
-        *(rtnetlink.new_address(index, *each, has_route=state.has_prefix_routes) for each in state.addresses),
-        *(rtnetlink.put_neighbour(each._replace(link=index)) for each in state.neighbours),
-        *(add_route(each._replace(link=index)) for each in state.routes if each.protocol != KERNEL_PROTOCOL),
+        *(rtnetlink.new_address(index, *address, has_route=state.has_prefix_routes) for address in state.addresses),
+        *(rtnetlink.put_neighbour(neighbour._replace(link=index)) for neighbour in state.neighbours),
+        *(add_route(route._replace(link=index)) for route in state.routes if route.protocol != KERNEL_PROTOCOL),
     ]
 
 
@@ -79,13 +79,13 @@ def find_repairs(rtnl: RtnetlinkSocket, link: Link, state: LinkState, *, accepts
     tables = {route.table for route in state.routes}
     routes = [route for table in tables for route in rtnl.routes(table, link=0 if accepts_other_routes else index)]
     key = _destination if accepts_other_routes else _destination_and_gateway
-    present = set(map(key, routes))
+    existing = set(map(key, routes))
     return _repairs(
         link,
         state,
-        addresses={each[1:] for each in rtnl.addresses(link=index)} if state.addresses else (),
+        addresses={entry[1:] for entry in rtnl.addresses(link=index)} if state.addresses else (),
         neighbours=rtnl.neighbours(index) if state.neighbours else (),
-        missing_routes=[route for route in state.routes if key(route) not in present],
+        missing_routes=[route for route in state.routes if key(route) not in existing],
     )
 
 
@@ -122,7 +122,7 @@ def _repairs(
         if (address, length) not in addresses:
             request = rtnetlink.new_address(index, address, length, has_route=state.has_prefix_routes)
             repairs[f"{name} address {address}/{length}"] = [request]
-    for neighbour in (each._replace(link=index) for each in state.neighbours):
+    for neighbour in (entry._replace(link=index) for entry in state.neighbours):
         if neighbour not in neighbours:
             repairs[f"{name} neighbour {neighbour.address}"] = [rtnetlink.put_neighbour(neighbour)]
     for route in missing_routes:

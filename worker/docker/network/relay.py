@@ -247,8 +247,8 @@ class IngressRelay:
 def bind_port(protocol: str, number: int, host: str = "") -> socket.socket:
     """Return a socket that holds an IPv4 port, and listens if it is TCP. Raises AlreadyExists.
 
-    `create_server` sets SO_REUSEADDR except on Windows, where it would let two programs share the port. SO_EXCLUSIVEADDRUSE
-    is not set there either: it would keep the port from being reopened while an earlier connection drains.
+    `create_server` sets SO_REUSEADDR except on Windows, where it would let two programs share the port.
+    SO_EXCLUSIVEADDRUSE is not set there either: it prevents reopening the port while an earlier connection drains.
     """
     try:
         if protocol == "tcp":

@@ -6,9 +6,8 @@ from msgspec import Struct
 class ConntrackEntry(Struct, frozen=True):
     """One tracked flow; all its packets take the same path as the first.
 
-    The first went from `source` to `address` and `port`; the backend is its destination after DNAT, the same unless a
-    rule changed it. `protocol` is "tcp", "udp", "sctp" or a number; ports are 0 where it has none. `key` identifies the
-    entry to the kernel.
+    The first packet went from `source` to `address` and `port`. The backend is the destination after any DNAT.
+    `protocol` is "tcp", "udp", "sctp" or a number; ports are 0 if it has none. `key` is the kernel's id of the entry.
     """
 
     address: str

@@ -18,11 +18,11 @@ from pyswarm.worker.network.kernel.netlink import read_text
 from pyswarm.worker.network.kernel.nftnetlink import GET_CHAIN, GET_FLOWTABLE, GET_RULE, GET_TABLE
 from pyswarm.worker.network.kernel.scripts import Table
 
-_TABLE_NAME, _CHAIN_OF_RULE, _CHAIN_NAME, _CHAIN_HOOK = 1, 2, 3, 4
+_TABLE_NAME, _RULE_CHAIN, _CHAIN_NAME, _CHAIN_HOOK = 1, 2, 3, 4
 _TABLE_FLAGS, _TABLE_HANDLE = 2, 4
 
 _SOCKETS, _GET_SOCKETS = 4, 20
-_SOCKETS_WANTED = struct.Struct("=BBxxI48x")
+_SOCKETS_REQUEST = struct.Struct("=BBxxI48x")
 _SOCKET_SOURCE = struct.Struct("!4xH2x16s")
 _LISTENING = 1 << 10
 
@@ -33,7 +33,7 @@ def tables(sock: socket.socket | None = None) -> frozenset[Table]:
     `sock` is a netfilter socket to use instead of a new one.
     """
     try:
-        return frozenset(table for table, _ in _of_nftables(GET_TABLE, "", sock=sock))
+        return frozenset(table for table, _ in _dump_nftables(GET_TABLE, "", sock=sock))
     except OSError as error:
         if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP):
             raise
@@ -42,7 +42,7 @@ def tables(sock: socket.socket | None = None) -> frozenset[Table]:
 
 def has_flowtables() -> bool:
     """Whether any table has a flowtable, which forwards packets past all later hooks."""
-    return bool(_of_nftables(GET_FLOWTABLE, ""))
+    return bool(_dump_nftables(GET_FLOWTABLE, ""))
 
 
 class RuleCounts:
@@ -56,15 +56,15 @@ class RuleCounts:
     def is_intact(self) -> bool:
         """Whether no rule is missing. Chains without a hook may come and go; such a chain has at least one rule.
 
-        A table that was disabled does not count, nor one that a reload replaced by a saved copy with outdated ports.
+        A table is not intact if it was disabled, or if a reload replaced it with a saved copy with outdated ports.
         """
         if _identities(self._tables) != self._identities:
             return False
-        now = _chains(self._tables)
-        lacks_hook = any(chain.has_hook and key not in now for key, chain in self._chains.items())
-        least = {key: chain.rules for key, chain in self._chains.items()}
-        lacks_rule = any(chain.rules < max(least.get(key, 1), 1) for key, chain in now.items())
-        return not lacks_hook and not lacks_rule and self._tables == {table for table, _ in now}
+        current = _chains(self._tables)
+        lacks_hook = any(chain.has_hook and key not in current for key, chain in self._chains.items())
+        expected = {key: chain.rules for key, chain in self._chains.items()}
+        lacks_rule = any(chain.rules < max(expected.get(key, 1), 1) for key, chain in current.items())
+        return not lacks_hook and not lacks_rule and self._tables == {table for table, _ in current}
 
 
 def listening_tcp_ports() -> set[int]:
@@ -73,12 +73,12 @@ def listening_tcp_ports() -> set[int]:
 
 
 def listening_tcp_sockets() -> list[tuple[bytes, int]]:
-    """Return the packed IPv4 or IPv6 address and the port of each. Raises OSError on a kernel without `tcp_diag`."""
+    """Return each listening socket's packed address and port. Raises OSError on a kernel without `tcp_diag`."""
     sockets: list[tuple[bytes, int]] = []
     with netfilter.new_socket(_SOCKETS) as sock:
         for family, address_bytes in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
-            wanted = _SOCKETS_WANTED.pack(family, socket.IPPROTO_TCP, _LISTENING)
-            request = netlink.message(_GET_SOCKETS, netlink.REQUEST | netlink.DUMP, 1, wanted)
+            query = _SOCKETS_REQUEST.pack(family, socket.IPPROTO_TCP, _LISTENING)
+            request = netlink.message(_GET_SOCKETS, netlink.REQUEST | netlink.DUMP, 1, query)
             sources = map(_SOCKET_SOURCE.unpack_from, netfilter.dump(sock, request, of="sockets"))
             sockets += [(address[:address_bytes], port) for port, address in sources]
     return sockets
@@ -91,29 +91,29 @@ class _Chain(NamedTuple):
 
 def _identities(tables: Collection[Table]) -> dict[Table, tuple[bytes, bytes]]:
     """Return the handle, which the kernel never reuses, and the flags of each of these tables that exists."""
-    listed = _of_nftables(GET_TABLE, "") if tables else ()
-    return {table: (attrs[_TABLE_HANDLE], attrs[_TABLE_FLAGS]) for table, attrs in listed if table in tables}
+    existing = _dump_nftables(GET_TABLE, "") if tables else ()
+    return {table: (attrs[_TABLE_HANDLE], attrs[_TABLE_FLAGS]) for table, attrs in existing if table in tables}
 
 
 def _chains(tables: Collection[Table]) -> dict[tuple[Table, bytes], _Chain]:
     rules = Counter(
-        (table, attrs[_CHAIN_OF_RULE])
+        (table, attrs[_RULE_CHAIN])
         for table in tables
-        for _, attrs in _of_nftables(GET_RULE, table.family, netlink.text(_TABLE_NAME, table.name))
+        for _, attrs in _dump_nftables(GET_RULE, table.family, netlink.text(_TABLE_NAME, table.name))
     )
     return {
         (table, attrs[_CHAIN_NAME]): _Chain(_CHAIN_HOOK in attrs, rules[table, attrs[_CHAIN_NAME]])
         for family in {table.family for table in tables}
-        for table, attrs in _of_nftables(GET_CHAIN, family)
+        for table, attrs in _dump_nftables(GET_CHAIN, family)
         if table in tables
     }
 
 
-def _of_nftables(
-    kind: int, family: str, wanted: bytes = b"", *, sock: socket.socket | None = None
+def _dump_nftables(
+    kind: int, family: str, criteria: bytes = b"", *, sock: socket.socket | None = None
 ) -> list[tuple[Table, dict[int, bytes]]]:
     """Return the table and the attributes of each table, chain or rule."""
-    request = nftnetlink.message(kind, family, wanted, flags=netlink.DUMP)
+    request = nftnetlink.message(kind, family, criteria, flags=netlink.DUMP)
     with nullcontext(sock) if sock else netfilter.new_socket() as connection:
         responses = map(nftnetlink.read, netfilter.dump(connection, request, of="nftables objects"))
         return [(Table(nft_name, read_text(attrs[_TABLE_NAME])), attrs) for nft_name, attrs in responses]

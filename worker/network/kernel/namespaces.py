@@ -24,7 +24,7 @@ _libc.umount2.argtypes = [ctypes.c_char_p, ctypes.c_int]
 
 
 def create_and_run(path: Path, work: Callable[[], T]) -> T:
-    """Create a network namespace pinned at `path` if it is missing, and return `do()`, run by a thread in it."""
+    """Create a network namespace pinned at `path` if it is missing, and run `work` in a new thread inside it."""
     return _in_thread(lambda: create_and_run_here(path, work))
 
 
@@ -46,13 +46,13 @@ def create_and_run_here(path: Path, work: Callable[[], T]) -> T:
 
 
 def visit(path: Path, work: Callable[[], T]) -> T:
-    """Return `do()`, run by the calling thread inside the namespace pinned at `path`. Raises OSError."""
-    with closing(NamespaceHandle(path)) as held:
-        return held.run(work)
+    """Run `work` in the calling thread, inside the namespace pinned at `path`. Raises OSError."""
+    with closing(NamespaceHandle(path)) as handle:
+        return handle.run(work)
 
 
 def within(path: Path, work: Callable[[], T]) -> T:
-    """Return `do()`, run by a thread in the namespace pinned at `path`. Raises FileNotFoundError when there is none."""
+    """Run `work` in a new thread, inside the namespace pinned at `path`. Raises FileNotFoundError if there is none."""
     if not is_pinned(path):
         raise FileNotFoundError(errno.ENOENT, "no such network namespace", str(path))
     return _in_thread(lambda: visit(path, work))
@@ -65,11 +65,11 @@ class NamespaceHandle:
         self.descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
 
     def enter(self) -> None:
-        """Move the calling thread into it."""
+        """Move the calling thread into the namespace."""
         _check(_libc.setns(self.descriptor, _CLONE_NEWNET), "setns")
 
     def run(self, work: Callable[[], T]) -> T:
-        """Return `do()`, run by the calling thread inside the namespace. This is cheaper than starting a thread."""
+        """Run `work` in the calling thread, inside the namespace. This is cheaper than starting a thread."""
         with closing(NamespaceHandle()) as original:
             self.enter()
             try:
@@ -78,7 +78,7 @@ class NamespaceHandle:
                 original.enter()
 
     def pin(self, path: Path) -> None:
-        """Pin it at `path`, which must not have a namespace yet."""
+        """Pin the namespace at `path`, which must not have a namespace yet."""
         _make_file(path)
         _bind(f"/proc/self/fd/{self.descriptor}", path)
 
@@ -128,7 +128,7 @@ def _in_thread(work: Callable[[], T]) -> T:
     return result[0]
 
 
-def _check(status: int, what: str) -> None:
+def _check(status: int, operation: str) -> None:
     if status != 0:
         number = ctypes.get_errno()
-        raise OSError(number, f"{what}: {os.strerror(number)}")
+        raise OSError(number, f"{operation}: {os.strerror(number)}")

@@ -37,8 +37,8 @@ def send_request(sock: socket.socket, request: bytes) -> int:
     code = 0
     while True:
         try:
-            answers = sock.recv(ANSWER_BYTES, socket.MSG_DONTWAIT)
+            responses = sock.recv(ANSWER_BYTES, socket.MSG_DONTWAIT)
         except BlockingIOError:
             return code
-        for kind, _, body in netlink.messages(answers):
+        for kind, _, body in netlink.messages(responses):
             code = code or (netlink.error_code(body) if kind == netlink.ERROR else 0)

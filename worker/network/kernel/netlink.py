@@ -23,11 +23,11 @@ def message(kind: int, flags: int, number: int, body: bytes) -> bytes:
 
 def messages(datagram: bytes) -> Iterator[tuple[int, int, bytes]]:
     """Yield (type, sequence number, body) of each message in a kernel response."""
-    at = 0
-    while at + HEADER.size <= len(datagram):
-        length, kind, _, number, _ = HEADER.unpack_from(datagram, at)
-        yield kind, number, datagram[at + HEADER.size : at + length]
-        at += max(aligned(length), HEADER.size)
+    offset = 0
+    while offset + HEADER.size <= len(datagram):
+        length, kind, _, number, _ = HEADER.unpack_from(datagram, offset)
+        yield kind, number, datagram[offset + HEADER.size : offset + length]
+        offset += max(aligned(length), HEADER.size)
 
 
 def attribute(kind: int, value: bytes) -> bytes:
@@ -48,20 +48,20 @@ def nested(kind: int, *attributes: bytes) -> bytes:
     return attribute(kind | _NESTED, b"".join(attributes))
 
 
-_read_head = _ATTRIBUTE.unpack_from
+_read_header = _ATTRIBUTE.unpack_from
 
 
 def attributes(body: bytes, *, until: int = -1) -> dict[int, bytes]:
     """Return the values of consecutive attributes by type, stopping after the one of type `until`."""
     values = {}
-    at, last = 0, len(body) - 4
-    while at <= last:
-        length, kind = _read_head(body, at)
+    offset, last = 0, len(body) - 4
+    while offset <= last:
+        length, kind = _read_header(body, offset)
         kind &= _KIND_MASK
-        values[kind] = body[at + 4 : at + length]
+        values[kind] = body[offset + 4 : offset + length]
         if kind == until:
             break
-        at += (length + 3) & ~3 or 4
+        offset += (length + 3) & ~3 or 4
     return values
 
 

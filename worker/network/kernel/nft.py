@@ -62,11 +62,11 @@ class PacketFilter:
         Rules of `iptables-legacy` are not included.
         """
         self._socket.send(nftnetlink.message(nftnetlink.GET_GENERATION, ""))
-        ((kind, _, answer),) = netlink.messages(self._socket.recv(netfilter.ANSWER_BYTES))
+        ((kind, _, response),) = netlink.messages(self._socket.recv(netfilter.ANSWER_BYTES))
         if kind == netlink.ERROR:
-            code = netlink.error_code(answer)
+            code = netlink.error_code(response)
             raise OSError(code, f"failed to read the nftables ruleset generation: {os.strerror(code)}")
-        return int.from_bytes(nftnetlink.read(answer)[1][_GENERATION_ID], "big")
+        return int.from_bytes(nftnetlink.read(response)[1][_GENERATION_ID], "big")
 
     def release_idle_cache(self) -> None:
         """Drop libnftables' cache unless it was used since the last call. Call it from a thread in its namespace.
@@ -94,6 +94,6 @@ class PacketFilter:
 
 
 def run_once(script: str) -> None:
-    """Run a script in the calling thread's namespace, and keep no context there. Raises as `PacketFilter`."""
+    """Run a script in the calling thread's namespace, and keep no context there. Raises like `PacketFilter.run`."""
     with closing(PacketFilter()) as packet_filter:
         packet_filter.run(script)

@@ -28,7 +28,7 @@ class ForeignChanges(NamedTuple):
         return self.has_overflowed or not self.tables.isdisjoint(tables)
 
     def describe(self, tables: Collection[Table]) -> list[str]:
-        """Name those of `tables` that are known to have changed."""
+        """Describe the `tables` that are known to have changed, for the log."""
         return [f"nftables table {table}" for table in sorted(self.tables.intersection(tables))]
 
 

@@ -26,8 +26,8 @@ TABLE_DELETED = _NFTABLES << 8 | 2
 
 def message(kind: int, family: str, attributes: bytes = b"", *, flags: int = 0) -> bytes:
     """Return a request for a family, given by its nft name; "" means all families."""
-    head = bytes([_FAMILIES[family], 0, 0, 0])
-    return netlink.message(_NFTABLES << 8 | kind, netlink.REQUEST | flags, 0, head + attributes)
+    header = bytes([_FAMILIES[family], 0, 0, 0])
+    return netlink.message(_NFTABLES << 8 | kind, netlink.REQUEST | flags, 0, header + attributes)
 
 
 def read(body: bytes) -> tuple[str, dict[int, bytes]]:
@@ -37,7 +37,7 @@ def read(body: bytes) -> tuple[str, dict[int, bytes]]:
 
 def transaction(messages: Iterable[bytes]) -> bytes:
     """Return a batch that the kernel applies atomically. It responds only to messages that it rejects."""
-    begin, end = (netlink.message(each, netlink.REQUEST, 0, _NFTABLES.to_bytes(_HEAD_BYTES)) for each in (_BEGIN, _END))
+    begin, end = (netlink.message(kind, netlink.REQUEST, 0, _NFTABLES.to_bytes(_HEAD_BYTES)) for kind in (_BEGIN, _END))
     return b"".join([begin, *messages, end])
 
 
@@ -45,11 +45,11 @@ def element(table: Table, name: str, parts: Iterable[bytes], *, is_removed: bool
     """Return the message that adds an element to a set, or deletes it. Several `parts` are a concatenation."""
     first, *others = parts
     key = b"".join(part.ljust(netlink.aligned(len(part)), b"\0") for part in (first, *others)) if others else first
-    return _before_key(table, name, len(key), is_removed) + key + bytes(-len(key) % 4)
+    return _element_prefix(table, name, len(key), is_removed) + key + bytes(-len(key) % 4)
 
 
 @cache
-def _before_key(table: Table, name: str, key_bytes: int, is_removed: bool) -> bytes:
+def _element_prefix(table: Table, name: str, key_bytes: int, is_removed: bool) -> bytes:
     attributes = text(1, table.name) + text(2, name) + nested(3, nested(1, nested(1, attribute(1, bytes(key_bytes)))))
     kind, flags = (_DELETE_ELEMENTS, 0) if is_removed else (_NEW_ELEMENTS, _CREATE)
     return message(kind, table.family, attributes, flags=flags)[: -netlink.aligned(key_bytes)]

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 _FILE = Path("/proc/thread-self/net/route")
 _PREFIX_LENGTH_MIN = 8
-"""For a route to a specific network. Shorter prefixes are catch-all routes, such as those of a VPN."""
+"""The shortest prefix of a route to a specific network. Shorter ones are catch-all routes, such as a VPN's."""
 
 _OUR_LINKS = ("pyswarm", "psw")
 ROUTED_MAX = 64
@@ -34,14 +34,14 @@ def default_route_links() -> set[str]:
         return {row[0] for row in rows} - {"*"}  # a blackhole route has no link
 
 
-def foreign_networks(present: Iterable[Route]) -> list[IPv4Network]:
+def foreign_networks(host_routes: Iterable[Route]) -> list[IPv4Network]:
     """Return the networks that cluster networks must avoid, merged; only the largest if there are too many (pure).
 
     They include this node's local networks.
     """
-    foreign = (route for route in present if not route.link.startswith(_OUR_LINKS))
-    joined = collapse_addresses(route.network for route in foreign)
-    return sorted(sorted(joined, key=lambda network: network.prefixlen)[:ROUTED_MAX])
+    foreign = (route for route in host_routes if not route.link.startswith(_OUR_LINKS))
+    merged = collapse_addresses(route.network for route in foreign)
+    return sorted(sorted(merged, key=lambda network: network.prefixlen)[:ROUTED_MAX])
 
 
 def parse(table: str) -> list[Route]:

@@ -17,10 +17,10 @@ class Table(NamedTuple):
         return Table(self.family, f"{self.name}_double")
 
 
-def elements(verb: str, table: Table, name: str, some: Iterable[str]) -> str:
+def elements(verb: str, table: Table, name: str, items: Iterable[str]) -> str:
     """Return the line that adds or deletes elements of a set or map, and "" for none."""
-    listed = ", ".join(some)
-    return f"{verb} element {table} {name} {{ {listed} }}\n" if listed else ""
+    joined = ", ".join(items)
+    return f"{verb} element {table} {name} {{ {joined} }}\n" if joined else ""
 
 
 def removal(*tables: Table) -> str:
@@ -28,21 +28,21 @@ def removal(*tables: Table) -> str:
     return "".join(f"add table {table}\ndelete table {table}\n" for table in tables)
 
 
-def removal_with_shadows(tables: Iterable[Table], listed: Container[Table]) -> str:
+def removal_with_shadows(tables: Iterable[Table], existing: Container[Table]) -> str:
     """Return a script that removes tables, and any shadow tables that an interrupted replacement left.
 
-    It names only those that are `listed`, and may be "": a kernel may lack a family that this node never used.
+    It names only `existing` tables, and may be "": a kernel may lack a family that this node never used.
     """
-    return removal(*(each for table in tables for each in (table, table.shadow) if each in listed))
+    return removal(*(name for table in tables for name in (table, table.shadow) if name in existing))
 
 
-def replacement(table: Table, table_script: Callable[[Table], str], listed: Container[Table]) -> list[str]:
-    """Return scripts that, run in order, replace the existing table with `whole(table)`.
+def replacement(table: Table, table_script: Callable[[Table], str], existing: Container[Table]) -> list[str]:
+    """Return scripts that, run in order, replace the existing table with `table_script(table)`.
 
-    `listed` are the existing tables. A single transaction is not enough: a packet could pass the new chain before it
-    takes effect and the old one after it is flushed, and the connection would be refused.
+    A single transaction is not enough: a packet could pass the new chain before it takes effect and the old one after
+    it is flushed, and the connection would be refused.
     """
-    if table not in listed:
+    if table not in existing:
         return [removal(table.shadow) + table_script(table)]
     return [
         removal(table.shadow) + table_script(table.shadow),

@@ -68,8 +68,9 @@ class BridgeDevice:
     def retire(self, retired: RetiredLinks) -> None:
         """Free the bridge's name, addresses and routes now; `retired` deletes the links later."""
         if self.index:
-            addresses = layout.bridge_state(self.network).without_ipv6().addresses  # the others go when it is down
-            self._rtnl.execute([rtnetlink.del_address(self.index, *each) for each in addresses], accept=GONE)
+            # IPv6 addresses disappear when the link goes down
+            addresses = layout.bridge_state(self.network).without_ipv6().addresses
+            self._rtnl.execute([rtnetlink.del_address(self.index, *address) for address in addresses], accept=GONE)
             retired.add(self.name)
         retired.add(self.network.dns_port)
         if namespaces.is_pinned(self._overlay_namespace):
@@ -98,7 +99,7 @@ class BridgeDevice:
         requests = [rtnetlink.set_link(name, mtu=network.mtu, alias=network.id, group=LOCAL_BRIDGE_GROUP)]
         if link is None:
             # A bridge that was renamed would keep the addresses and routes.
-            renamed = [each.name for each in self._rtnl.links() if each.ifindex == self.index] if self.index else []
+            renamed = [dev.name for dev in self._rtnl.links() if dev.ifindex == self.index] if self.index else []
             requests[:0] = [*map(rtnetlink.del_link, renamed), rtnetlink.new_bridge(name, network.hardware_address)]
         self._rtnl.execute(requests)
         self.index = self._rtnl.existing_state(name).ifindex
@@ -106,7 +107,7 @@ class BridgeDevice:
 
     def _ensure_dns_port(self) -> list[str]:
         network, restored = self.network, []
-        with closing(namespaces.NamespaceHandle(self._overlay_namespace)) as held, held.run(RtnetlinkSocket) as overlay:
+        with closing(namespaces.NamespaceHandle(self._overlay_namespace)) as ns, ns.run(RtnetlinkSocket) as overlay:
             port = self._rtnl.link(network.dns_port)
             if port is None or overlay.state(network.dns_link) is None:
                 overlay.execute([rtnetlink.del_link(network.dns_link)], accept=GONE)
@@ -116,7 +117,7 @@ class BridgeDevice:
                     "",
                     index=0,
                     peer=network.dns_link,
-                    peer_namespace=held.descriptor,
+                    peer_namespace=ns.descriptor,
                     peer_address=DNS_HARDWARE_ADDRESS,
                     mtu=network.mtu,
                 )
@@ -132,7 +133,7 @@ class BridgeDevice:
                 )
                 restored.append(f"veth {network.dns_port}")
             # During a migration the overlay still has the gateway's address, and must not answer ARP for it.
-            restored += held.run(lambda: sysctls.set_of_link("ipv4", network.dns_link, arp_ignore=8))
+            restored += ns.run(lambda: sysctls.set_of_link("ipv4", network.dns_link, arp_ignore=8))
             restored += restore_link(overlay, network.dns_link, layout.dns_link_state(network))
             if restored:
                 await_carrier((overlay, network.dns_link), (self._rtnl, network.dns_port))

@@ -91,7 +91,7 @@ def ports_of(sandbox: Sandbox, namespace: Path) -> list[BridgePort]:
 def bridge_state(network: LocalNetwork) -> LinkState:
     """Return the bridge's state. It needs a link-local address at once, to resolve neighbours for forwarded packets."""
     settings = network.settings
-    state = _on_subnets(settings, settings.gateway, network.options.gateway6_of(settings))
+    state = _subnet_state(settings, settings.gateway, network.options.gateway6_of(settings))
     link_local = ((GATEWAY6, 64),) if settings.subnet6 else ()
     return state._replace(
         minimum_mtu=network.mtu, hardware_address=network.hardware_address, addresses=state.addresses + link_local
@@ -100,14 +100,14 @@ def bridge_state(network: LocalNetwork) -> LinkState:
 
 def container_state(port: BridgePort) -> LinkState:
     attachment = port.attachment
-    state = _on_subnets(attachment.network, attachment.address, attachment.ipv6_address)
+    state = _subnet_state(attachment.network, attachment.address, attachment.ipv6_address)
     metric = dns_route_metric(attachment.link)
-    to_dns = Route(EMBEDDED_DNS_ADDRESS, 32, source=attachment.address, table=LOCAL_TABLE, metric=metric)
+    dns_route = Route(EMBEDDED_DNS_ADDRESS, 32, source=attachment.address, table=LOCAL_TABLE, metric=metric)
     return state._replace(
         minimum_mtu=port.network.mtu,
         hardware_address=port.hardware_address,
         neighbours=(Neighbour(0, EMBEDDED_DNS_ADDRESS, DNS_HARDWARE_ADDRESS),),
-        routes=(*state.routes, to_dns, *map(default_route, sorted(port.default_gateways))),
+        routes=(*state.routes, dns_route, *map(default_route, sorted(port.default_gateways))),
     )
 
 
@@ -122,11 +122,11 @@ def default_route(gateway: str) -> Route:
     return Route("::" if ":" in gateway else "0.0.0.0", 0, gateway=gateway)
 
 
-def _on_subnets(settings: NetworkSettings, address: str, address6: str) -> LinkState:
+def _subnet_state(settings: NetworkSettings, address: str, address6: str) -> LinkState:
     addresses, routes = [], []
-    for own, subnet in ((address, settings.subnet), (address6, settings.subnet6)):
+    for ip, subnet in ((address, settings.subnet), (address6, settings.subnet6)):
         if subnet:
-            first, _, length = subnet.partition("/")
-            addresses.append((own, int(length)))
-            routes.append(prefix_route(first, int(length), own))
+            network, _, length = subnet.partition("/")
+            addresses.append((ip, int(length)))
+            routes.append(prefix_route(network, int(length), ip))
     return LinkState(addresses=tuple(addresses), routes=tuple(routes))

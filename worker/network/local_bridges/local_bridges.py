@@ -28,7 +28,7 @@ log = get_logger(__name__)
 
 
 class LocalBridges:
-    """In the namespace of the thread that creates it. Containers' namespaces are pinned in `namespaces_directory`."""
+    """Acts in the namespace of the thread that creates it. `namespaces_directory` has the containers' namespaces."""
 
     def __init__(
         self,
@@ -61,13 +61,13 @@ class LocalBridges:
         links = self._rtnl.links()
         names = {link.alias: link.name for link in links if link.group == LOCAL_BRIDGE_GROUP}
         for port in ports:
-            self._remember(port)
+            self._record_port(port)
             if (network := port.network).id not in self._bridges:
                 self._add_bridge(network, names.get(network.id, ""))
-        wanted = {port.name for port in ports}
-        wanted.update(name for each in self._bridges.values() for name in (each.name, each.network.dns_port))
-        ours = (link.name for link in links if link.group in (LOCAL_BRIDGE_GROUP, PORT_GROUP))
-        self._retired.delete_together([name for name in ours if name not in wanted])
+        desired = {port.name for port in ports}
+        desired.update(name for device in self._bridges.values() for name in (device.name, device.network.dns_port))
+        own_links = (link.name for link in links if link.group in (LOCAL_BRIDGE_GROUP, PORT_GROUP))
+        self._retired.delete_together([name for name in own_links if name not in desired])
         self._update_table()
         migration.delete_routed_links(self._rtnl, ports, self._overlay_namespace)
         for bridge in self._bridges.values():
@@ -84,14 +84,14 @@ class LocalBridges:
 
     def put(self, sandbox: Sandbox, *, adds_links: bool) -> None:
         """Give a container the ports and default routes of `sandbox`. Without `adds_links`, only change and remove."""
-        wanted = self._ports_of(sandbox)
+        desired = self._ports_of(sandbox)
         for network_id, old in list(self._ports.get(sandbox.id, {}).items()):
-            if (new := wanted.get(network_id)) is None or new.attachment != old.attachment:
+            if (new := desired.get(network_id)) is None or new.attachment != old.attachment:
                 self._remove(old, has_exited=False)
             elif new != old:
                 self._veths.move_default_routes(old, new)
                 self._ports[sandbox.id][network_id] = new
-        for network_id, port in wanted.items() if adds_links else ():
+        for network_id, port in desired.items() if adds_links else ():
             if network_id not in self._ports.get(sandbox.id, ()):
                 self._add(port)
 
@@ -130,7 +130,7 @@ class LocalBridges:
 
     def _add(self, port: BridgePort) -> None:
         network = port.network
-        self._remember(port)
+        self._record_port(port)
         try:
             if network.id not in self._bridges:
                 bridge = self._add_bridge(network, "")
@@ -142,7 +142,7 @@ class LocalBridges:
             self._remove(port, has_exited=False)
             raise
 
-    def _remember(self, port: BridgePort) -> None:
+    def _record_port(self, port: BridgePort) -> None:
         self._ports.setdefault(port.container_id, {})[port.attachment.network_id] = port
         self._port_counts[port.attachment.network_id] += 1
 
@@ -160,7 +160,7 @@ class LocalBridges:
 
     def _add_bridge(self, network: LocalNetwork, existing_name: str) -> BridgeDevice:
         name = existing_name or network.options.name or network.default_name
-        is_taken = any(each.name == name for each in self._bridges.values()) or self._rtnl.state(name) is not None
+        is_taken = any(other.name == name for other in self._bridges.values()) or self._rtnl.state(name) is not None
         if is_taken and not existing_name and name != network.default_name:
             # Earlier releases stored the option without using it, and such a network has to keep working.
             log.warning(
@@ -177,7 +177,7 @@ class LocalBridges:
     def _update_table(self) -> None:
         bridges = self._bridges.values()
         self._table.set_elements(
-            {each for bridge in bridges for each in rules.elements_of(bridge.network, bridge.name)}
+            {item for bridge in bridges for item in rules.elements_of(bridge.network, bridge.name)}
         )
 
     def _update_firewalls(self, *, have_rules_changed: bool = False) -> None:
@@ -211,13 +211,13 @@ class BridgesTable:
         self._elements: set[Element] = set()
         self._exists = False
         self._needs_rewrite = True
-        self._written = dumps.RuleCounts()
+        self._rule_counts = dumps.RuleCounts()
 
-    def set_elements(self, wanted: set[Element]) -> None:
-        previous, self._elements = self._elements, wanted
-        if self._needs_rewrite or (wanted and not self._exists):
+    def set_elements(self, desired: set[Element]) -> None:
+        previous, self._elements = self._elements, desired
+        if self._needs_rewrite or (desired and not self._exists):
             self.rewrite()
-        elif script := rules.change(TABLE, removed=previous - wanted, added=wanted - previous):
+        elif script := rules.change(TABLE, removed=previous - desired, added=desired - previous):
             try:
                 self._filter.run(script)
             except Internal as error:
@@ -226,16 +226,16 @@ class BridgesTable:
 
     def resync(self, *, have_rules_changed: bool) -> None:
         """Restore what other programs have removed."""
-        if self._needs_rewrite or (have_rules_changed and not self._written.is_intact()):
+        if self._needs_rewrite or (have_rules_changed and not self._rule_counts.is_intact()):
             self.rewrite()
 
     def rewrite(self) -> None:
-        self._needs_rewrite, self._exists, listed = True, bool(self._elements), dumps.tables()
+        self._needs_rewrite, self._exists, existing = True, bool(self._elements), dumps.tables()
         cloud_rules = self._cloud_rules() if self._exists else ""
         if self._exists:
-            steps = scripts.replacement(TABLE, lambda table: self._script(table, self._elements), listed)
+            steps = scripts.replacement(TABLE, lambda table: self._script(table, self._elements), existing)
         else:
-            steps = [scripts.removal_with_shadows([TABLE], listed)]
+            steps = [scripts.removal_with_shadows([TABLE], existing)]
         for step in filter(None, steps):
             self._filter.run(cloud_rules + step)
-        self._needs_rewrite, self._written = False, dumps.RuleCounts([TABLE] if self._exists else [])
+        self._needs_rewrite, self._rule_counts = False, dumps.RuleCounts([TABLE] if self._exists else [])

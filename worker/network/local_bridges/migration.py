@@ -21,7 +21,7 @@ log = get_logger(__name__)
 
 
 def delete_routed_links(rtnl: RtnetlinkSocket, ports: Collection[BridgePort], overlay_namespace: Path) -> None:
-    """Delete the old pairs in one step: while one is left, the overlay would reset its connections to the others."""
+    """Delete the old pairs in one step: while any pair remains, the overlay would reset its connections to the others."""
     if rtnl.state(FORMER_GATEWAYS_LINK) is not None:
         rtnl.execute([rtnetlink.del_link(FORMER_GATEWAYS_LINK)], accept=GONE)
     if not ports or not namespaces.is_pinned(overlay_namespace):
@@ -35,5 +35,5 @@ def delete_routed_links(rtnl: RtnetlinkSocket, ports: Collection[BridgePort], ov
 
 def delete_gateway_route(port: BridgePort, *, via: str) -> None:
     """Delete the route that led a container to its network's gateway through `via`, the default bridge's address."""
-    with namespaces.visit(port.namespace, RtnetlinkSocket) as inside:
-        inside.execute([rtnetlink.del_route(Route(port.attachment.network.gateway, 32, gateway=via))], accept=GONE)
+    with namespaces.visit(port.namespace, RtnetlinkSocket) as rtnl:
+        rtnl.execute([rtnetlink.del_route(Route(port.attachment.network.gateway, 32, gateway=via))], accept=GONE)

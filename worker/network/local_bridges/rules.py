@@ -25,24 +25,24 @@ class Element(NamedTuple):
 def elements_of(network: LocalNetwork, name: str) -> set[Element]:
     """Return the set elements of a network whose bridge is called `name`."""
     settings, options, link = network.settings, network.options, f'"{name}"'
-    found = {Element("same_bridge", f"{link} . {link}"), Element("gateway_macs", network.hardware_address)}
+    members = {Element("same_bridge", f"{link} . {link}"), Element("gateway_macs", network.hardware_address)}
     if settings.is_internal:
-        found.add(Element("internal", link))
+        members.add(Element("internal", link))
     if not options.has_icc:
-        found.add(Element("without_icc", link))
+        members.add(Element("without_icc", link))
     for family, subnet in (("ip", settings.subnet), ("ip6", settings.subnet6)):
         if subnet:
-            found.add(Element(f"subnets_{family}", subnet))
+            members.add(Element(f"subnets_{family}", subnet))
         if subnet and options.has_masquerade:
-            found.add(Element(f"masqueraded_{family}", subnet))
-    return found
+            members.add(Element(f"masqueraded_{family}", subnet))
+    return members
 
 
 def change(table: Table, *, removed: Iterable[Element], added: Iterable[Element]) -> str:
     return "".join(
         elements(verb, table, element.set_name, [element.key])
-        for verb, some in (("delete", removed), ("add", added))
-        for element in sorted(some)
+        for verb, members in (("delete", removed), ("add", added))
+        for element in sorted(members)
     )
 
 
@@ -63,7 +63,7 @@ def table_script(table: Table, members: Collection[Element], *, mark: int, allow
         **_outgoing_chains(mark),
     }
     body = "".join(
-        f"  {head} {{\n" + "".join(f"    {line}\n" for line in lines) + "  }\n" for head, lines in blocks.items()
+        f"  {header} {{\n" + "".join(f"    {line}\n" for line in lines) + "  }\n" for header, lines in blocks.items()
     )
     return f"table {table} {{\n{body}}}\n" + change(table, removed=(), added=members)
 
@@ -72,14 +72,14 @@ def _host_chains() -> dict[str, list[str]]:
     """Return the chains that protect the host.
 
     The bridges route loopback addresses, so that the host reaches published ports at 127.0.0.1. Containers may use
-    only the DNS server's, and only in frames that stay on the bridge.
+    only the DNS server's address, and only in frames that stay on the bridge.
     """
     return {
         "chain loopback": [
             # If tracked, two queries from one port race for their entry.
             *(
-                f"ip {end} {EMBEDDED_DNS_ADDRESS} ether daddr != @gateway_macs notrack accept"
-                for end in ("daddr", "saddr")
+                f"ip {field} {EMBEDDED_DNS_ADDRESS} ether daddr != @gateway_macs notrack accept"
+                for field in ("daddr", "saddr")
             ),
             "drop",
         ],
@@ -87,7 +87,7 @@ def _host_chains() -> dict[str, list[str]]:
             "type filter hook prerouting priority raw; policy accept;",
             # Frames to 01:80:c2:00:00:0x arrive on the port and not on its bridge, past every rule for the bridge.
             f"meta pkttype multicast iifgroup {PORT_GROUP} drop",
-            *(f"ip {end} 127.0.0.0/8 {_FROM_BRIDGE} goto loopback" for end in ("daddr", "saddr")),
+            *(f"ip {field} 127.0.0.0/8 {_FROM_BRIDGE} goto loopback" for field in ("daddr", "saddr")),
         ],
         # The chain has type nat only because the kernel then runs it once per connection.
         "chain new_connections": [
@@ -119,7 +119,7 @@ def _forward_chains(*, allow_direct_routing: bool) -> dict[str, list[str]]:
         "chain refuse": ["ct state new reject with icmpx admin-prohibited", "ct state invalid,untracked drop"],
         "chain only_published": ["ct status dnat accept", "drop"],
         "chain within_bridge": [
-            *(f"ip {end} {EMBEDDED_DNS_ADDRESS} accept" for end in ("daddr", "saddr")),
+            *(f"ip {field} {EMBEDDED_DNS_ADDRESS} accept" for field in ("daddr", "saddr")),
             # The ports of such a bridge are isolated, which does not stop packets that are sent via the gateway.
             "iifname @without_icc drop",
             "iifname @internal ct status dnat jump refuse",
@@ -136,7 +136,7 @@ def _forward_chains(*, allow_direct_routing: bool) -> dict[str, list[str]]:
             # Spoofed packets that match an existing connection do not pass `new_connections`.
             *_per_family("{ip} saddr @subnets_{ip} drop"),
             f'fib saddr oifname "{BRIDGE}" drop',
-            # The kernel takes these from another machine once DNAT has replaced the destination.
+            # The kernel accepts these from another machine once DNAT has replaced the destination.
             "ct original ip daddr 127.0.0.0/8 drop",
             "ct status snat,dnat accept",
             # Replies for a network without masquerading.

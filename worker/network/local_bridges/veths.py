@@ -39,17 +39,13 @@ class BridgeVeths(VethRepair[BridgePort]):
         self.adopt(port)
 
     def move_default_routes(self, old: BridgePort, new: BridgePort) -> None:
-        with namespaces.visit(new.namespace, RtnetlinkSocket) as inside:
-            index = inside.existing_state(new.attachment.link).ifindex
-            removed, added = (
-                [layout.default_route(gateway)._replace(link=index) for gateway in sorted(gateways)]
-                for gateways in (
-                    old.default_gateways - new.default_gateways,
-                    new.default_gateways - old.default_gateways,
-                )
-            )
-            inside.execute(list(map(rtnetlink.del_route, removed)), accept=GONE)
-            inside.execute(list(map(rtnetlink.put_route, added)))
+        with namespaces.visit(new.namespace, RtnetlinkSocket) as inner_rtnl:
+            index = inner_rtnl.existing_state(new.attachment.link).ifindex
+            before, after = old.default_gateways, new.default_gateways
+            removed = [layout.default_route(gateway)._replace(link=index) for gateway in sorted(before - after)]
+            added = [layout.default_route(gateway)._replace(link=index) for gateway in sorted(after - before)]
+            inner_rtnl.execute(list(map(rtnetlink.del_route, removed)), accept=GONE)
+            inner_rtnl.execute(list(map(rtnetlink.put_route, added)))
         self._pairs[new.name] = new
 
     def remove(self, port: BridgePort, *, has_exited: bool) -> None:
@@ -67,8 +63,8 @@ class BridgeVeths(VethRepair[BridgePort]):
     def _create(self, port: BridgePort) -> None:
         attachment, bridge = port.attachment, self._bridges[port.attachment.network_id]
         name, address6 = attachment.link, attachment.ipv6_address
-        with closing(namespaces.NamespaceHandle(port.namespace)) as held, held.run(RtnetlinkSocket) as inside:
-            self._free_names(port, inside)
+        with closing(namespaces.NamespaceHandle(port.namespace)) as ns, ns.run(RtnetlinkSocket) as inner_rtnl:
+            self._free_names(port, inner_rtnl)
             pair = rtnetlink.new_veth(
                 name,
                 port.hardware_address,
@@ -77,38 +73,38 @@ class BridgeVeths(VethRepair[BridgePort]):
                 peer_namespace=self._host.descriptor,
                 mtu=port.network.mtu,
             )
-            inside.execute([pair])
-            self._rtnl.execute(_as_port(port, bridge))
+            inner_rtnl.execute([pair])
+            self._rtnl.execute(_port_requests(port, bridge))
             if address6:
-                held.run(lambda: sysctls.set_of_link("ipv6", name, disable_ipv6=0))
-            index = inside.existing_state(name).ifindex
+                ns.run(lambda: sysctls.set_of_link("ipv6", name, disable_ipv6=0))
+            index = inner_rtnl.existing_state(name).ifindex
             requests = setup_requests(layout.container_state(port), index, add_route=rtnetlink.put_route)
-            inside.execute([rtnetlink.route_loopback_addresses(index), *requests])
+            inner_rtnl.execute([rtnetlink.route_loopback_addresses(index), *requests])
             bridge.forget_neighbours(attachment.address, address6)
-            await_carrier((inside, name), (self._rtnl, port.name))
+            await_carrier((inner_rtnl, name), (self._rtnl, port.name))
             bridge.await_traffic()
             if address6:
-                await_ipv6_address(inside, address6)
+                await_ipv6_address(inner_rtnl, address6)
         apply_link_options(port.namespace, name, attachment.options)
 
     def _mark_complete(self, port: BridgePort) -> None:
         """Set the alias last, so that the next worker can tell that the pair was fully configured."""
         self._rtnl.execute([rtnetlink.set_link(port.name, alias=port.container_id)])
 
-    def _free_names(self, port: BridgePort, inside: RtnetlinkSocket) -> None:
+    def _free_names(self, port: BridgePort, inner_rtnl: RtnetlinkSocket) -> None:
         """Delete what is left of an earlier pair: one of its ends may have been renamed or moved."""
         self._rtnl.execute([rtnetlink.del_link(port.name)], accept=GONE)
-        if (link := inside.link(port.attachment.link)) is None:
+        if (link := inner_rtnl.link(port.attachment.link)) is None:
             return
         if (link.kind, link.hardware_address) != ("veth", port.hardware_address):
             raise AlreadyExists(
                 f"container {port.container_id} already has an interface {link.name}",
                 remedy="Choose another name with the endpoint option com.docker.network.endpoint.ifname.",
             )
-        inside.execute([rtnetlink.del_link(link.name)], accept=GONE)
+        inner_rtnl.execute([rtnetlink.del_link(link.name)], accept=GONE)
 
-    def _restore_ports(self, present: Iterable[tuple[BridgePort, Link]]) -> None:
-        for port, link in present:
+    def _restore_ports(self, existing: Iterable[tuple[BridgePort, Link]]) -> None:
+        for port, link in existing:
             self._restore_port(port, link)
 
     def _restore_port(self, port: BridgePort, link: Link) -> None:
@@ -121,8 +117,8 @@ class BridgeVeths(VethRepair[BridgePort]):
             "hairpin on": link.has_hairpin or not is_port,
             "isolation": link.is_isolated != bridge.network.options.has_icc or not is_port,
         }
-        if restored := [f"{link.name} {setting}" for setting, is_right in checks.items() if not is_right]:
-            self._rtnl.execute([rtnetlink.set_link(link.name, mtu=mtu), *_as_port(port, bridge)], accept=GONE)
+        if restored := [f"{link.name} {setting}" for setting, is_correct in checks.items() if not is_correct]:
+            self._rtnl.execute([rtnetlink.set_link(link.name, mtu=mtu), *_port_requests(port, bridge)], accept=GONE)
             log_restored(restored, container=port.container_id)
 
     def _recreate(self, pair: BridgePort) -> None:
@@ -132,7 +128,7 @@ class BridgeVeths(VethRepair[BridgePort]):
         return ContainerEnd(pair.container_id, pair.namespace, pair.attachment.link, layout.container_state(pair))
 
 
-def _as_port(port: BridgePort, bridge: BridgeDevice) -> list[Request]:
+def _port_requests(port: BridgePort, bridge: BridgeDevice) -> list[Request]:
     """With br_netfilter, hairpin mode lets a container reach its own published port."""
     return [
         rtnetlink.set_link(port.name, group=PORT_GROUP, master=bridge.index),

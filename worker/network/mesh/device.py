@@ -77,11 +77,11 @@ class MeshDevice:
             addresses=tuple(_own_address(family, config) for family in config.families),
         )
         routes = {*self._rtnl.routes(ROUTING_TABLE), *self._rtnl.routes(link=link.ifindex)}
-        wanted = (route for family in config.families for route in self._routes(family, config))
+        desired = (route for family in config.families for route in self._routes(family, config))
         return [
             *find_repairs(self._rtnl, link, state),
             *self._tunnel.differing_entries(_with_gateway(config, peers)),
-            *(f"{MESH} {describe_route(route)}" for route in wanted if route not in routes),
+            *(f"{MESH} {describe_route(route)}" for route in desired if route not in routes),
             *(f"routing rule {rule.priority}" for rule in _rules(config) if rule not in self._rtnl.rules(rule.family)),
         ]
 
@@ -101,16 +101,16 @@ class MeshDevice:
     def configure(self, config: DeviceConfig) -> None:
         """Add the device's missing sysctls, addresses, routes and rule."""
         self.set_sysctls(config)
-        wanted = [route for family in config.families for route in self._routes(family, config)]
+        desired = [route for family in config.families for route in self._routes(family, config)]
         self._rtnl.execute([self._address(family, config) for family in config.families], accept=EXISTS)
-        self._rtnl.execute([rtnetlink.put_route(route) for route in wanted])
+        self._rtnl.execute([rtnetlink.put_route(route) for route in desired])
         rules = _rules(config)
         self._rtnl.execute([rtnetlink.new_rule(rule) for rule in rules], accept=EXISTS)
-        self._remove_others(wanted, rules)
+        self._remove_except(desired, rules)
 
     def remove(self) -> None:
         """Remove the device, its routes and its rule, if they exist."""
-        self._remove_others((), ())
+        self._remove_except((), ())
         self._tunnel.remove()
 
     def close(self) -> None:
@@ -123,21 +123,21 @@ class MeshDevice:
     def _routes(self, family: Family, config: DeviceConfig) -> list[Route]:
         is_ipv4 = family == IPV4
         gateway = tunnel_address(_PLACEHOLDER_NODE) if is_ipv4 else tunnel_address6(_PLACEHOLDER_NODE)
-        answers = Route("0.0.0.0" if is_ipv4 else "::", 0, self._tunnel.index, gateway, is_on_link=is_ipv4)
-        first = path_address(family, entry=config.end.number, node=_PLACEHOLDER_NODE)
+        reply_route = Route("0.0.0.0" if is_ipv4 else "::", 0, self._tunnel.index, gateway, is_on_link=is_ipv4)
+        prefix = path_address(family, entry=config.end.number, node=_PLACEHOLDER_NODE)
         # Packets forwarded to this node have the same mark as its replies, but must reach the bridge.
-        inside = [(str(net.network_address), net.prefixlen) for net in (config.subnets if is_ipv4 else [SUBNET6])]
+        subnets = [(str(net.network_address), net.prefixlen) for net in (config.subnets if is_ipv4 else [SUBNET6])]
         return [
-            *(Route(address, length, table=ROUTING_TABLE, kind=_THROW) for address, length in inside),
-            answers._replace(table=ROUTING_TABLE),
-            answers._replace(destination=first, prefix_length=entry_prefix_length(family)),
+            *(Route(address, length, table=ROUTING_TABLE, kind=_THROW) for address, length in subnets),
+            reply_route._replace(table=ROUTING_TABLE),
+            reply_route._replace(destination=prefix, prefix_length=entry_prefix_length(family)),
         ]
 
-    def _remove_others(self, routes: Collection[Route], rules: Collection[Rule]) -> None:
-        kept = {route[:2] for route in routes}
-        present = dict.fromkeys(rule for family in _SOCKET_FAMILIES.values() for rule in self._rtnl.rules(family))
-        requests = [rtnetlink.del_rule(rule) for rule in present if rule.table == ROUTING_TABLE and rule not in rules]
-        requests += [rtnetlink.del_route(route) for route in self._rtnl.routes(ROUTING_TABLE) if route[:2] not in kept]
+    def _remove_except(self, routes: Collection[Route], rules: Collection[Rule]) -> None:
+        keep = {route[:2] for route in routes}
+        existing = dict.fromkeys(rule for family in _SOCKET_FAMILIES.values() for rule in self._rtnl.rules(family))
+        requests = [rtnetlink.del_rule(rule) for rule in existing if rule.table == ROUTING_TABLE and rule not in rules]
+        requests += [rtnetlink.del_route(route) for route in self._rtnl.routes(ROUTING_TABLE) if route[:2] not in keep]
         self._rtnl.execute(requests, accept=GONE)
 
 

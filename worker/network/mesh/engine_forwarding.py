@@ -23,28 +23,28 @@ class EngineForwarding:
 
     def __init__(self, packet_filter: PacketFilter, tracked: TrackedFlows, *, address: str, mark: int) -> None:
         self._filter = packet_filter
-        self._tracked = tracked
+        self._flows = tracked
         self._address = address
         self._mark = mark
         self._ports: frozenset[EnginePort] | None = None
-        """What the table holds; None while there is no table."""
-        self._written = dumps.RuleCounts()
+        """The ports in the table; None while there is no table."""
+        self._rule_counts = dumps.RuleCounts()
 
-    def converge(self, ports: Collection[EnginePort], listed: Container[Table]) -> None:
-        """Create or replace the table, before these ports get slots. `listed` are the tables that exist.
+    def converge(self, ports: Collection[EnginePort], existing: Container[Table]) -> None:
+        """Create or replace the table, before these ports get slots. `existing` lists the kernel's tables.
 
         Earlier ports stay until `resync`: a connection that is DNATed but not masqueraded would hang.
         """
-        if ports or self._exists(listed):
+        if ports or self._exists(existing):
             ports = {*ports, *(self._ports or ())}
             forwarding.allow_marked_connections(self._mark)
             script = partial(table_script, ports=ports, address=self._address, mark=self._mark)
-            for step in scripts.replacement(ENGINE_TABLE, script, listed):
+            for step in scripts.replacement(ENGINE_TABLE, script, existing):
                 self._filter.run(step)
-            self._ports, self._written = frozenset(ports), dumps.RuleCounts([ENGINE_TABLE])
+            self._ports, self._rule_counts = frozenset(ports), dumps.RuleCounts([ENGINE_TABLE])
 
     def extend(self, ports: Collection[EnginePort]) -> None:
-        """Add those of these ports that are new. Like `converge`, but without replacing the table."""
+        """Add any new ports. Like `converge`, but without replacing the table."""
         if self._ports is None:
             self.converge(ports, dumps.tables())
         else:
@@ -54,9 +54,9 @@ class EngineForwarding:
         """Keep only these ports, repair changes by other programs, and remove the table after the last connection."""
         if self._ports is None:
             return
-        if not ports and not self._tracked.marked(self._mark):
+        if not ports and not self._flows.marked(self._mark):
             self._remove(dumps.tables())
-        elif have_rules_changed and not self._written.is_intact():
+        elif have_rules_changed and not self._rule_counts.is_intact():
             self.converge(ports, dumps.tables())
             log_restored([f"nftables table {ENGINE_TABLE}"])
         else:
@@ -65,10 +65,10 @@ class EngineForwarding:
                 forwarding.allow_marked_connections(self._mark)
 
     def remove_everything(self) -> None:
-        listed = dumps.tables()
-        if self._exists(listed):
-            self._remove(listed)
-            self._tracked.delete_marked(self._mark)
+        existing = dumps.tables()
+        if self._exists(existing):
+            self._remove(existing)
+            self._flows.delete_marked(self._mark)
 
     def _update(self, ports: frozenset[EnginePort]) -> None:
         assert self._ports is not None, "the table exists"
@@ -76,11 +76,11 @@ class EngineForwarding:
             self._filter.run(script)
         self._ports = ports
 
-    def _exists(self, listed: Container[Table]) -> bool:
-        return self._ports is not None or ENGINE_TABLE in listed or ENGINE_TABLE.shadow in listed
+    def _exists(self, existing: Container[Table]) -> bool:
+        return self._ports is not None or ENGINE_TABLE in existing or ENGINE_TABLE.shadow in existing
 
-    def _remove(self, listed: Container[Table]) -> None:
-        if script := scripts.removal_with_shadows([ENGINE_TABLE], listed):
+    def _remove(self, existing: Container[Table]) -> None:
+        if script := scripts.removal_with_shadows([ENGINE_TABLE], existing):
             self._filter.run(script)
         forwarding.disallow_marked_connections(self._mark)
         self._ports = None
@@ -123,7 +123,7 @@ def table_script(table: Table, *, ports: Collection[EnginePort], address: str, m
             f"{is_marked} tcp flags syn tcp option maxseg size set rt mtu",
         ]
     body = "".join(
-        f"  {head} {{\n" + "".join(f"    {line}\n" for line in lines) + "  }\n" for head, lines in blocks.items()
+        f"  {header} {{\n" + "".join(f"    {line}\n" for line in lines) + "  }\n" for header, lines in blocks.items()
     )
     return f"table {table} {{\n{body}}}\n" + _changes(table, old=(), new=ports)
 

@@ -1,8 +1,8 @@
 """Probe the nodes that use Docker Engine, which have no tunnel to answer the probes of ../datapath/.
 
 A probe is an incomplete TCP handshake (SYN, SYN-ACK, reset) with a published port, so neither the node's relay nor a
-task sees a connection. A node's ports take turns, and one that fails is retried until it answers or is withdrawn. The
-intervals and the hysteresis are those of the other nodes.
+task sees a connection. A node's ports are probed in turn, and a failing port is retried until it answers or is
+withdrawn. The intervals and the hysteresis are the same as for other nodes.
 """
 
 import asyncio
@@ -51,18 +51,18 @@ class EngineProber:
 
     async def set_ports(self, ports: Iterable[EnginePort]) -> None:
         """Set the ports to probe. The state of a node whose address has changed is reset."""
-        wanted: dict[int, _Node] = {}
+        desired: dict[int, _Node] = {}
         for port in sorted(ports):
-            wanted.setdefault(port.node, _Node(port.address, [])).ports.append(port.number)
-        gone = [n for n, node in self._nodes.items() if n not in wanted or wanted[n].address != node.address]
-        for number in gone:
+            desired.setdefault(port.node, _Node(port.address, [])).ports.append(port.number)
+        removed = [n for n, node in self._nodes.items() if n not in desired or desired[n].address != node.address]
+        for number in removed:
             if (prober := self._nodes.pop(number).prober) is not None:
                 prober.cancel()
-        for number, node in wanted.items():
+        for number, node in desired.items():
             if self._nodes.setdefault(number, node) is node:
                 node.prober = self._group.create_task(self._probe(number, node), name="probe-engine-node")
             self._nodes[number].ports = node.ports
-        if gone:
+        if removed:
             await self._on_change()
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
@@ -72,7 +72,7 @@ class EngineProber:
         path, reachability, port = PeerPath(Tunnel.MESH, number), Reachability(), 0
         now = asyncio.get_running_loop().time
         while True:
-            port = next((each for each in node.ports if each >= port), node.ports[0])
+            port = next((candidate for candidate in node.ports if candidate >= port), node.ports[0])
             reachability.record_probe(path)
             await self._update(node, has_answered=node.has_answered, is_unreachable=bool(reachability.unreachable))
             retry_at = now() + ATTEMPT_SECONDS

@@ -39,7 +39,7 @@ class Mesh:
         self,
         packet_filter: PacketFilter,
         tracked: TrackedFlows,
-        own: OpenPorts,
+        open_ports: OpenPorts,
         *,
         data_path: DataPath,
         mark: int,
@@ -47,18 +47,16 @@ class Mesh:
     ) -> None:
         self.problems: tuple[NetworkTrouble, ...] = ()
         """Replaced atomically, so that other threads may read it."""
-        self._written = dumps.RuleCounts()
-        self._filter, self._own, self._data_path, self._mark, self._subnets = (
-            packet_filter,
-            own,
-            data_path,
-            mark,
-            subnets,
-        )
+        self._rule_counts = dumps.RuleCounts()
+        self._filter = packet_filter
+        self._open_ports = open_ports
+        self._data_path = data_path
+        self._mark = mark
+        self._subnets = subnets
         self._device = MeshDevice()
         self._forwarded = ForwardedFlows(tracked, mark)
         self._engines = EngineForwarding(packet_filter, tracked, address=data_path.address, mark=mark)
-        self._others = OtherFirewalls(packet_filter, MESH)
+        self._other_firewalls = OtherFirewalls(packet_filter, MESH)
         self._views: Views | None = None
         self._applied: tuple[MeshState, DeviceConfig] | None = None
         self._needs_resync = False
@@ -73,17 +71,17 @@ class Mesh:
             if self._reached is not None:
                 state.set_reached(self._reached)
             state.set_unreachable(self._unreachable)
-            listed = dumps.tables()
-            exists = self._device.exists() or any(table in listed for table in rules.BALANCING_TABLES)
+            tables = dumps.tables()
+            exists = self._device.exists() or any(table in tables for table in rules.BALANCING_TABLES)
             if self._data_path.address and 0 < views.place.number <= NUMBER_MAX:
                 shares, peers = views.mesh.shares.values(), views.mesh.peers.values()
                 state.apply([Delta(None, share) for share in shares], [Delta(None, peer) for peer in peers])
-            self._engines.converge(state.engine_ports, listed)
+            self._engines.converge(state.engine_ports, tables)
             if (state.peers or state.engine_ports) and (views.mesh.shares or (exists and self._forwarded.are_open())):
-                self._set_up(state, listed)
+                self._set_up(state, tables)
             elif exists:
                 self._tear_down()
-            self.problems = state.problems() + _of_number(views)
+            self.problems = state.problems() + _node_number_problems(views)
 
     def follow(self, views: Views, changes: Changes) -> None:
         """Apply `changes`, which led to `views`."""
@@ -92,7 +90,7 @@ class Mesh:
             self.converge(views)
         elif changes.shares or changes.mesh_peers:
             if self._applied is not None:
-                self._or_converge(partial(self._follow, views, changes))
+                self._try_or_converge(partial(self._follow, views, changes))
             elif (
                 changes.mesh_peers
                 or any(number != views.place.number for number in views.mesh.peers)
@@ -101,9 +99,7 @@ class Mesh:
                 self.converge(views)
 
     def set_local_tasks(self, tasks: dict[Port, int]) -> None:
-        """Record how many tasks have these ports open on this node. A failure affects only the mesh; `resync` repairs
-        it.
-        """
+        """Record how many local tasks have these ports open. A failure is only logged, and `resync` repairs it."""
         if self._applied is None or self._needs_resync:
             return
         state, _ = self._applied
@@ -116,7 +112,7 @@ class Mesh:
             log.warning("failed to update this node's task counts in the routing mesh", reason=str(error))
 
     def set_reached(self, reached: frozenset[int]) -> None:
-        """Set the peers that answer through the tunnel; until the first call, all do. Fails as `set_local_tasks`."""
+        """Set the peers that answer through the tunnel; until the first call, all do. A failure is only logged."""
         self._reached = reached
         if self._applied is None or self._needs_resync:
             return
@@ -129,7 +125,7 @@ class Mesh:
             log.warning("failed to update the reachable nodes in the routing mesh", reason=str(error))
 
     def set_unreachable(self, nodes: frozenset[int]) -> None:
-        """Skip these peers for the ports that are also served elsewhere. Fails as `set_local_tasks`."""
+        """Skip these peers for the ports that are also served elsewhere. A failure is only logged."""
         self._unreachable = nodes
         if self._applied is None or self._needs_resync:
             return
@@ -153,7 +149,7 @@ class Mesh:
         if self._needs_resync:
             self.converge(self._views)
         elif self._applied is not None:
-            self._or_converge(partial(self._resync, self._views, have_rules_changed=have_rules_changed))
+            self._try_or_converge(partial(self._resync, self._views, have_rules_changed=have_rules_changed))
         else:
             self._engines.resync((), have_rules_changed=have_rules_changed)
 
@@ -165,35 +161,37 @@ class Mesh:
     def close(self) -> None:
         self._device.close()
 
-    def _set_up(self, state: MeshState, listed: frozenset[scripts.Table]) -> None:
+    def _set_up(self, state: MeshState, tables: frozenset[scripts.Table]) -> None:
         # IPv6 connections may outlast the last IPv6 share.
-        config = self._device_config(state, had_ipv6=rules.table_of(IPV6) in listed)
+        config = self._device_config(state, had_ipv6=rules.table_of(IPV6) in tables)
         local_node = self._local_node(state)
-        for port, count in self._own.counts().items():
+        for port, count in self._open_ports.counts().items():
             state.set_local_tasks(port, count)
         state.exclude(listeners.listening_ports())
         state.slots.script()
         if state.peers:
             self._device.converge(config, list(state.peers.values()))
-            self._others.add_rules(config.families)
+            self._other_firewalls.add_rules(config.families)
             egress = partial(rules.egress, local_node=local_node, families=config.families, peers=state.peers)
-            steps = scripts.replacement(EGRESS, egress, listed)
+            steps = scripts.replacement(EGRESS, egress, tables)
         else:  # all other nodes use Docker Engine
-            self._remove_tunnel(listed)
+            self._remove_tunnel(tables)
             steps = []
         for family in config.families:
             table_script = partial(state.slots.table_script, family=family, chains=rules.chains(family, local_node))
-            steps += scripts.replacement(rules.table_of(family), table_script, listed)
+            steps += scripts.replacement(rules.table_of(family), table_script, tables)
         for step in steps:
             self._filter.run(step)
-        self._written = dumps.RuleCounts([*([EGRESS] if state.peers else []), *map(rules.table_of, config.families)])
+        self._rule_counts = dumps.RuleCounts(
+            [*([EGRESS] if state.peers else []), *map(rules.table_of, config.families)]
+        )
         self._applied = state, config
         self._forwarded.flush_all_stale(state, config.families)
 
-    def _remove_tunnel(self, listed: frozenset[scripts.Table]) -> None:
-        if EGRESS in listed or self._device.exists():
-            self._run(scripts.removal_with_shadows([EGRESS], listed))
-            self._others.remove_rules()
+    def _remove_tunnel(self, tables: frozenset[scripts.Table]) -> None:
+        if EGRESS in tables or self._device.exists():
+            self._run(scripts.removal_with_shadows([EGRESS], tables))
+            self._other_firewalls.remove_rules()
             self._forwarded.delete_all()
             self._device.remove()
 
@@ -219,10 +217,8 @@ class Mesh:
         if difference.lost:
             self._forwarded.flush_all_stale(state, config.families)
         else:
-            self._forwarded.flush_stale(
-                state,
-                difference.withdrawn | {port for port in difference.newly_remote if port.protocol == "udp"} | toggled,
-            )
+            new_udp_ports = {port for port in difference.newly_remote if port.protocol == "udp"}
+            self._forwarded.flush_stale(state, difference.withdrawn | new_udp_ports | toggled)
         self.problems = state.problems()
         return bool(views.mesh.shares) or self._forwarded.are_open()
 
@@ -232,7 +228,7 @@ class Mesh:
         if not (views.mesh.shares or self._forwarded.are_open()) or config.subnets != self._subnets():
             return False
         differences = self._device.differences(config, list(state.peers.values())) if state.peers else []
-        if have_rules_changed and not self._written.is_intact():
+        if have_rules_changed and not self._rule_counts.is_intact():
             differences.append("nftables rules of the routing mesh")
         if differences:
             self.converge(views)
@@ -241,7 +237,7 @@ class Mesh:
         if state.peers:
             log_restored(self._device.set_sysctls(config))
             if have_rules_changed:
-                self._others.add_rules(config.families)
+                self._other_firewalls.add_rules(config.families)
         self._engines.resync(state.engine_ports, have_rules_changed=have_rules_changed)
         toggled = state.exclude(listeners.listening_ports())
         self._run(state.slots.script())
@@ -249,7 +245,7 @@ class Mesh:
         self.problems = state.problems()
         return True
 
-    def _or_converge(self, attempt: Callable[[], bool]) -> None:
+    def _try_or_converge(self, attempt: Callable[[], bool]) -> None:
         """Try an incremental change; do a full resync if it declines or fails."""
         assert self._views is not None
         try:
@@ -261,7 +257,7 @@ class Mesh:
 
     def _tear_down(self) -> None:
         self._run(scripts.removal_with_shadows(rules.BALANCING_TABLES, dumps.tables()))
-        self._others.remove_rules()
+        self._other_firewalls.remove_rules()
         self._forwarded.delete_all()
         self._device.remove()
 
@@ -283,20 +279,20 @@ class Mesh:
         try:
             yield
         except (SwarmError, OSError) as error:
-            what, remedy = (error.message, error.remedy) if isinstance(error, SwarmError) else (str(error), "")
+            message, remedy = (error.message, error.remedy) if isinstance(error, SwarmError) else (str(error), "")
             remedy = remedy or "The node retries every few seconds; see the worker's log."
-            self.problems = (NetworkTrouble(f"failed to set up the routing mesh: {what}", remedy),)
+            self.problems = (NetworkTrouble(f"failed to set up the routing mesh: {message}", remedy),)
             raise
         self._needs_resync = False
 
 
 def has_engine_shares(changes: Changes) -> bool:
-    """Whether any of the changed shares is of a node that uses Docker Engine."""
+    """Whether any of the changed shares belongs to a node that uses Docker Engine."""
     return any(share is not None and share.engine_address for delta in changes.shares for share in delta)
 
 
-def _of_number(views: Views) -> tuple[NetworkTrouble, ...]:
+def _node_number_problems(views: Views) -> tuple[NetworkTrouble, ...]:
     if views.place.number <= NUMBER_MAX or not views.mesh.shares:
         return ()
-    what = f"this node has the number {views.place.number}, and the routing mesh supports at most {NUMBER_MAX}"
-    return (NetworkTrouble(what, "Remove unused nodes with `pyswarm node rm`, then rejoin this node."),)
+    message = f"this node has the number {views.place.number}, and the routing mesh supports at most {NUMBER_MAX}"
+    return (NetworkTrouble(message, "Remove unused nodes with `pyswarm node rm`, then rejoin this node."),)

@@ -1,7 +1,7 @@
 """Path addresses: what a connection is DNATed to between its entry node and the node that serves it (pure).
 
 One address encodes both nodes. The entry node finds the target in it and the target finds the return path, so neither
-needs a connection mark, and what one client sends from one port through two entry nodes stays two connections. IPv4
+needs a connection mark, and a client's connections from one port through two entry nodes stay distinct. IPv4
 uses class E, which is not routed and has 28 bits: 14 for each node number.
 """
 
@@ -16,8 +16,8 @@ _NUMBER_MASK = (1 << _NUMBER_BITS) - 1
 NUMBER_MAX = _NUMBER_MASK - 1
 """The highest node number in the mesh: two nodes with the next one would give 255.255.255.255."""
 
-_FIRST = int(IPv4Address("240.0.0.0"))
-_FIRST6 = int(IPv6Address("fd70:7377:6d65:7368::"))
+_BASE = int(IPv4Address("240.0.0.0"))
+_BASE6 = int(IPv6Address("fd70:7377:6d65:7368::"))
 """The bytes spell "pswmesh"."""
 
 _CACHE_SIZE = 1 << 15
@@ -27,12 +27,12 @@ _CACHE_SIZE = 1 << 15
 def path_address(family: Family, *, entry: int, node: int) -> str:
     """Return the address to which `entry` sends what it forwards to `node`. No node has the number 0."""
     offset = entry << _NUMBER_BITS | node
-    return str(IPv4Address(_FIRST + offset) if family == IPV4 else IPv6Address(_FIRST6 + offset))
+    return str(IPv4Address(_BASE + offset) if family == IPV4 else IPv6Address(_BASE6 + offset))
 
 
 def ends_of(address: str) -> tuple[int, int] | None:
     """Return the entry node and the target node that a path address encodes; None for any other address."""
-    offset = int(ip_address(address)) - (_FIRST6 if ":" in address else _FIRST)
+    offset = int(ip_address(address)) - (_BASE6 if ":" in address else _BASE)
     return (offset >> _NUMBER_BITS, offset & _NUMBER_MASK) if 0 <= offset < 1 << 2 * _NUMBER_BITS else None
 
 
@@ -43,5 +43,5 @@ def entry_prefix_length(family: Family) -> int:
 
 def mask_of_node(family: Family) -> str:
     """Return the mask that reduces a path address to `path_address(entry=0)`."""
-    without = _NUMBER_MASK << _NUMBER_BITS
-    return str(IPv4Address((1 << 32) - 1 - without) if family == IPV4 else IPv6Address((1 << 128) - 1 - without))
+    entry_bits = _NUMBER_MASK << _NUMBER_BITS
+    return str(IPv4Address((1 << 32) - 1 - entry_bits) if family == IPV4 else IPv6Address((1 << 128) - 1 - entry_bits))

@@ -46,8 +46,8 @@ def own_address(family: Family, number: int) -> str:
 def chains(family: Family, local_node: LocalNode) -> str:
     """Return the chains of a family's table, which look into the map `ports`.
 
-    - They load-balance before the node's own rules, which get what goes to no other node; and once more after those,
-      for a packet that met both in the middle of a change.
+    - They load-balance before the node's own rules, which handle connections that are not sent to another node. They
+      run again afterwards, for a packet that missed both while the rules were changing.
     - Loopback and bridge have the same addresses on each node, so connections from there are SNATed to the node's.
     - A client may be on the very host that its connection is forwarded to. That host would deliver the replies
       locally, so they carry a placeholder address while they are routed.
@@ -55,8 +55,8 @@ def chains(family: Family, local_node: LocalNode) -> str:
       to learn that, and sends the client's retry to another node.
     """
     ip = family.nft_name
-    is_of_family = (":" not in local_node.address) == (family == IPV4)
-    source = local_node.address if is_of_family else own_address(family, local_node.number)
+    is_same_family = (":" not in local_node.address) == (family == IPV4)
+    source = local_node.address if is_same_family else own_address(family, local_node.number)
     placeholder = path_address(family, entry=0, node=0)
     was_forwarded = (
         f"ct original {ip} daddr & {mask_of_node(family)} == {path_address(family, entry=0, node=local_node.number)}"
@@ -66,10 +66,10 @@ def chains(family: Family, local_node: LocalNode) -> str:
         f"""\
   chain {hook}_{when} {{
     type nat hook {hook} priority {priority}; policy accept;
-    {unless}{family.is_published_at} meta l4proto . th dport vmap @ports
+    {condition}{family.is_published_at} meta l4proto . th dport vmap @ports
   }}
 """
-        for hook, unless in (("prerouting", f'iifname != "{MESH}" '), ("output", ""))
+        for hook, condition in (("prerouting", f'iifname != "{MESH}" '), ("output", ""))
         for when, priority in (("first", -101), ("again", -99))
     )
     return f"""\
@@ -109,10 +109,10 @@ def egress(table: Table, local_node: LocalNode, families: Collection[Family], pe
     The mark is cleared, or the tunnel's outer packet would be routed back into the device.
     """
     maps = "".join(f"  map peers_{f.nft_name} {{ type {f.address_type} : ether_addr; }}\n" for f in families)
-    picks = "".join(
-        f"    ether daddr set {family.nft_name} {end} map @peers_{family.nft_name} accept\n"
+    lookups = "".join(
+        f"    ether daddr set {family.nft_name} {field} map @peers_{family.nft_name} accept\n"
         for family in families
-        for end in ("daddr", "saddr")
+        for field in ("daddr", "saddr")
     )
     return f"""\
 table {table} {{
@@ -120,7 +120,7 @@ table {table} {{
   chain egress {{
     type filter hook egress device "{MESH}" priority filter; policy accept;
     meta mark set meta mark & {~local_node.mark & 0xFFFFFFFF:#x}
-{picks}\
+{lookups}\
   }}
 }}
 {peer_lines("add", table, local_node, families, peers)}"""

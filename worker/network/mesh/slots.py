@@ -1,7 +1,7 @@
 """Ingress load balancing (pure): a published port has one slot per task, and each new connection picks one at random.
 
     map ports   { protocol . port : goto of_N }       N slots; only ports that other nodes have tasks for
-    map holders { protocol . port . slot : address }  none for this node's own slots: its own rules come next
+    map holders { protocol . port . slot : address }  no element for local slots, which the local rules handle
     chain of_N  { dnat to (protocol . port . random below N) of holders }
 
 A freed slot takes the last slot's holder, so the cost of a change is proportional to its tasks. Random rather than
@@ -24,47 +24,47 @@ class Slots:
     def __init__(self, own_number: int) -> None:
         self.engine_addresses: dict[int, str] = {}
         """The addresses of Docker Engine nodes by number. Their slots hold these instead of path addresses."""
-        self._own = own_number
+        self._own_number = own_number
         self._holders: dict[Port, list[int]] = {}
-        self._held: dict[tuple[Port, int], set[int]] = {}
+        self._slots_by_node: dict[tuple[Port, int], set[int]] = {}
         self._excluded: set[Port] = set()
         self._sizes: dict[Port, int] = {}
         """The content of `ports`."""
-        self._users: Counter[tuple[Family, int]] = Counter()
+        self._chain_refs: Counter[tuple[Family, int]] = Counter()
         """How many ports jump to each chain."""
-        self._touched: set[Port] = set()
-        self._before: dict[tuple[Port, int], int] = {}
+        self._dirty_ports: set[Port] = set()
+        self._old_holders: dict[tuple[Port, int], int] = {}
         """The previous content of `holders` for the changed slots. This node's number means no element."""
 
     def tasks(self, port: Port, node: int) -> int:
-        return len(self._held.get((port, node), ()))
+        return len(self._slots_by_node.get((port, node), ()))
 
     def has_others(self, port: Port) -> bool:
         """Whether other nodes have tasks for a port."""
-        return len(self._holders.get(port, ())) > self.tasks(port, self._own)
+        return len(self._holders.get(port, ())) > self.tasks(port, self._own_number)
 
     def is_balanced(self, port: Port) -> bool:
         return self.has_others(port) and port not in self._excluded
 
     def put(self, port: Port, node: int, tasks: int) -> None:
         """Give a node as many slots of a port as it has tasks."""
-        holders, held = self._holders.setdefault(port, []), self._held.setdefault((port, node), set())
-        self._touched.add(port)
-        while len(held) < tasks:
-            self._before.setdefault((port, len(holders)), self._own)
-            held.add(len(holders))
+        holders, slots = self._holders.setdefault(port, []), self._slots_by_node.setdefault((port, node), set())
+        self._dirty_ports.add(port)
+        while len(slots) < tasks:
+            self._old_holders.setdefault((port, len(holders)), self._own_number)
+            slots.add(len(holders))
             holders.append(node)
-        while len(held) > tasks:
-            slot, last = held.pop(), len(holders) - 1
-            for each in (slot, last):
-                self._before.setdefault((port, each), holders[each])
+        while len(slots) > tasks:
+            slot, last = slots.pop(), len(holders) - 1
+            for index in (slot, last):
+                self._old_holders.setdefault((port, index), holders[index])
             moved = holders.pop()
             if slot != last:
                 holders[slot] = moved
-                self._held[port, moved].remove(last)
-                self._held[port, moved].add(slot)
-        if not held:
-            del self._held[port, node]
+                self._slots_by_node[port, moved].remove(last)
+                self._slots_by_node[port, moved].add(slot)
+        if not slots:
+            del self._slots_by_node[port, node]
         if not holders:
             del self._holders[port]
 
@@ -72,31 +72,31 @@ class Slots:
         """Load-balance all ports except these; return those for which that changed."""
         toggled = self._excluded.symmetric_difference(ports)
         self._excluded = set(ports)
-        self._touched |= toggled
+        self._dirty_ports |= toggled
         return toggled
 
     def script(self) -> str:
         """Return a script that applies all changes since the last script."""
-        users: dict[tuple[Family, int], int] = {}
-        ports = "".join([line for port in sorted(self._touched) for line in self._resize(port, users)])
-        added = [_chain(table_of(family), size) for (family, size), previous in users.items() if not previous]
-        removed = [key for key in users if not self._users[key]]
+        old_refs: dict[tuple[Family, int], int] = {}
+        ports = "".join([line for port in sorted(self._dirty_ports) for line in self._resize(port, old_refs)])
+        added = [_chain(table_of(family), size) for (family, size), previous in old_refs.items() if not previous]
+        removed = [key for key in old_refs if not self._chain_refs[key]]
         for key in removed:
-            del self._users[key]
-        holders = "".join(map(self._holders_changed, FAMILIES))
-        self._touched, self._before = set(), {}
+            del self._chain_refs[key]
+        holders = "".join(map(self._holder_changes, FAMILIES))
+        self._dirty_ports, self._old_holders = set(), {}
         return "".join([*added, holders, ports, *(f"delete chain {table_of(f)} of_{size}\n" for f, size in removed)])
 
     def table_script(self, table: Table, family: Family, chains: str) -> str:
         """Return a script that creates a table with `chains` and all slots, as of the last `script` call."""
-        sizes = sorted(size for each, size in self._users if each == family)
+        sizes = sorted(size for chain_family, size in self._chain_refs if chain_family == family)
         ports = (f"{port.key} : goto of_{size}" for port, size in self._sizes.items() if port.family == family)
         holders = (
             self._element(port, slot, node)
             for port, nodes in self._holders.items()
             if port.family == family
             for slot, node in enumerate(nodes)
-            if node != self._own
+            if node != self._own_number
         )
         return f"""\
 table {table} {{
@@ -108,15 +108,15 @@ table {table} {{
 {elements("add", table, "holders", holders)}\
 {elements("add", table, "ports", ports)}"""
 
-    def _resize(self, port: Port, users: dict[tuple[Family, int], int]) -> Iterator[str]:
-        """Yield the lines for a port's element, and record its chains' previous use counts in `users`."""
+    def _resize(self, port: Port, old_refs: dict[tuple[Family, int], int]) -> Iterator[str]:
+        """Yield the lines for a port's element, and record its chains' previous use counts in `old_refs`."""
         previous, size = self._sizes.get(port, 0), len(self._holders[port]) if self.is_balanced(port) else 0
         if previous == size:
             return
-        for each, step in ((previous, -1), (size, 1)):
-            if each:
-                users.setdefault((port.family, each), self._users[port.family, each])
-                self._users[port.family, each] += step
+        for chain_size, step in ((previous, -1), (size, 1)):
+            if chain_size:
+                old_refs.setdefault((port.family, chain_size), self._chain_refs[port.family, chain_size])
+                self._chain_refs[port.family, chain_size] += step
         if previous:
             del self._sizes[port]
             yield elements("delete", table_of(port.family), "ports", [port.key])
@@ -124,19 +124,19 @@ table {table} {{
             self._sizes[port] = size
             yield elements("add", table_of(port.family), "ports", [f"{port.key} : goto of_{size}"])
 
-    def _holders_changed(self, family: Family) -> str:
+    def _holder_changes(self, family: Family) -> str:
         removed, added = [], []
-        for (port, slot), previous in self._before.items():
+        for (port, slot), previous in self._old_holders.items():
             holders = self._holders.get(port, ())
-            node = holders[slot] if slot < len(holders) else self._own
+            node = holders[slot] if slot < len(holders) else self._own_number
             if port.family == family and previous != node:
-                removed += [f"{port.key} . {slot}"] if previous != self._own else []
-                added += [self._element(port, slot, node)] if node != self._own else []
+                removed += [f"{port.key} . {slot}"] if previous != self._own_number else []
+                added += [self._element(port, slot, node)] if node != self._own_number else []
         table = table_of(family)
         return elements("delete", table, "holders", removed) + elements("add", table, "holders", added)
 
     def _element(self, port: Port, slot: int, node: int) -> str:
-        address = self.engine_addresses.get(node) or path_address(port.family, entry=self._own, node=node)
+        address = self.engine_addresses.get(node) or path_address(port.family, entry=self._own_number, node=node)
         return f"{port.key} . {slot} : {address}"
 
 

@@ -3,7 +3,7 @@
 Other nodes' tasks count as the managers report them; this node's count while their ports are open here. A port that
 this node serves itself is forwarded only to peers that are known to be reachable: a firewall that blocks the tunnel
 must not break connections that need no tunnel. A peer that is known to be unreachable is skipped for every port that
-another node serves. A node that uses Docker Engine is no peer, but the same holds for its shares.
+another node serves. A node that uses Docker Engine is not a peer, but its shares follow the same rules.
 """
 
 from collections import Counter
@@ -24,7 +24,7 @@ _DEFAULT_MTU = 1500
 _MTU_MIN = 1280
 """The minimum for IPv6. If the uplink's MTU is smaller, the tunnel's outer packets are fragmented."""
 
-_PORTS_NAMED = 8
+_NAMED_PORTS_MAX = 8
 
 
 class EnginePort(NamedTuple):
@@ -65,14 +65,14 @@ class MeshState:
         self.peers: dict[int, Peer] = {}
         """The peers that the tunnel can reach."""
         self.engine_ports: set[EnginePort] = set()
-        """Empty unless this node is an entry."""
+        """Empty unless this node is an entry node."""
         self._data_path = data_path
         self._families = FAMILIES if can_ipv6 else (IPV4,)
         self._other_family_peers: dict[int, Peer] = {}
         self._shares: dict[int, dict[tuple[str, int], Share]] = {}
         self._mtus: Counter[int] = Counter()
-        self._with_ipv6 = 0
-        self._taken: frozenset[Port] = frozenset()
+        self._ipv6_shares = 0
+        self._host_ports: frozenset[Port] = frozenset()
         self._reached: frozenset[int] | None = None
         """The peers that have answered through the tunnel; None if they are not probed."""
         self._holders: dict[tuple[str, int], set[int]] = {}
@@ -84,15 +84,14 @@ class MeshState:
     @property
     def has_ipv6(self) -> bool:
         """Whether any port is published for IPv6."""
-        return self._with_ipv6 > 0 and len(self._families) > 1
+        return self._ipv6_shares > 0 and len(self._families) > 1
 
     @property
     def mtu(self) -> int:
         """The MTU that every node's uplink supports, since replies to all entry nodes share one route."""
-        least = min(
-            self._data_path.mtu or _DEFAULT_MTU, *(mtu for mtu, peers in self._mtus.items() if mtu and peers), 1 << 16
-        )
-        return max(least - tunnel_overhead_bytes(self._data_path.address), _MTU_MIN)
+        peer_mtus = (mtu for mtu, peers in self._mtus.items() if mtu and peers)
+        smallest = min(self._data_path.mtu or _DEFAULT_MTU, *peer_mtus, 1 << 16)
+        return max(smallest - tunnel_overhead_bytes(self._data_path.address), _MTU_MIN)
 
     def has_moved(self, shares: Iterable[Delta[Share]]) -> bool:
         """Whether these changes alter the address of a node that may have slots. `apply` cannot handle that."""
@@ -105,14 +104,13 @@ class MeshState:
         )
 
     def apply(self, shares: Iterable[Delta[Share]], peers: Iterable[Delta[Peer]]) -> MeshDiff:
-        """Apply changes of the view."""
-        difference = _no_difference()
+        difference = _empty_diff()
         for old, new in shares:
             share = new or old
             assert share is not None, "a delta has an old or a new value"
-            self._with_ipv6 += bool(new and new.has_ipv6) - bool(old and old.has_ipv6)
-            self._note(share, is_removed=new is None)
-            self._note_engine_port(old, new)
+            self._ipv6_shares += bool(new and new.has_ipv6) - bool(old and old.has_ipv6)
+            self._record_share(share, is_removed=new is None)
+            self._record_engine_port(old, new)
             self._update_slots(share.protocol, share.port, share.node_number, difference)
         for before, after in peers:
             peer = after or before
@@ -129,28 +127,28 @@ class MeshState:
         self.slots.put(port, self.place.number, tasks)
         if bool(previous) != bool(tasks):
             for node in sorted(filter(self._is_unverified, self._holders.get((port.protocol, port.number), ()))):
-                self._update_slots(port.protocol, port.number, node, _no_difference())
+                self._update_slots(port.protocol, port.number, node, _empty_diff())
 
     def set_reached(self, reached: frozenset[int]) -> None:
         """Record which peers answer through the tunnel. This affects only new connections."""
         before, self._reached = self._reached, reached
         for node in sorted(self._shares if before is None else before ^ reached):
             for protocol, port in self._shares.get(node, ()):
-                self._update_slots(protocol, port, node, _no_difference())
+                self._update_slots(protocol, port, node, _empty_diff())
 
     def set_unreachable(self, nodes: frozenset[int]) -> set[Port]:
         """Skip these peers where possible. Return the ports whose flows may have to move (`is_stale`)."""
         before, self._unreachable = self._unreachable, nodes
         keys = sorted((key, node) for node in before ^ nodes for key in self._shares.get(node, ()))
         for (protocol, port), node in keys:
-            self._update_slots(protocol, port, node, _no_difference())
+            self._update_slots(protocol, port, node, _empty_diff())
         return {Port(family, *key) for key, _ in keys for family in self._families}
 
     def exclude(self, listening_ports: Collection[tuple[str, int]]) -> set[Port]:
         """Leave exactly these ports to the host's processes; return those for which that changed."""
-        ports = (Port(family, *each) for each in listening_ports for family in self._families)
-        self._taken = frozenset(filter(self.slots.has_others, ports))
-        return self.slots.exclude(self._taken)
+        ports = (Port(family, *key) for key in listening_ports for family in self._families)
+        self._host_ports = frozenset(filter(self.slots.has_others, ports))
+        return self.slots.exclude(self._host_ports)
 
     def is_stale(self, port: Port, node: int, *, is_connected: bool) -> bool:
         """Whether a flow forwarded to a node must be load-balanced again. A connection stays while the node is up."""
@@ -170,34 +168,34 @@ class MeshState:
     def problems(self) -> tuple[NetworkTrouble, ...]:
         """Return the problems that prevent this node from answering for other nodes."""
         problems = []
-        if taken := sorted({(port.number, port.protocol) for port in self._taken}):
-            named = ", ".join(f"{number}/{protocol}" for number, protocol in taken[:_PORTS_NAMED])
-            named += f" and {len(taken) - _PORTS_NAMED} more" if len(taken) > _PORTS_NAMED else ""
-            what = f"the routing mesh skips port {named} on this node: a host process is listening on it"
-            remedy = f"Stop the process (`ss -tulpn sport = {taken[0][0]}` names it), or publish another port."
-            problems.append(NetworkTrouble(what, remedy))
+        if in_use := sorted({(port.number, port.protocol) for port in self._host_ports}):
+            names = ", ".join(f"{number}/{protocol}" for number, protocol in in_use[:_NAMED_PORTS_MAX])
+            names += f" and {len(in_use) - _NAMED_PORTS_MAX} more" if len(in_use) > _NAMED_PORTS_MAX else ""
+            message = f"the routing mesh skips port {names} on this node: a host process is listening on it"
+            remedy = f"Stop the process (`ss -tulpn sport = {in_use[0][0]}` names it), or publish another port."
+            problems.append(NetworkTrouble(message, remedy))
         if other_family := [peer for number, peer in self._other_family_peers.items() if number in self._shares]:
-            what = (
+            message = (
                 f"the routing mesh cannot forward connections to {other_family[0].hostname}: its data path address is "
                 f"{other_family[0].address or 'unknown'}, and this node's is {self._data_path.address}"
             )
-            problems.append(NetworkTrouble(what, "Give all nodes a --data-path-addr of the same IP version."))
+            problems.append(NetworkTrouble(message, "Give all nodes a --data-path-addr of the same IP version."))
         return tuple(problems)
 
-    def _note(self, share: Share, *, is_removed: bool) -> None:
-        of_node = self._shares.setdefault(share.node_number, {})
-        of_node[share.protocol, share.port] = share
+    def _record_share(self, share: Share, *, is_removed: bool) -> None:
+        node_shares = self._shares.setdefault(share.node_number, {})
+        node_shares[share.protocol, share.port] = share
         holders = self._holders.setdefault((share.protocol, share.port), set())
         holders.add(share.node_number)
         if is_removed:
-            del of_node[share.protocol, share.port]
+            del node_shares[share.protocol, share.port]
             holders.remove(share.node_number)
         if not holders:
             del self._holders[share.protocol, share.port]
-        if not of_node:
+        if not node_shares:
             del self._shares[share.node_number]
 
-    def _note_engine_port(self, old: Share | None, new: Share | None) -> None:
+    def _record_engine_port(self, old: Share | None, new: Share | None) -> None:
         if (removed := engine_port_of(old, self._data_path.address)) is not None:
             self.engine_ports.discard(removed)
         if (added := engine_port_of(new, self._data_path.address)) is not None and self.place.is_entry:
@@ -282,5 +280,5 @@ class MeshState:
         return node in self._unreachable or (self._reached is not None and node not in self._reached)
 
 
-def _no_difference() -> MeshDiff:
+def _empty_diff() -> MeshDiff:
     return MeshDiff([], set(), set(), set())
