@@ -53,7 +53,7 @@ class AutoScalingGroups:
         return sorted(machines, key=lambda vm: vm.role is Role.WORKER)
 
     def active_counts(self) -> dict[Role, int]:
-        """Count active instances by role, capped at the desired capacity, which a group exceeds during a replacement."""
+        """Count active instances by role, up to the desired capacity, which a group exceeds during a replacement."""
         counts = dict.fromkeys(Role, 0)
         for role, group in self._groups().items():
             active = sum(_is_active(instance["LifecycleState"]) for instance in group["Instances"])

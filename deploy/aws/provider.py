@@ -32,8 +32,8 @@ from pyswarm.deploy.machines.shells import Shell
 _TEMPLATE = Path(__file__).with_name("cluster.yaml")
 _SUCCESS_STATUSES = ("CREATE_COMPLETE", "UPDATE_COMPLETE")
 _LOG_LINES = 8
-_NAMES_AT_ONCE = 10
-"""SSM's limit."""
+_DELETE_BATCH_SIZE = 10
+"""The maximum number of names that SSM accepts in one DeleteParameters call."""
 _TAGGED_RESOURCES = (
     ("volume", "describe_volumes", "Volumes", "VolumeId"),
     ("network", "describe_vpcs", "Vpcs", "VpcId"),
@@ -50,25 +50,25 @@ class AwsProvider:
         self._account_file = context.directory / "aws-account"
 
     def check(self, desired: DesiredCluster) -> Sequence[str]:
-        wanted, state = self._config(desired), self._state()
+        options, state = self._config(desired), self._state()
         is_reusable = state is not None and not self._is_unrecoverable(state)
         parameters = self._parameters(desired, state if is_reusable else None)
-        if parameters["Image"] != wanted.image:
+        if parameters["Image"] != options.image:
             raise DeployError(
-                f"the package is for {wanted.image}, and the machines have {parameters['Image']}",
+                f"the package is for {options.image}, and the machines have {parameters['Image']}",
                 remedy="Build it for their Python version and CPU architecture.",
             )
         artefact = artefact_of(desired)
         head, warnings = checks.fetch_package_head(self._api, artefact.url) if artefact.url else (b"", [])
-        check_distribution(requirements_of(artefact, head=head), wanted.system.distribution)
-        warnings += wanted.system.distribution.warnings
+        check_distribution(requirements_of(artefact, head=head), options.system.distribution)
+        warnings += options.system.distribution.warnings
         zones = sorted({value for key, value in parameters.items() if key.startswith("Zone")})
         if is_reusable:
-            checks.zones_for(self._api, wanted.sizes, among=zones)
-        vcpus = checks.vcpus_by_size(self._api, wanted)
-        checks.check_image_exists(self._api, wanted.image)
-        warnings += self._account_warnings(wanted, desired, vcpus, state, is_reusable=is_reusable)
-        warnings += config.access_warnings(wanted.access, own_address=checks.caller_address(self._api))
+            checks.zones_for(self._api, options.sizes, among=zones)
+        vcpus = checks.vcpus_by_size(self._api, options)
+        checks.check_image_exists(self._api, options.image)
+        warnings += self._account_warnings(options, desired, vcpus, state, is_reusable=is_reusable)
+        warnings += config.access_warnings(options.access, own_address=checks.caller_address(self._api))
         if desired.managers == 1:
             warnings.append(
                 "the cluster is lost if its only manager is stopped or fails, because AWS then replaces it."
@@ -83,7 +83,7 @@ class AwsProvider:
 
     def _account_warnings(
         self,
-        wanted: AwsConfig,
+        options: AwsConfig,
         desired: DesiredCluster,
         vcpus: Mapping[str, int],
         state: StackState | None,
@@ -92,15 +92,15 @@ class AwsProvider:
     ) -> list[str]:
         """Check the account's quotas and settings against what is still to be created."""
         active = self._groups.active_counts()
-        more = {role: max(count - active[role], 0) for role, count in _counts(desired).items()}
+        to_add = {role: max(count - active[role], 0) for role, count in _counts(desired).items()}
         warnings = checks.quota_warnings(
-            self._api, wanted, vcpus, managers=more[Role.MANAGER], workers=more[Role.WORKER], is_new=state is None
+            self._api, options, vcpus, managers=to_add[Role.MANAGER], workers=to_add[Role.WORKER], is_new=state is None
         )
-        if any(more.values()) or not is_reusable:
-            sizes = wanted.sizes if desired.workers else (wanted.manager_size,)
-            warnings += account_checks.free_plan_warnings(self._api, sizes, processor=wanted.processor)
+        if any(to_add.values()) or not is_reusable:
+            sizes = options.sizes if desired.workers else (options.manager_size,)
+            warnings += account_checks.free_plan_warnings(self._api, sizes, processor=options.processor)
             warnings += account_checks.disk_key_warnings(self._api)
-        if wanted.access.has_load_balancer and not (state and self._stack.has_created(state, "LoadBalancer")):
+        if options.access.has_load_balancer and not (state and self._stack.has_created(state, "LoadBalancer")):
             warnings += checks.load_balancer_warnings(self._api)
         return warnings
 
@@ -194,9 +194,7 @@ class AwsProvider:
         self._groups.set_desired_capacity(_counts(desired))
 
     def _wait_until_idle(self) -> StackState | None:
-        """Wait for an operation started by an interrupted command. A creation that fails meanwhile is reported, not
-        retried.
-        """
+        """Wait for an operation that an interrupted command started. A failed creation is reported, not retried."""
         state = self._state()
         if state is not None and state.status == "CREATE_IN_PROGRESS":
             self._wait_for_success(state.id)
@@ -230,32 +228,30 @@ class AwsProvider:
         )
 
     def _console_excerpt(self, result: OperationResult) -> list[str]:
-        """Return the console output of a machine that failed, or else of one that never signalled. Signals carry no
-        reason.
-        """
-        waited = [each for each in result.problems if "signal" in each]
-        roles = [role for role in Role if any(each.startswith(f"{role.title()}Group") for each in waited)]
-        suspects = [each for each in self._groups.machines() if each.role in roles and not result.signals.get(each.id)]
-        if (machine := min(suspects, key=lambda each: each.id not in result.signals, default=None)) is None:
+        """Return the console output of a machine that failed or never signalled, since signals carry no reason."""
+        signal_problems = [line for line in result.problems if "signal" in line]
+        roles = [role for role in Role if any(line.startswith(f"{role.title()}Group") for line in signal_problems)]
+        suspects = [m for m in self._groups.machines() if m.role in roles and not result.signals.get(m.id)]
+        if (machine := min(suspects, key=lambda m: m.id not in result.signals, default=None)) is None:
             return []
         lines = self.boot_log(machine).splitlines()
-        ours = [line for line in lines if "pyswarm-install:" in line or "pyswarm-boot" in line] or lines
-        return [f"console of {machine.id}: {line.strip()}" for line in ours[-_LOG_LINES:]] or [
+        relevant = [line for line in lines if "pyswarm-install:" in line or "pyswarm-boot" in line] or lines
+        return [f"console of {machine.id}: {line.strip()}" for line in relevant[-_LOG_LINES:]] or [
             f"{machine.id} has no console output"
         ]
 
     def _parameters(self, desired: DesiredCluster, state: StackState | None) -> dict[str, str]:
-        wanted = self._config(desired)
-        changing = config.parameters_of(wanted, desired, package_url=self._bucket.url_of(artefact_of(desired)))
+        options = self._config(desired)
+        mutable = config.parameters_of(options, desired, package_url=self._bucket.url_of(artefact_of(desired)))
         if state is not None:
-            changing = with_stable_port_slots(changing, state.parameters, can_replace=not state.is_failed)
-        return {**changing, **self._immutable_parameters(wanted, state)}
+            mutable = with_stable_port_slots(mutable, state.parameters, can_replace=not state.is_failed)
+        return {**mutable, **self._immutable_parameters(options, state)}
 
-    def _immutable_parameters(self, wanted: AwsConfig, state: StackState | None) -> Mapping[str, str]:
+    def _immutable_parameters(self, options: AwsConfig, state: StackState | None) -> Mapping[str, str]:
         if state is not None:
             return {key: state.parameters[key] for key in config.IMMUTABLE_PARAMETERS}
         key = public_key_of(self._context.options)
-        return config.immutable_parameters_of(wanted, zones=checks.zones_for(self._api, wanted.sizes), public_key=key)
+        return config.immutable_parameters_of(options, zones=checks.zones_for(self._api, options.sizes), public_key=key)
 
     def _config(self, desired: DesiredCluster) -> AwsConfig:
         return config.parse_config(self._context.options, artefact_of(desired))
@@ -270,7 +266,10 @@ class AwsProvider:
         return state
 
     def _is_ours(self) -> bool:
-        """Raises in another account, where `down` would find nothing and forget machines that are still billed."""
+        """Whether this machine created the deployment.
+
+        Raises if the credentials are for another account, where `down` would find nothing and forget billed machines.
+        """
         if not self._account_file.exists():
             return False
         if (account := self._account_file.read_text().strip() or self._account) != self._account:
@@ -300,34 +299,34 @@ def _counts(desired: DesiredCluster) -> dict[Role, int]:
 
 def _tagged_resources(api: AwsApi, stack: str) -> list[str]:
     """Query each service directly: AWS's tag search lists deleted resources for hours."""
-    ours = {"Name": f"tag:{config.CLUSTER_TAG}", "Values": [stack]}
-    left = [f"the instance {each['InstanceId']}" for each in instances(api, ours, NOT_TERMINATED)]
+    tag_filter = {"Name": f"tag:{config.CLUSTER_TAG}", "Values": [stack]}
+    names = [f"the instance {item['InstanceId']}" for item in instances(api, tag_filter, NOT_TERMINATED)]
     for label, action, key, id_field in _TAGGED_RESOURCES:
-        resources = api.paginate("ec2", action, key, Filters=[ours])
-        left += [
-            f"the {label} {each[id_field]}" for each in resources if each.get("State") not in ("deleting", "deleted")
+        resources = api.paginate("ec2", action, key, Filters=[tag_filter])
+        names += [
+            f"the {label} {item[id_field]}" for item in resources if item.get("State") not in ("deleting", "deleted")
         ]
-    return [*left, *(f"the parameter {name}" for name in _ssm_parameters(api, stack))]
+    return [*names, *(f"the parameter {name}" for name in _ssm_parameters(api, stack))]
 
 
 def _load_balancers(api: AwsApi, stack: str) -> list[str]:
-    ours = {"Key": config.CLUSTER_TAG, "Value": stack}
+    tag = {"Key": config.CLUSTER_TAG, "Value": stack}
     return [
-        f"the load balancer {each['LoadBalancerName']}"
-        for each in api.paginate("elbv2", "describe_load_balancers", "LoadBalancers")
-        if each["Type"] == "network"
-        for tagged in api.call("elbv2", "describe_tags", ResourceArns=[each["LoadBalancerArn"]])["TagDescriptions"]
-        if ours in tagged["Tags"]
+        f"the load balancer {lb['LoadBalancerName']}"
+        for lb in api.paginate("elbv2", "describe_load_balancers", "LoadBalancers")
+        if lb["Type"] == "network"
+        for tagged in api.call("elbv2", "describe_tags", ResourceArns=[lb["LoadBalancerArn"]])["TagDescriptions"]
+        if tag in tagged["Tags"]
     ]
 
 
 def _delete_ssm_parameters(api: AwsApi, stack: str) -> None:
     """Delete the stack's SSM parameters, in case the stack was deleted without running its cleanup function."""
     names = _ssm_parameters(api, stack)
-    for start in range(0, len(names), _NAMES_AT_ONCE):
-        api.call("ssm", "delete_parameters", Names=names[start : start + _NAMES_AT_ONCE])
+    for start in range(0, len(names), _DELETE_BATCH_SIZE):
+        api.call("ssm", "delete_parameters", Names=names[start : start + _DELETE_BATCH_SIZE])
 
 
 def _ssm_parameters(api: AwsApi, stack: str) -> list[str]:
     parameters = api.paginate("ssm", "get_parameters_by_path", "Parameters", Path=f"/pyswarm/{stack}", Recursive=True)
-    return [each["Name"] for each in parameters]
+    return [parameter["Name"] for parameter in parameters]

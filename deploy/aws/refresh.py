@@ -19,13 +19,13 @@ _SETTINGS = re.compile(r'\{"provider": "aws".*')
 
 
 def refreshed(template: str) -> str:
-    first, *rests = template.split(_BEGINNING)
-    return _BEGINNING.join([first, *map(_with_fresh_copy, rests)])
+    first, *sections = template.split(_BEGINNING)
+    return _BEGINNING.join([first, *map(_replace_user_data, sections)])
 
 
-def _with_fresh_copy(rest: str) -> str:
-    end = next(_END.finditer(rest)).start() + 1
-    return textwrap.indent(user_data(_SETTINGS.findall(rest[:end])[-1]), _INDENT) + rest[end:]
+def _replace_user_data(section: str) -> str:
+    end = next(_END.finditer(section)).start() + 1
+    return textwrap.indent(user_data(_SETTINGS.findall(section[:end])[-1]), _INDENT) + section[end:]
 
 
 if __name__ == "__main__":

@@ -13,13 +13,13 @@ PORT_SLOTS = 6
 
 
 def with_stable_port_slots(
-    wanted: Mapping[str, str], current: Mapping[str, str], *, can_replace: bool = True
+    desired: Mapping[str, str], current: Mapping[str, str], *, can_replace: bool = True
 ) -> dict[str, str]:
-    """Return `wanted` with its `Publish` and `Listener` parameters rearranged to suit the stack's `current` ones."""
+    """Return `desired` with its `Publish` and `Listener` parameters rearranged to suit the stack's `current` ones."""
     placed = {
-        **_placed("Publish", wanted, current, identity=lambda text: text),
+        **_assign_slots("Publish", desired, current, identity=lambda text: text),
         # A load balancer has one listener for each port number, whatever its protocol.
-        **_placed("Listener", wanted, current, identity=lambda text: text.partition("/")[0]),
+        **_assign_slots("Listener", desired, current, identity=lambda text: text.partition("/")[0]),
     }
     for slot, text in placed.items():
         if not can_replace and text and current.get(slot, "") not in ("", text):
@@ -27,14 +27,14 @@ def with_stable_port_slots(
                 f"{text} cannot take the place of {current[slot]} while the stack is in a failed state",
                 remedy="Run `up` with the previous --publish ports until it succeeds, and then change them.",
             )
-    return {**wanted, **placed}
+    return {**desired, **placed}
 
 
-def _placed(
-    name: str, wanted: Mapping[str, str], current: Mapping[str, str], *, identity: Callable[[str], str]
+def _assign_slots(
+    name: str, desired: Mapping[str, str], current: Mapping[str, str], *, identity: Callable[[str], str]
 ) -> dict[str, str]:
-    slots = [slot for number in range(1, PORT_SLOTS + 1) if (slot := f"{name}{number}") in wanted]
-    unplaced = {identity(wanted[slot]): wanted[slot] for slot in slots if wanted[slot]}
+    slots = [slot for number in range(1, PORT_SLOTS + 1) if (slot := f"{name}{number}") in desired]
+    unplaced = {identity(desired[slot]): desired[slot] for slot in slots if desired[slot]}
     placed = {slot: unplaced.pop(identity(current.get(slot, "")), "") for slot in slots}
     free = sorted((slot for slot in slots if not placed[slot]), key=lambda slot: bool(current.get(slot)))
     return placed | dict(zip(free, unplaced.values(), strict=False))

@@ -65,8 +65,8 @@ class Stack:
             "cloudformation", "list_stack_resources", "StackResourceSummaries", StackName=state.id
         )
         return any(
-            each["LogicalResourceId"] == resource and each["ResourceStatus"].startswith(("CREATE_COMPLETE", "UPDATE"))
-            for each in resources
+            item["LogicalResourceId"] == resource and item["ResourceStatus"].startswith(("CREATE_COMPLETE", "UPDATE"))
+            for item in resources
         )
 
     def create(self, template_url: str, parameters: Mapping[str, str]) -> str:
@@ -105,17 +105,17 @@ class Stack:
         reported_ids: set[str] = set()
         problems: dict[str, None] = {}
         signals: dict[str, bool] = {}
-        began: datetime | None = None
+        started_at: datetime | None = None
         while True:
             # Read the state before the events, so that no event of a finished operation is missed.
             state = self._state(stack_id)
             for event in self._new_events(stack_id, reported_ids):
                 reported_ids.add(event["EventId"])
-                began = began or event["Timestamp"]
+                started_at = started_at or event["Timestamp"]
                 self._report_event(event, problems)
                 if signal := _SIGNAL.search(event.get("ResourceStatusReason", "")):
                     signals[signal[2]] = signal[1] == "SUCCESS"
-            for problem in other_problems(began) if began else ():
+            for problem in other_problems(started_at) if started_at else ():
                 if problem not in problems:
                     problems[problem] = None
                     self.report(problem)
@@ -134,7 +134,7 @@ class Stack:
         if status.endswith("_FAILED"):
             problems[line] = None
         # Reporting every event would take three lines per resource.
-        if not status.endswith("_IN_PROGRESS") or "signal" in reason or _is_of_the_stack(event):
+        if not status.endswith("_IN_PROGRESS") or "signal" in reason or _is_stack_event(event):
             self.report(line)
 
     def _new_events(self, stack_id: str, reported_ids: set[str]) -> list[Any]:
@@ -144,15 +144,15 @@ class Stack:
             if event["EventId"] in reported_ids:
                 break
             events.append(event)
-            if _is_of_the_stack(event) and event["ResourceStatus"] in _START_STATUSES:
+            if _is_stack_event(event) and event["ResourceStatus"] in _START_STATUSES:
                 break
         return events[::-1]
 
     def _state(self, name_or_id: str) -> StackState:
         """A deleted stack can only be looked up by its id."""
         (stack,) = self.api.call("cloudformation", "describe_stacks", StackName=name_or_id)["Stacks"]
-        parameters = {each["ParameterKey"]: each.get("ParameterValue", "") for each in stack.get("Parameters", ())}
-        outputs = {each["OutputKey"]: each["OutputValue"] for each in stack.get("Outputs", ())}
+        parameters = {p["ParameterKey"]: p.get("ParameterValue", "") for p in stack.get("Parameters", ())}
+        outputs = {p["OutputKey"]: p["OutputValue"] for p in stack.get("Outputs", ())}
         return StackState(stack["StackId"], stack["StackStatus"], parameters, outputs)
 
     def _request_fields(self, template_url: str, parameters: Mapping[str, str]) -> dict[str, object]:
@@ -168,5 +168,5 @@ class Stack:
         }
 
 
-def _is_of_the_stack(event: Mapping[str, Any]) -> bool:
+def _is_stack_event(event: Mapping[str, Any]) -> bool:
     return bool(event.get("PhysicalResourceId") == event["StackId"])

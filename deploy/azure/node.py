@@ -1,5 +1,4 @@
-"""Azure implementation of the `deploy/boot` cloud interface: identity, the board in blobs, tokens in key vaults, and
-scheduled events.
+"""The `deploy/boot` cloud interface on Azure: identity, the board in blobs, tokens in vaults, and scheduled events.
 
 Calls are made as the machine's managed identity. Each call is a single attempt; `deploy/boot` retries.
 """
@@ -22,9 +21,9 @@ _STORAGE: Final = "https://storage.azure.com/"
 _VAULT: Final = "https://vault.azure.net"
 _EVENTS: Final = "/metadata/scheduledevents?api-version=2020-07-01"
 _REASONS: Final = {"Preempt": "spot eviction", "Terminate": "scale-in"}
-"""Event types that remove a machine permanently. It comes back after Freeze, Reboot and Redeploy."""
+"""Event types that remove a machine permanently. A machine comes back after Freeze, Reboot and Redeploy."""
 
-_SECONDS: Final = 15.0
+_TIMEOUT_SECONDS: Final = 15.0
 _FIRST_EVENTS_SECONDS: Final = 150.0
 """The first request enables scheduled events, which takes Azure up to two minutes."""
 
@@ -131,7 +130,7 @@ class AzureCloud:
         what = "read the machine's metadata"
         instance = (await self._metadata(what, "/metadata/instance?api-version=2021-02-01")).read(_Instance)
         compute = instance.compute
-        addresses = [each.private_ip_address for nic in instance.network.interface for each in nic.ipv4.ip_address]
+        addresses = [ip.private_ip_address for nic in instance.network.interface for ip in nic.ipv4.ip_address]
         if not addresses or not addresses[0]:
             raise Unavailable(f"cannot {what}: it has no address yet")
         self._name = compute.name
@@ -162,7 +161,7 @@ class AzureCloud:
     async def notice(self) -> TerminationNotice | None:
         name = self._name or (await self.identity()).id
         scheduled = (await self._metadata("read scheduled events", _EVENTS, seconds=self._events_seconds)).read(_Events)
-        self._events_seconds = _SECONDS
+        self._events_seconds = _TIMEOUT_SECONDS
         # A machine receives the events of its whole scale set.
         notices = [
             TerminationNotice(
@@ -187,13 +186,15 @@ class AzureCloud:
         headers = {**headers, "x-ms-version": "2023-11-03", "x-ms-date": date}
         if text is not None:
             headers["x-ms-blob-type"] = "BlockBlob"
-        return await self._as_machine(_STORAGE, url, text, headers)
+        return await self._authorized_request(_STORAGE, url, text, headers)
 
     async def _secret(self, role: Role, body: str | None) -> _Response:
         url = f"{self._settings[f'{role}_vault']}secrets/join-token?api-version=7.4"
-        return await self._as_machine(_VAULT, url, body, {"Content-Type": "application/json"})
+        return await self._authorized_request(_VAULT, url, body, {"Content-Type": "application/json"})
 
-    async def _as_machine(self, audience: str, url: str, body: str | None, headers: Mapping[str, str]) -> _Response:
+    async def _authorized_request(
+        self, audience: str, url: str, body: str | None, headers: Mapping[str, str]
+    ) -> _Response:
         token = self._tokens.get(audience)
         if token is None or token.expires_on < self._clock.now() + 300:
             query = f"api-version=2018-02-01&resource={audience}&client_id={self._settings['client_id']}"
@@ -203,12 +204,14 @@ class AzureCloud:
             token = self._tokens[audience] = response.read(_Token)
         method, verb = ("GET", "read") if body is None else ("PUT", "write")
         headers = {**headers, "Authorization": f"Bearer {token.access_token}"}
-        response = await self._request(f"{verb} {url.partition('?')[0]}", method, url, body, headers, _SECONDS)
+        response = await self._request(f"{verb} {url.partition('?')[0]}", method, url, body, headers, _TIMEOUT_SECONDS)
         if response.status == 401:
             self._tokens.pop(audience, None)
         return response
 
-    async def _metadata(self, what: str, path: str, body: str | None = None, *, seconds: float = _SECONDS) -> _Response:
+    async def _metadata(
+        self, what: str, path: str, body: str | None = None, *, seconds: float = _TIMEOUT_SECONDS
+    ) -> _Response:
         method = "GET" if body is None else "POST"
         headers = {"Metadata": "true", "Content-Type": "application/json"}
         return await self._request(what, method, self._metadata_url + path, body, headers, seconds)

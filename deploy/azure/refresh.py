@@ -11,7 +11,7 @@ TEMPLATE = Path(__file__).with_name("cluster.json")
 def refreshed() -> str:
     template = json.loads(TEMPLATE.read_text())
     before, after = parts()
-    # Line by line, so that a change of the script can be read in a diff.
+    # Stored as a list of lines, so that changes to the script are readable in a diff.
     template["variables"]["cloudConfig"] = {"before": _lines(before), "after": _lines(after)}
     return json.dumps(template, indent=2) + "\n"
 

@@ -31,9 +31,7 @@ class Outcome(Struct, frozen=True):
 
 
 class JoinInfo(Struct, frozen=True):
-    """`digest` identifies the cluster's tokens. A secret with another digest was written by a claimant whose claim
-    expired.
-    """
+    """`digest` identifies the cluster's tokens. A secret with another digest was written under an expired claim."""
 
     digest: str
     addresses: tuple[str, ...]

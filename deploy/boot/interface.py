@@ -1,4 +1,4 @@
-"""The cloud API that a machine needs. `deploy/aws/node` and `deploy/azure/node` implement it with `connect`.
+"""The cloud API that a machine needs. `deploy/aws/node` and `deploy/azure/node.py` provide it with `connect`.
 
 Each method makes one attempt with a timeout; the caller retries. It raises `Unavailable` for transient failures (no
 response, throttling, 5xx) and `PermissionDenied` for a refusal, which may be transient too: new roles take minutes to
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 @dataclass(frozen=True, slots=True)
 class Identity:
     id: str
-    """The cloud's name for this machine, which no other machine of the cluster ever has."""
+    """The cloud's name for this machine, which is never reused within the cluster."""
 
     address: str
     """The private IPv4 address."""
@@ -73,4 +73,4 @@ class Cloud(Protocol):
 
 class Connect(Protocol):
     def __call__(self, settings: BootSettings, session: "aiohttp.ClientSession", *, metadata_url: str) -> Cloud:
-        """Do no I/O. `metadata_url` is that of the machine's metadata service, without a path."""
+        """Create the client without any I/O. `metadata_url` is the base URL of the machine's metadata service."""

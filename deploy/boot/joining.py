@@ -18,7 +18,7 @@ CLAIM_SECONDS: Final = 180.0
 
 
 class BootState(Struct, frozen=True):
-    """The state that a machine persists on its disk."""
+    """The state that a machine stores on its disk."""
 
     founding: int = 0
     """The term in which this machine began to found a cluster, as long as the outcome is unknown."""

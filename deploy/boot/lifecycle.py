@@ -1,6 +1,4 @@
-"""Lifecycle of a cloud machine: retry until it is a node, signal the template, stay a node, and leave on a termination
-notice.
-"""
+"""A cloud machine's lifecycle: become a node, signal the template, stay joined, and leave on a termination notice."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -98,7 +96,7 @@ class Lifecycle:
         )
 
     async def _maintain_membership(self, waiting: DeduplicatedLog, is_node: asyncio.Event) -> None:
-        before: joining.Step | None = None
+        previous_step: joining.Step | None = None
         attempt = failures = 0
         while True:
             pause = self._pause_seconds(attempt, WORKER_WAIT_SECONDS_MAX)
@@ -112,9 +110,9 @@ class Lifecycle:
                     waiting.add(step.why)
                 elif isinstance(step, joining.RequestRemoval):
                     waiting.add("a manager is unreachable; this machine joins once that manager recovers or is removed")
-                elif step != before:  # a repeated step means that the board does not show the write yet
+                elif step != previous_step:  # a repeated step means that the board does not show the write yet
                     pause = 0.0
-                before = step
+                previous_step = step
             except SwarmError as error:
                 waiting.add(error)
                 # Counted separately, so that one failed join after a long wait does not use up much of `wait_seconds`.

@@ -39,14 +39,11 @@ class Disk(Protocol):
 
 class Machine:
     def __init__(self, role: Role, identity: Identity, *, cloud: Cloud, node: Node, disk: Disk, clock: Clock) -> None:
-        self._role, self._identity = role, identity
+        self.role: Role = role
+        self._identity = identity
         self._cloud, self._node, self._disk, self._clock = cloud, node, disk, clock
         self._maintained_at = self._compared_at = float("-inf")
         self._published: Mapping[Role, str] = {}
-
-    @property
-    def role(self) -> Role:
-        return self._role
 
     async def advance(self) -> Step:
         """Take one step towards becoming a node, and return the step taken."""
@@ -69,8 +66,8 @@ class Machine:
                 await self._cloud.create(outcome_key(observed.term.number), board.encode(Outcome(is_founded=True)))
             case joining.ConfirmFounded():
                 self._update_state(founding=0, was_member=True)
-            case joining.Abandon(why):
-                log.warning("starting over", reason=why)
+            case joining.Abandon(reason):
+                log.warning("starting over", reason=reason)
                 self._update_state(was_member=False)
                 if observed.status.role:
                     await self._node.leave()
@@ -78,7 +75,7 @@ class Machine:
             case joining.RequestRemoval():
                 await self._cloud.write(NEWCOMER, board.encode(Newcomer(observed.machine, now)))
             case joining.Join(addresses):
-                log.info("joining", role=self._role, managers=",".join(addresses))
+                log.info("joining", role=self.role, managers=",".join(addresses))
                 await self._node.join(self._identity, token or "", addresses)
                 self._update_state(was_member=True)
             case _:
@@ -87,14 +84,12 @@ class Machine:
 
     async def maintain_board(self) -> None:
         """On a manager: bring the board and the secrets up to date, and remove a dead manager for its replacement."""
-        if self._role != "manager" or (await self._node.status()).role != "manager":
+        if self.role != "manager" or (await self._node.status()).role != "manager":
             return
         if self._clock.monotonic() - self._maintained_at < FOLLOWER_SECONDS and not await self._node.is_leader():
             return
-        join_info, newcomer = (
-            await self._read_or_discard(JOIN_INFO, JoinInfo),
-            await self._read_or_discard(NEWCOMER, Newcomer),
-        )
+        join_info = await self._read_or_discard(JOIN_INFO, JoinInfo)
+        newcomer = await self._read_or_discard(NEWCOMER, Newcomer)
         managers, tokens = await self._node.managers(), await self._node.tokens()
         digest = parse_join_token(tokens["worker"]).digest
         plan = upkeep.decide(managers, digest=digest, join_info=join_info, newcomer=newcomer, now=self._clock.now())
@@ -112,9 +107,7 @@ class Machine:
         self._maintained_at = self._clock.monotonic()
 
     async def step_down(self) -> bool:
-        """Demote this node, and return whether it is no longer a manager. The last manager stays, since it holds the
-        cluster.
-        """
+        """Demote this node, and return whether it is a worker now. The last manager is never demoted."""
         if (await self._node.status()).role != "manager":
             return True
         await self._node.step_down()
@@ -135,10 +128,10 @@ class Machine:
         elif state.was_member:
             join_info = await self._read(JOIN_INFO, JoinInfo) if status.problem and status.role == "worker" else None
         elif (join_info := await self._read(JOIN_INFO, JoinInfo)) is not None:
-            token = await self._cloud.read_secret(self._role)
-        elif self._role == "manager":
+            token = await self._cloud.read_secret(self.role)
+        elif self.role == "manager":
             term = await self._open_term()
-        return Observation(self._identity.id, self._role, state, status, join_info, _digest_of(token), term), token
+        return Observation(self._identity.id, self.role, state, status, join_info, _digest_of(token), term), token
 
     async def _open_term(self) -> Term:
         number = 1

@@ -59,7 +59,7 @@ class LocalNode:
         problem = response["trouble"]
         return NodeStatus(
             response["role"],
-            tuple(each["addr"] for each in response["managers"]),
+            tuple(manager["addr"] for manager in response["managers"]),
             problem["message"],
             is_removed=bool(response["role"]) and problem["remedy"] == NodeRemoved.remedy,
         )
@@ -69,7 +69,9 @@ class LocalNode:
         await _pyswarm("init", "--if-needed", "--quiet", removal, *self._init_flags, *_flags_of(identity))
 
     async def join(self, identity: Identity, token: str, addresses: Sequence[str]) -> None:
-        await _pyswarm("join", "--if-needed", "--token-file=-", *_flags_of(identity), "--", *addresses, given=token)
+        await _pyswarm(
+            "join", "--if-needed", "--token-file=-", *_flags_of(identity), "--", *addresses, stdin_text=token
+        )
 
     async def leave(self, *, drain_seconds: float | None = None) -> None:
         drain = () if drain_seconds is None else ("--drain", f"--drain-timeout={drain_seconds:.0f}s")
@@ -150,20 +152,20 @@ def _flags_of(identity: Identity) -> list[str]:
     ]
 
 
-async def _pyswarm(*words: str, given: str = "") -> None:
+async def _pyswarm(*args: str, stdin_text: str = "") -> None:
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
-        Path(sys.executable).with_name("pyswarm"), *words, stdin=pipe, stdout=asyncio.subprocess.DEVNULL, stderr=pipe
+        Path(sys.executable).with_name("pyswarm"), *args, stdin=pipe, stdout=asyncio.subprocess.DEVNULL, stderr=pipe
     )
     try:
         async with asyncio.timeout(_COMMAND_SECONDS):
-            _, stderr = await process.communicate(given.encode())
+            _, stderr = await process.communicate(stdin_text.encode())
     except TimeoutError as error:
-        raise Unavailable(f"pyswarm {words[0]} timed out", remedy="See /var/log/pyswarm on the machine.") from error
+        raise Unavailable(f"pyswarm {args[0]} timed out", remedy="See /var/log/pyswarm on the machine.") from error
     finally:
         if process.returncode is None:
             with suppress(ProcessLookupError):
                 process.kill()
     if process.returncode:
         # Its last lines are the cause and the remedy; progress output precedes them.
-        raise Unavailable(f"pyswarm {words[0]} failed: {' '.join(stderr.decode(errors='replace').splitlines()[-4:])}")
+        raise Unavailable(f"pyswarm {args[0]} failed: {' '.join(stderr.decode(errors='replace').splitlines()[-4:])}")

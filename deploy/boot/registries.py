@@ -22,7 +22,7 @@ def configure(boot_settings: settings.BootSettings, logins_file: Path) -> None:
 
 
 def replace_registries(hosts: Sequence[str], *, settings_file: Path, logins_file: Path) -> None:
-    """Make `hosts` the list in the settings and on the node. Logins that an administrator added are kept."""
+    """Replace the registries in the settings and on the node with `hosts`. Logins that an administrator added stay."""
     text = settings_file.read_bytes()
     dropped = set(settings.parse(text).registries) - set(hosts)
     fields = json.loads(text)
@@ -31,8 +31,8 @@ def replace_registries(hosts: Sequence[str], *, settings_file: Path, logins_file
     configure(settings.parse(updated), logins_file)
     if dropped:
         logins = read_logins(logins_file)
-        kept = {host: each for host, each in logins.get(MACHINE_IDENTITY, {}).items() if host not in dropped}
-        write_logins(logins_file, {**logins, MACHINE_IDENTITY: kept})
+        remaining = {host: options for host, options in logins.get(MACHINE_IDENTITY, {}).items() if host not in dropped}
+        write_logins(logins_file, {**logins, MACHINE_IDENTITY: remaining})
     # Save the settings last, so that a retry still knows which hosts to drop.
     atomic_write(settings_file, updated, sync=Sync.FULL, mode=0o644)
 

@@ -27,9 +27,7 @@ class BootSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """On Azure: the artefact is a blob that is read as the managed identity `cloud["client_id"]`."""
 
     data_devices: tuple[str, ...] = ()
-    """Path patterns. The first matching disk that is blank, or was formatted for pyswarm before, becomes
-    /var/lib/pyswarm.
-    """
+    """Path patterns. The first matching disk that is blank or already formatted for pyswarm holds /var/lib/pyswarm."""
 
     address_pool: str = ""
     """Address pool for cluster networks; it must not overlap the machines' network. Empty means `init`'s default."""
@@ -42,8 +40,9 @@ class BootSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def registries(self) -> tuple[str, ...]:
-        """The hosts to pull from with the machine's identity. They are in `cloud`, separated by commas, because
-        earlier versions refuse unknown keys anywhere else.
+        """The hosts to pull from with the machine's identity.
+
+        They are a comma-separated value in `cloud`, because earlier versions reject unknown keys anywhere else.
         """
         return tuple(filter(None, self.cloud.get(REGISTRIES_KEY, "").split(",")))
 

@@ -1,6 +1,4 @@
-"""Decide a manager's maintenance for future machines: the join information, token rotation, and removal of dead
-managers. Pure.
-"""
+"""Decide a manager's periodic upkeep: publish join information, rotate tokens, and remove dead managers. Pure."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -38,15 +36,15 @@ class Upkeep:
 def decide(
     managers: Sequence[Manager], *, digest: str, join_info: JoinInfo | None, newcomer: Newcomer | None, now: float
 ) -> Upkeep:
-    missing = [each for each in managers if each.is_cloud_managed and not each.is_reachable]
-    dead = [each.node_id for each in missing if each.down_since is not None and now - each.down_since >= DEAD_SECONDS]
-    is_awaited = newcomer is not None and now - newcomer.at < NEWCOMER_SECONDS
+    missing = [m for m in managers if m.is_cloud_managed and not m.is_reachable]
+    dead = [m.node_id for m in missing if m.down_since is not None and now - m.down_since >= DEAD_SECONDS]
+    has_newcomer = newcomer is not None and now - newcomer.at < NEWCOMER_SECONDS
     # An even count means that the replacement joined before the death was noticed. Four managers with a dead one
     # tolerate no further failure; three tolerate one.
-    must_remove = is_awaited or len(managers) % 2 == 0
+    must_remove = has_newcomer or len(managers) % 2 == 0
     rotated_at = now if join_info is None else join_info.rotated_at
     must_rotate = abs(now - rotated_at) >= ROTATION_SECONDS
-    addresses = tuple(sorted(each.address for each in managers if each.is_reachable))
+    addresses = tuple(sorted(m.address for m in managers if m.is_reachable))
     return Upkeep(
         JoinInfo(digest, addresses, accepts_managers=not missing, rotated_at=now if must_rotate else rotated_at),
         must_rotate,

@@ -24,9 +24,7 @@ runcmd:
 
 
 def parts() -> tuple[str, str]:
-    """Return the text before and after the settings. Both are ASCII without `${`, which CloudFormation would
-    substitute.
-    """
+    """Return the text before and after the settings. Both are ASCII and avoid `${`, which CloudFormation expands."""
     script = Path(__file__).with_name("install.py").read_text().rstrip("\n")
     return _BEFORE.format(script=textwrap.indent(script, " " * 6)), _AFTER
 

@@ -15,7 +15,7 @@ from pyswarm.deploy.machines.interface import DeployError, Role
 from pyswarm.deploy.machines.package_requirements import Requirements, check_distribution
 
 ADDRESS_QUOTAS = ("publicipaddresses", "ipv4standardskupublicipaddresses", "standardskupublicipaddresses")
-"""A Standard public address counts against each of these that the subscription has."""
+"""A Standard public address counts against every one of these quotas that the subscription has."""
 
 
 @dataclass(frozen=True)
@@ -43,13 +43,13 @@ def sizes_in(skus: Sequence[Any]) -> dict[str, Size]:
 
 def _size(sku: Any) -> Size:
     restrictions = at(sku, "restrictions") or []
-    barred = {zone for each in restrictions for zone in at(each, "restrictionInfo", "zones") or []}
+    restricted = {zone for item in restrictions for zone in at(item, "restrictionInfo", "zones") or []}
     return Size(
         name=sku["name"],
         family=at(sku, "family") or "",
-        zones=frozenset(at(sku, "locationInfo", 0, "zones") or []) - barred,
-        is_offered=not any(at(each, "type") == "Location" for each in restrictions),
-        capabilities={each["name"]: each["value"] for each in at(sku, "capabilities") or []},
+        zones=frozenset(at(sku, "locationInfo", 0, "zones") or []) - restricted,
+        is_offered=not any(at(item, "type") == "Location" for item in restrictions),
+        capabilities={item["name"]: item["value"] for item in at(sku, "capabilities") or []},
     )
 
 
@@ -59,40 +59,44 @@ def check_size(sizes: Mapping[str, Size], config: AzureConfig, role: Role, *, pa
     is_spot = config.is_spot and role is Role.WORKER
     # The architecture of a renamed package is unknown.
     is_arm = (
-        True if _has(package_name, "arm64", "aarch64") else False if _has(package_name, "amd64", "x86_64") else None
+        True
+        if _contains_any(package_name, "arm64", "aarch64")
+        else False
+        if _contains_any(package_name, "amd64", "x86_64")
+        else None
     )
 
-    def flaw(size: Size) -> str:
-        flaws = (
+    def size_problem(size: Size) -> str:
+        checks = (
             (not size.is_offered, f"is not offered to this subscription in {region}"),
             (size.capabilities.get("PremiumIO") != "True", "does not support premium disks"),
             (is_spot and size.capabilities.get("LowPriorityCapable") != "True", "cannot be a spot machine"),
             (is_arm not in (None, size.is_arm), f"has a different CPU architecture than {package_name}"),
         )
-        return next((text for has, text in flaws if has), "")
+        return next((text for applies, text in checks if applies), "")
 
-    fitting = sorted(
-        (each.cores, each.name)
-        for each in sizes.values()
-        if each.cores >= 2 and not flaw(each) and each.zones >= set(config.zones)
+    candidates = sorted(
+        (other.cores, other.name)
+        for other in sizes.values()
+        if other.cores >= 2 and not size_problem(other) and other.zones >= set(config.zones)
     )
-    examples = ", ".join([name for _, name in fitting if name.startswith("Standard_D")][:4])
-    another = f"Choose another --{role}-size" + (f", such as {examples}." if examples else ", or another --region.")
+    examples = ", ".join([name for _, name in candidates if name.startswith("Standard_D")][:4])
+    remedy = f"Choose another --{role}-size" + (f", such as {examples}." if examples else ", or another --region.")
     if size is None:
-        raise DeployError(f"{region} has no size {name}", remedy=another)
-    if problem := flaw(size):
-        raise DeployError(f"{name} {problem}", remedy=another)
-    if config.zones and not any(each.zones for each in sizes.values()):
+        raise DeployError(f"{region} has no size {name}", remedy=remedy)
+    if problem := size_problem(size):
+        raise DeployError(f"{name} {problem}", remedy=remedy)
+    if config.zones and not any(other.zones for other in sizes.values()):
         raise DeployError(
             f"{region} has no availability zones",
             remedy="Choose another --region, or pass --zones none: then one outage can stop all managers.",
         )
-    if lacking := sorted(set(config.zones) - size.zones):
+    if missing_zones := sorted(set(config.zones) - size.zones):
         raise DeployError(
-            f"{region} has no {name} for this subscription in zone {', '.join(lacking)}",
-            remedy=f"{another} Or pass --zones {','.join(sorted(size.zones)) or 'none'}.",
+            f"{region} has no {name} for this subscription in zone {', '.join(missing_zones)}",
+            remedy=f"{remedy} Or pass --zones {','.join(sorted(size.zones)) or 'none'}.",
         )
-    images = next((each for each in IMAGES.values() if config.image.startswith(each)), None)
+    images = next((urns for urns in IMAGES.values() if config.image.startswith(urns)), None)
     if images and not config.image.startswith(images[size.is_arm]):
         raise DeployError(
             f"the image {config.image} does not run on {size.name}", remedy=f"Pass --image {images[size.is_arm]}latest."
@@ -104,17 +108,17 @@ def check_package(image: str, requirements: Requirements) -> None:
     distribution = distribution_of(image)
     if distribution is None:
         return
-    fitting = next((each for each in IMAGES if each.python == requirements.python), distribution)
-    check_distribution(requirements, fitting)
-    if fitting != distribution:
+    matching = next((d for d in IMAGES if d.python == requirements.python), distribution)
+    check_distribution(requirements, matching)
+    if matching != distribution:
         is_arm = image.startswith(IMAGES[distribution][1])
         raise DeployError(
             f"the image {image} has Python {distribution.python}, and the package is for {requirements.python}",
-            remedy=f"Pass --image {IMAGES[fitting][is_arm]}latest.",
+            remedy=f"Pass --image {IMAGES[matching][is_arm]}latest.",
         )
 
 
-def _has(text: str, *words: str) -> bool:
+def _contains_any(text: str, *words: str) -> bool:
     return any(word in text for word in words)
 
 
@@ -131,11 +135,11 @@ def cores_needed(sizes: Mapping[str, Size], config: AzureConfig, new: Mapping[Ro
 
 def check_quota(usages: Sequence[Any], needed: Mapping[str, int], *, region: str) -> None:
     """`needed` is keyed by the quotas' names in lowercase."""
-    short = [
+    shortages = [
         f"{needed[key]} more {at(usage, 'name', 'localizedValue')} are needed, and {used} of {limit} are in use"
         for usage in usages
         if needed.get(key := str(at(usage, "name", "value")).lower())
         and (used := int(usage["currentValue"])) + needed[key] > (limit := int(usage["limit"]))
     ]
-    if short:
-        raise DeployError(f"the quota in {region} is too small: {'; '.join(short)}", remedy=MORE_QUOTA)
+    if shortages:
+        raise DeployError(f"the quota in {region} is too small: {'; '.join(shortages)}", remedy=MORE_QUOTA)

@@ -33,7 +33,7 @@ class AzureConfig:
     def balanced_ports(self, protocol: str) -> list[int]:
         """Return the ports that the load balancer forwards; none without one."""
         published = self.access.published if self.access.has_load_balancer else ()
-        ranges = (range(each.first, each.last + 1) for each in published if each.protocol == protocol)
+        ranges = (range(ports.first, ports.last + 1) for ports in published if ports.protocol == protocol)
         return sorted(set[int]().union(*ranges))
 
     @property
@@ -131,7 +131,7 @@ def parameters_of(config: AzureConfig, desired: DesiredCluster, *, public_key: s
         "package": desired.artefact.url or blob_name(desired.artefact),
         "packageSha256": desired.artefact.sha256,
         "sshPublicKey": public_key,
-        "adminFrom": _joined_networks(access.admin_from),
+        "adminFrom": _merge_networks(access.admin_from),
         "managers": desired.managers,
         "workers": desired.workers,
         "managerSize": config.manager_size,
@@ -139,9 +139,9 @@ def parameters_of(config: AzureConfig, desired: DesiredCluster, *, public_key: s
         "spot": config.is_spot,
         "diskGiB": config.disk_gib,
         "zones": list(config.zones),
-        "publishedTcpPorts": _joined_ports(each for each in access.published if each.protocol == "tcp"),
-        "publishedUdpPorts": _joined_ports(each for each in access.published if each.protocol == "udp"),
-        "publishFrom": _joined_networks(access.publish_from),
+        "publishedTcpPorts": _merge_ports(p for p in access.published if p.protocol == "tcp"),
+        "publishedUdpPorts": _merge_ports(p for p in access.published if p.protocol == "udp"),
+        "publishFrom": _merge_networks(access.publish_from),
         "balancedTcpPorts": config.balanced_ports("tcp"),
         "balancedUdpPorts": config.balanced_ports("udp"),
         "registries": list(config.registries),
@@ -149,16 +149,16 @@ def parameters_of(config: AzureConfig, desired: DesiredCluster, *, public_key: s
     }
 
 
-def _joined_networks(networks: Iterable[str]) -> list[str]:
+def _merge_networks(networks: Iterable[str]) -> list[str]:
     """Merge overlapping networks: Azure rejects a rule with overlapping networks or ports."""
-    return [str(each) for each in ipaddress.collapse_addresses(map(ipaddress.IPv4Network, networks))]
+    return [str(network) for network in ipaddress.collapse_addresses(map(ipaddress.IPv4Network, networks))]
 
 
-def _joined_ports(ports: Iterable[Ports]) -> list[str]:
-    joined: list[tuple[int, int]] = []
-    for first, last in sorted((each.first, each.last) for each in ports):
-        if joined and first <= joined[-1][1]:
-            joined[-1] = (joined[-1][0], max(last, joined[-1][1]))
+def _merge_ports(ports: Iterable[Ports]) -> list[str]:
+    merged: list[tuple[int, int]] = []
+    for first, last in sorted((p.first, p.last) for p in ports):
+        if merged and first <= merged[-1][1]:
+            merged[-1] = (merged[-1][0], max(last, merged[-1][1]))
         else:
-            joined.append((first, last))
-    return [str(first) if first == last else f"{first}-{last}" for first, last in joined]
+            merged.append((first, last))
+    return [str(first) if first == last else f"{first}-{last}" for first, last in merged]

@@ -28,9 +28,9 @@ _MEMBERSHIPS = (load_balancer.POOLS, "applicationGatewayBackendAddressPools", "a
 
 def parameters(group: ResourceGroup, scale_sets: Mapping[Role, Any]) -> dict[str, Any]:
     """Return the template's parameters that preserve the additions. Raise if one conflicts with the template."""
-    start = f"{group.path}/providers/Microsoft.Network"
-    network = group.rest.find("read the virtual network", f"{start}/virtualNetworks/{group.cluster}-network")
-    firewall = group.rest.find("read the security group", f"{start}/networkSecurityGroups/{group.cluster}-firewall")
+    prefix = f"{group.path}/providers/Microsoft.Network"
+    network = group.rest.find("read the virtual network", f"{prefix}/virtualNetworks/{group.cluster}-network")
+    firewall = group.rest.find("read the security group", f"{prefix}/networkSecurityGroups/{group.cluster}-firewall")
     own_pool = load_balancer.pool_id(group)
     return {
         # No option changes the network, so it is only deployed until that has succeeded once.
@@ -60,6 +60,6 @@ def _extra_memberships(scale_set: Any, own_pool: str) -> dict[str, list[Any]]:
     network = at(scale_set, "properties", "virtualMachineProfile", "networkProfile")
     settings = at(network, "networkInterfaceConfigurations", 0, "properties", "ipConfigurations", 0, "properties")
     return {
-        kind: [{"id": each["id"]} for each in at(settings, kind) or [] if each["id"].lower() != own_pool.lower()]
+        kind: [{"id": item["id"]} for item in at(settings, kind) or [] if item["id"].lower() != own_pool.lower()]
         for kind in _MEMBERSHIPS
     }

@@ -12,7 +12,7 @@ _TIMEOUT_MINUTES = 45
 """A machine gives up after the template's `wait_seconds`, and creating it takes a few more minutes."""
 
 _NAME = "pyswarm"
-_ENDED = ("Succeeded", "Failed", "Canceled")
+_FINAL_STATES = ("Succeeded", "Failed", "Canceled")
 _WHAT = "deploy the template"
 
 
@@ -24,16 +24,16 @@ def deploy(group: ResourceGroup, parameters: Mapping[str, Any]) -> Any:
         "parameters": {name: {"value": value} for name, value in parameters.items()},
     }
     group.rest.manage("PUT", _path(group), body={"properties": properties}).checked(_WHAT)
-    ended = _follow(group)
-    if at(ended, "provisioningState") != "Succeeded":
-        raise AzureError(_WHAT, at(ended, "error") or {"message": "it was canceled"})
-    return {name: at(output, "value") for name, output in (at(ended, "outputs") or {}).items()}
+    result = _follow(group)
+    if at(result, "provisioningState") != "Succeeded":
+        raise AzureError(_WHAT, at(result, "error") or {"message": "it was canceled"})
+    return {name: at(output, "value") for name, output in (at(result, "outputs") or {}).items()}
 
 
 def wait_for_previous(group: ResourceGroup) -> None:
     """Wait for a running deployment, ignoring its result. Azure accepts only one at a time, even after Ctrl-C."""
     previous = group.rest.find("read the last deployment", _path(group))
-    if previous is not None and at(previous, "properties", "provisioningState") not in _ENDED:
+    if previous is not None and at(previous, "properties", "provisioningState") not in _FINAL_STATES:
         group.report("waiting for the deployment in progress")
         _follow(group)
 
@@ -50,15 +50,15 @@ def _follow(group: ResourceGroup) -> Any:
         for operation in group.rest.list_all(
             "list the deployment's steps", f"{group.path}/deployments/{_NAME}/operations"
         ):
-            if (line := _line(at(operation, "properties"))) and line not in reported:
+            if (line := _progress_line(at(operation, "properties"))) and line not in reported:
                 reported.add(line)
                 group.report(line)
-        if at(properties, "provisioningState") in _ENDED:
+        if at(properties, "provisioningState") in _FINAL_STATES:
             break
     return properties
 
 
-def _line(operation: Any) -> str:
+def _progress_line(operation: Any) -> str:
     kind, name = (at(operation, "targetResource", key) for key in ("resourceType", "resourceName"))
     if at(operation, "provisioningOperation") != "Create" or not kind:
         return ""

@@ -60,10 +60,10 @@ class AzureError(DeployError):
         summary = "\n  ".join(_sanitized(cause) for cause in causes[:_CAUSES_MAX])
         if len(causes) > _CAUSES_MAX:
             summary += f"\n  and {len(causes) - _CAUSES_MAX} more"
-        whole = " ".join(causes).lower()
-        remedy = next((remedy for sign, remedy in _REMEDIES if sign.lower() in whole), f"Fix that. {RETRY_REMEDY}")
+        text = " ".join(causes).lower()
+        remedy = next((remedy for marker, remedy in _REMEDIES if marker.lower() in text), f"Fix that. {RETRY_REMEDY}")
         # Azure uses the same code for a disallowed region.
-        if "insufficient_claims" in challenge or ("requestdisallowedbyazure" in whole and _MFA.search(whole)):
+        if "insufficient_claims" in challenge or ("requestdisallowedbyazure" in text and _MFA.search(text)):
             remedy = f"Azure requires a second factor for changes. {mfa_remedy(challenge)}"
         super().__init__(f"cannot {what}: {summary}", remedy=remedy)
 
@@ -90,7 +90,7 @@ def _causes(error: Any, depth: int) -> Iterator[str]:
     message = str(error.get("message") or "")
     details = error.get("details")
     inner = [error.get("error"), _as_json(message), *(details if isinstance(details, list) else [])]
-    causes = [cause for each in inner for cause in _causes(each, depth - 1)]
+    causes = [cause for nested in inner for cause in _causes(nested, depth - 1)]
     if causes:
         yield from causes
     elif error.get("code") or message:
@@ -106,6 +106,6 @@ def _as_json(text: str) -> Any:
 
 def _sanitized(cause: str) -> str:
     """Reduce the text to one line without control characters: it may quote a machine's output."""
-    line = " ".join("".join(each if each.isprintable() else " " for each in cause).split())
+    line = " ".join("".join(c if c.isprintable() else " " for c in cause).split())
     half = _CHARACTERS_MAX // 2
     return line if len(line) <= _CHARACTERS_MAX else f"{line[:half]} … {line[-half:]}"

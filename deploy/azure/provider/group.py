@@ -81,9 +81,11 @@ class ResourceGroup:
             query = {"forceDeletionTypes": _FORCE_DELETION_TYPES}
             self.rest.operate(f"delete {self.name}", "DELETE", self.path, query=query, minutes=45)
         for vault in self._deleted_vaults():
-            where = f"{self.subscription}/providers/Microsoft.KeyVault/locations/{vault['properties']['location']}"
+            location_path = (
+                f"{self.subscription}/providers/Microsoft.KeyVault/locations/{vault['properties']['location']}"
+            )
             try:
-                path = f"{where}/deletedVaults/{vault['name']}/purge"
+                path = f"{location_path}/deletedVaults/{vault['name']}/purge"
                 self.rest.operate(f"purge the key vault {vault['name']}", "POST", path, minutes=15)
                 self.report(f"purged the key vault {vault['name']}")
             except AzureError as error:
@@ -91,13 +93,13 @@ class ResourceGroup:
                 self.report(error.message)
 
     def leftovers(self) -> list[str]:
-        left = [
-            f"deleted key vault {each['name']}: it costs nothing, and Azure purges it within 7 days"
-            for each in self._deleted_vaults()
+        names = [
+            f"deleted key vault {item['name']}: it costs nothing, and Azure purges it within 7 days"
+            for item in self._deleted_vaults()
         ]
         if self._is_ours(self._find()):
-            left += [f"resource group {self.name}", *(f"{each['type']} {each['name']}" for each in self.resources())]
-        return left
+            names += [f"resource group {self.name}", *(f"{item['type']} {item['name']}" for item in self.resources())]
+        return names
 
     def _find(self) -> Any:
         return self.rest.find(f"read the resource group {self.name}", self.path)
@@ -109,13 +111,15 @@ class ResourceGroup:
         # Resources that Azure creates for a machine are named after the scale set, and those for scanning a storage
         # account after the account.
         resources = self.resources()
-        starts = (f"{self.cluster}-managers", f"{self.cluster}-workers")
-        starts += tuple(
-            each["name"] for each in resources if self._is_ours(each) and "/storageAccounts" in each["type"]
+        prefixes = (f"{self.cluster}-managers", f"{self.cluster}-workers")
+        prefixes += tuple(
+            item["name"] for item in resources if self._is_ours(item) and "/storageAccounts" in item["type"]
         )
-        others = [each for each in resources if not self._is_ours(each) and not each["name"].lower().startswith(starts)]
-        if others:
-            names = ", ".join(f"{each['type']} {each['name']}" for each in others[:10])
+        foreign = [
+            item for item in resources if not self._is_ours(item) and not item["name"].lower().startswith(prefixes)
+        ]
+        if foreign:
+            names = ", ".join(f"{item['type']} {item['name']}" for item in foreign[:10])
             raise DeployError(
                 f"{self.name} contains resources that pyswarm did not create, so nothing was deleted: {names}",
                 remedy=(
@@ -129,8 +133,8 @@ class ResourceGroup:
             "list deleted vaults", f"{self.subscription}/providers/Microsoft.KeyVault/deletedVaults"
         )
         return [
-            each
-            for each in vaults
-            if self._is_ours(each["properties"])
-            and str(at(each, "properties", "vaultId")).lower().startswith(f"{self.path.lower()}/")
+            vault
+            for vault in vaults
+            if self._is_ours(vault["properties"])
+            and str(at(vault, "properties", "vaultId")).lower().startswith(f"{self.path.lower()}/")
         ]

@@ -50,7 +50,7 @@ def _with_membership(interface: Any, pool: str, *, is_member: bool) -> Any:
     changed = copy.deepcopy(interface)
     settings = changed["properties"]["ipConfigurations"][0]["properties"]
     pools = settings.get(POOLS) or []
-    others = [each for each in pools if each["id"].lower() != pool.lower()]
+    others = [item for item in pools if item["id"].lower() != pool.lower()]
     if (len(others) < len(pools)) == is_member:
         return None
     settings[POOLS] = [*others, {"id": pool}] if is_member else others

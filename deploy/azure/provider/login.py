@@ -1,4 +1,4 @@
-"""Tokens for Azure: of a service principal in the environment, or else of `az login`."""
+"""Get Azure access tokens for the service principal in the environment, or else from `az login`."""
 
 import time
 

@@ -11,10 +11,10 @@ from pyswarm.deploy.machines.interface import Artefact, DeployError
 
 
 def is_uploaded(group: ResourceGroup, artefact: Artefact) -> bool:
-    """Also returns False if this login has no read access yet."""
+    """Whether the package's blob exists. Also False if this login has no read access yet."""
     accounts = group.rest.list_all("list storage accounts", f"{group.path}/providers/Microsoft.Storage/storageAccounts")
-    ours = [at(each, "properties", "primaryEndpoints", "blob") for each in accounts if at(each, "tags", TAG)]
-    return any(blobs and _blob_request(group, "HEAD", blobs, artefact).status == 200 for blobs in ours)
+    endpoints = [at(a, "properties", "primaryEndpoints", "blob") for a in accounts if at(a, "tags", TAG)]
+    return any(blobs and _blob_request(group, "HEAD", blobs, artefact).status == 200 for blobs in endpoints)
 
 
 def upload(group: ResourceGroup, artefact: Artefact, *, blobs: str) -> None:

@@ -15,7 +15,7 @@ _DISKS = ((32, "P4"), (64, "P6"), (128, "P10"), (256, "P15"), (512, "P20"), (102
 
 _INCLUDED_RULES = 5
 _HOURS = {"1 Hour": 1, "1/Hour": 1, "1/Month": HOURS_A_MONTH}
-_LEFT_OUT = "Traffic, taxes, discounts and the few requests to key vaults and blobs are left out."
+_EXCLUSIONS = "Traffic, taxes, discounts and the few requests to key vaults and blobs are left out."
 
 
 def price_of(rest: RestClient, config: AzureConfig, desired: DesiredCluster) -> Price:
@@ -40,7 +40,7 @@ def price_of(rest: RestClient, config: AzureConfig, desired: DesiredCluster) -> 
         return PriceItem(what, count, _hourly([row for row in matches if _is_linux(row, is_spot=is_spot)]))
 
     def disk(what: str, gib: int, count: int) -> PriceItem:
-        tier = next(tier for most, tier in _DISKS if gib <= most)
+        tier = next(tier for max_gib, tier in _DISKS if gib <= max_gib)
         matches = rows(f"productName eq 'Premium SSD Managed Disks' and meterName eq '{tier} LRS Disk'")
         return PriceItem(f"{what}, {gib} GiB ({tier})", count, _hourly(matches))
 
@@ -61,7 +61,7 @@ def price_of(rest: RestClient, config: AzureConfig, desired: DesiredCluster) -> 
         balancer("further port of the load balancer", "Overage", max(config.balancing_rules - _INCLUDED_RULES, 0)),
     ]
     source = f"No prices: {failures[0]}." if failures else f"Azure's retail prices for {config.region}."
-    return Price(tuple(item for item in items if item.count), f"{source} {_LEFT_OUT}")
+    return Price(tuple(item for item in items if item.count), f"{source} {_EXCLUSIONS}")
 
 
 def _is_linux(row: Any, *, is_spot: bool) -> bool:

@@ -63,13 +63,13 @@ class AzureProvider:
         return [*warnings, *token_claims.warnings(self._rest.token(MANAGEMENT), config.access.admin_from)]
 
     def _check_resources(self, config: AzureConfig, desired: DesiredCluster) -> list[str]:
-        """The checks that need registered resource providers."""
+        """Run the checks that need registered resource providers, and return warnings."""
         assert desired.artefact is not None
         group, existing = self._group, scale_sets.scale_sets(self._group)
         _check_immutable_settings(config, existing)
         customizations.parameters(group, existing)
         missing = {role: count_of(desired, role) - _capacity(existing.get(role)) for role in Role}
-        resized = {role for role, each in existing.items() if at(each, "sku", "name") != config.size_of(role)}
+        resized = {role for role, vmss in existing.items() if at(vmss, "sku", "name") != config.size_of(role)}
         new = {role: max(count, 0) for role, count in missing.items() if count > 0 or role in resized}
         warnings = subscription.check_machines(group, config, new, package_name=desired.artefact.name) if new else []
         address = load_balancer.address(group)
@@ -95,9 +95,9 @@ class AzureProvider:
             "two key vaults and a storage account",
             f"allow ssh from {', '.join(access.admin_from)}",
         ]
-        for each in access.published:
-            ports = each.first if each.first == each.last else f"{each.first}-{each.last}"
-            lines.append(f"allow {ports}/{each.protocol} from {', '.join(access.publish_from)}")
+        for entry in access.published:
+            ports = entry.first if entry.first == entry.last else f"{entry.first}-{entry.last}"
+            lines.append(f"allow {ports}/{entry.protocol} from {', '.join(access.publish_from)}")
         if address := load_balancer.address(group):
             lines.append(f"{'keep' if access.has_load_balancer else 'delete'} the load balancer at {address}")
         elif access.has_load_balancer:
@@ -108,10 +108,10 @@ class AzureProvider:
             lines.append(f"upload {desired.artefact.name} to a private blob")
         where = f"zones {', '.join(config.zones)}" if config.zones else "no zone"
         for role in Role:
-            if (more := count_of(desired, role) - _capacity(existing.get(role))) > 0:
+            if (count := count_of(desired, role) - _capacity(existing.get(role))) > 0:
                 spot = " (spot)" if config.is_spot and role is Role.WORKER else ""
                 lines.append(
-                    f"add {more} {config.size_of(role)}{spot} to the scale set {desired.name}-{role}s, in {where}"
+                    f"add {count} {config.size_of(role)}{spot} to the scale set {desired.name}-{role}s, in {where}"
                 )
         return lines
 
@@ -133,7 +133,7 @@ class AzureProvider:
         parameters |= customizations.parameters(group, existing)
         needs_upload = desired.artefact.file is not None and not package.is_uploaded(group, desired.artefact)
         grants = registries.changes(group, config.registries)
-        if needs_upload or not all(each.principal_id for each in grants.missing):
+        if needs_upload or not all(grant.principal_id for grant in grants.missing):
             # Create the storage account and the identities first, so that no machine is billed if this step fails.
             outputs = deployment.deploy(group, {**parameters, "withMachines": False})
             grants = registries.changes(group, config.registries)

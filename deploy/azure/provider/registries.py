@@ -43,28 +43,28 @@ class Changes:
 
 def changes(group: ResourceGroup, hosts: Sequence[str]) -> Changes:
     """Compare the existing role assignments with those that pulling from `hosts` needs."""
-    wanted, assignments = _wanted(group, hosts), _assignments(group)
+    required, assignments = _required_grants(group, hosts), _assignments(group)
     # Azure refuses a second assignment of the same role, so one that the user has made counts too.
-    existing, wanted_keys = set(map(_key_of, assignments)), {each.key for each in wanted}
+    existing, required_keys = set(map(_key_of, assignments)), {grant.key for grant in required}
     return Changes(
-        missing=tuple(each for each in wanted if each.key not in existing),
-        obsolete=tuple(each["id"] for each in _own(group, assignments) if _key_of(each) not in wanted_keys),
+        missing=tuple(grant for grant in required if grant.key not in existing),
+        obsolete=tuple(a["id"] for a in _own_assignments(group, assignments) if _key_of(a) not in required_keys),
     )
 
 
 def check_permission(group: ResourceGroup, grants: Sequence[Grant]) -> None:
-    for host, scope in sorted({(each.host, each.scope) for each in grants}):
+    for host, scope in sorted({(item.host, item.scope) for item in grants}):
         permissions = group.rest.list_all(f"read your permissions on {host}", f"{scope}/{_AUTHORIZATION}/permissions")
-        if not any(_covers(each, "actions") and not _covers(each, "notActions") for each in permissions):
+        if not any(_covers(item, "actions") and not _covers(item, "notActions") for item in permissions):
             raise DeployError(
                 f"your login may not assign roles on the registry {host}",
                 remedy="It needs the role Owner or Role Based Access Control Administrator there.",
             )
 
 
-def apply(group: ResourceGroup, wanted: Changes) -> None:
-    for grant in wanted.missing:
-        assert grant.principal_id, "the template has made the identities"
+def apply(group: ResourceGroup, plan: Changes) -> None:
+    for grant in plan.missing:
+        assert grant.principal_id, "the template has created the identities"
         properties = {
             "roleDefinitionId": f"{group.subscription}/{_AUTHORIZATION}/roleDefinitions/{grant.role_definition}",
             "principalId": grant.principal_id,
@@ -74,15 +74,15 @@ def apply(group: ResourceGroup, wanted: Changes) -> None:
         }
         path = f"{grant.scope}/{_AUTHORIZATION}/roleAssignments/{uuid.uuid5(uuid.NAMESPACE_URL, ' '.join(grant.key))}"
         group.rest.manage("PUT", path, body={"properties": properties}).checked(f"allow pulls from {grant.host}")
-    for host in sorted({each.host for each in wanted.missing}):
+    for host in sorted({g.host for g in plan.missing}):
         group.report(f"allowed the nodes to pull from {host}")
-    for assignment in wanted.obsolete:
+    for assignment in plan.obsolete:
         _delete(group, assignment)
 
 
 def revoke_all(group: ResourceGroup) -> None:
     """Report failures and continue: an assignment for a deleted identity is harmless, and `leftovers` lists it."""
-    for assignment in _own(group, _assignments(group)):
+    for assignment in _own_assignments(group, _assignments(group)):
         try:
             _delete(group, assignment["id"])
         except AzureError as error:
@@ -90,16 +90,16 @@ def revoke_all(group: ResourceGroup) -> None:
 
 
 def leftovers(group: ResourceGroup) -> list[str]:
-    return [f"role assignment {each['id']}" for each in _own(group, _assignments(group))]
+    return [f"role assignment {item['id']}" for item in _own_assignments(group, _assignments(group))]
 
 
-def _wanted(group: ResourceGroup, hosts: Sequence[str]) -> list[Grant]:
+def _required_grants(group: ResourceGroup, hosts: Sequence[str]) -> list[Grant]:
     if not hosts:
         return []
     path = f"{group.subscription}/providers/Microsoft.ContainerRegistry/registries"
     registries = {
-        str(at(each, "properties", "loginServer")).lower(): each
-        for each in group.rest.list_all("list container registries", path)
+        str(at(item, "properties", "loginServer")).lower(): item
+        for item in group.rest.list_all("list container registries", path)
     }
     if unknown := [host for host in hosts if host not in registries]:
         raise DeployError(
@@ -108,7 +108,7 @@ def _wanted(group: ResourceGroup, hosts: Sequence[str]) -> list[Grant]:
             "use `pyswarm login --cluster`.",
         )
     path = f"{group.path}/providers/Microsoft.ManagedIdentity/userAssignedIdentities"
-    identities = {each["name"]: each for each in group.rest.list_all("list managed identities", path)}
+    identities = {item["name"]: item for item in group.rest.list_all("list managed identities", path)}
     principals = [at(identities, f"{group.cluster}-{role}s", "properties", "principalId") or "" for role in Role]
     return [
         Grant(host, registries[host]["id"], _pull_role(registries[host]), principal)
@@ -127,8 +127,8 @@ def _assignments(group: ResourceGroup) -> list[Any]:
     return group.rest.list_all("list role assignments", f"{group.subscription}/{_AUTHORIZATION}/roleAssignments")
 
 
-def _own(group: ResourceGroup, assignments: Sequence[Any]) -> list[Any]:
-    return [each for each in assignments if at(each, "properties", "description") == _description(group)]
+def _own_assignments(group: ResourceGroup, assignments: Sequence[Any]) -> list[Any]:
+    return [item for item in assignments if at(item, "properties", "description") == _description(group)]
 
 
 def _description(group: ResourceGroup) -> str:

@@ -33,7 +33,7 @@ VERSIONS = {
     "Microsoft.Storage": "2023-05-01",
     "": "2022-12-01",
 }
-"""API versions, selected by the first key that follows the last `/providers/` in a path."""
+"""API versions. The first key that matches the text after the last `/providers/` in a path is used."""
 _RESOURCES_VERSION = "2022-09-01"
 
 POLL_SECONDS = 5.0
@@ -102,9 +102,9 @@ class RestClient:
             response = self._follow(page["nextLink"])
         raise DeployError(f"cannot {what}: Azure returned more than {_PAGES_MAX} pages", remedy=RETRY_REMEDY)
 
-    def operate(self, what: str, method: str, path: str, *, minutes: int, **more: Any) -> None:
+    def operate(self, what: str, method: str, path: str, *, minutes: int, **kwargs: Any) -> None:
         """Request a change, and return when Azure has completed it."""
-        response = self.manage(method, path, **more).checked(what)
+        response = self.manage(method, path, **kwargs).checked(what)
         operation = response.headers.get("Azure-AsyncOperation")
         url = operation or (response.headers.get("Location") if response.status == 202 else None)
         if url is None:
@@ -134,8 +134,11 @@ class RestClient:
         return self.send(method, url, audience=MANAGEMENT, body=content, headers={"Content-Type": "application/json"})
 
     def _follow(self, url: str) -> AzureResponse:
-        target, ours = urlsplit(url), urlsplit(self.endpoints.management)
-        if (target.scheme, target.netloc.removesuffix(":443")) != (ours.scheme, ours.netloc.removesuffix(":443")):
+        target, expected = urlsplit(url), urlsplit(self.endpoints.management)
+        if (target.scheme, target.netloc.removesuffix(":443")) != (
+            expected.scheme,
+            expected.netloc.removesuffix(":443"),
+        ):
             raise DeployError(
                 f"refusing to send the Azure token to the unexpected host {target.netloc}", remedy="Check your proxy."
             )
@@ -195,9 +198,13 @@ def _is_absent(response: AzureResponse) -> bool:
 
 
 def _version_for(path: str) -> str:
-    provided = path.rpartition("/providers/")[2] if "/providers/" in path else ""
+    provider_path = path.rpartition("/providers/")[2] if "/providers/" in path else ""
     # A resource provider's registration belongs to the resource manager.
-    is_registration = bool(provided) and "/" not in provided.removesuffix("/register")
-    if is_registration or provided.startswith("Microsoft.Resources") or (not provided and "/resourceGroups/" in path):
+    is_registration = bool(provider_path) and "/" not in provider_path.removesuffix("/register")
+    if (
+        is_registration
+        or provider_path.startswith("Microsoft.Resources")
+        or (not provider_path and "/resourceGroups/" in path)
+    ):
         return _RESOURCES_VERSION
-    return next(version for start, version in VERSIONS.items() if provided.startswith(start))
+    return next(version for prefix, version in VERSIONS.items() if provider_path.startswith(prefix))

@@ -15,8 +15,8 @@ _NOT_JOINED = "exit status="
 
 
 def scale_sets(group: ResourceGroup) -> dict[Role, Any]:
-    listed = group.rest.list_all("list scale sets", f"{group.path}/{_COMPUTE}/virtualMachineScaleSets")
-    by_name = {each["name"]: each for each in listed}
+    items = group.rest.list_all("list scale sets", f"{group.path}/{_COMPUTE}/virtualMachineScaleSets")
+    by_name = {item["name"]: item for item in items}
     return {role: by_name[name] for role in Role if (name := _name(group, role)) in by_name}
 
 
@@ -25,22 +25,22 @@ def machines(group: ResourceGroup) -> list[Machine]:
     if not vms:
         return []
     network = _network_resources(group, "networkInterfaces", "publicIPAddresses")
-    return sorted((_machine(role, each, network) for role, each in vms), key=lambda each: (each.role, each.id))
+    return sorted((_machine(role, vm, network) for role, vm in vms), key=lambda vm: (vm.role, vm.id))
 
 
 def network_interfaces(group: ResourceGroup) -> dict[str, Any]:
     """Return the interface of each machine that is not being deleted, by the machine's name."""
-    vms = [each for _, each in _virtual_machines(group) if _provisioning(each) != "Deleting"]
+    vms = [vm for _, vm in _virtual_machines(group) if _provisioning(vm) != "Deleting"]
     network = _network_resources(group, "networkInterfaces")
-    return {each["name"]: interface for each in vms if (interface := _interface_of(each, network))}
+    return {vm["name"]: interface for vm in vms if (interface := _interface_of(vm, network))}
 
 
 def _network_resources(group: ResourceGroup, *kinds: str) -> dict[str, Any]:
     # Azure is inconsistent about the case of ids.
     return {
-        each["id"].lower(): each
+        resource["id"].lower(): resource
         for kind in kinds
-        for each in group.rest.list_all("list addresses", f"{group.path}/providers/Microsoft.Network/{kind}")
+        for resource in group.rest.list_all("list addresses", f"{group.path}/providers/Microsoft.Network/{kind}")
     }
 
 
@@ -65,7 +65,7 @@ def _machine(role: Role, vm: Any, network: Mapping[str, Any]) -> Machine:
 
 
 def _state(properties: Any) -> MachineState:
-    codes = {at(each, "code") for each in at(properties, "instanceView", "statuses") or []}
+    codes = {at(status, "code") for status in at(properties, "instanceView", "statuses") or []}
     if at(properties, "provisioningState") == "Deleting":
         return MachineState.LEAVING
     if "PowerState/running" in codes:
@@ -77,25 +77,23 @@ def _state(properties: Any) -> MachineState:
 
 def delete(group: ResourceGroup, role: Role, names: Sequence[str]) -> None:
     """Delete machines through the scale set, which lowers its capacity accordingly."""
-    present = {each["name"] for its_role, each in _virtual_machines(group) if its_role is role}
-    if left := sorted(present.intersection(names)):
-        group.report(f"deleting {', '.join(left)}")
+    present = {vm["name"] for vm_role, vm in _virtual_machines(group) if vm_role is role}
+    if targets := sorted(present.intersection(names)):
+        group.report(f"deleting {', '.join(targets)}")
         path = f"{group.path}/{_COMPUTE}/virtualMachineScaleSets/{_name(group, role)}/delete"
-        group.rest.operate("delete machines", "POST", path, body={"instanceIds": left}, minutes=30)
+        group.rest.operate("delete machines", "POST", path, body={"instanceIds": targets}, minutes=30)
 
 
 def delete_failed(group: ResourceGroup) -> None:
     """Delete the machines that never became nodes, so that the next deployment replaces them."""
-    failed = [(role, each) for role, each in _virtual_machines(group) if _provisioning(each) == "Failed"]
-    lost = [(role, each["name"]) for role, each in failed if _has_never_joined(group, each)]
-    for role in sorted({role for role, _ in lost}):
-        delete(group, role, [name for its_role, name in lost if its_role is role])
+    failed = [(role, vm) for role, vm in _virtual_machines(group) if _provisioning(vm) == "Failed"]
+    never_joined = [(role, vm["name"]) for role, vm in failed if _has_never_joined(group, vm)]
+    for role in sorted({role for role, _ in never_joined}):
+        delete(group, role, [name for vm_role, name in never_joined if vm_role is role])
 
 
 def _has_never_joined(group: ResourceGroup, machine: Any) -> bool:
-    """Check again whether a failed machine has joined: it keeps trying after failing the deployment, and may be a
-    manager now.
-    """
+    """Recheck a failed machine: it keeps trying to join after the deployment fails, and may be a manager now."""
     path = f"{machine['id']}/extensions/{_EXTENSION}"
     extension = group.rest.find(f"read the extension of {machine['name']}", path)
     if _provisioning(extension) == "Succeeded":
@@ -120,7 +118,7 @@ def _has_never_joined(group: ResourceGroup, machine: Any) -> bool:
 
 
 def _has_not_booted(machine: Any) -> bool:
-    codes = [str(at(each, "code")) for each in at(machine, "properties", "instanceView", "statuses") or []]
+    codes = [str(at(status, "code")) for status in at(machine, "properties", "instanceView", "statuses") or []]
     return any(code.startswith("ProvisioningState/failed/OSProvisioning") for code in codes)
 
 
@@ -139,9 +137,9 @@ def console(group: ResourceGroup, name: str) -> str:
 def _virtual_machines(group: ResourceGroup) -> list[tuple[Role, Any]]:
     # Azure only reports their power state with this filter.
     return [
-        (role, each)
+        (role, vm)
         for role, scale_set in scale_sets(group).items()
-        for each in group.rest.list_all(
+        for vm in group.rest.list_all(
             "list machines",
             f"{group.path}/{_COMPUTE}/virtualMachines",
             {"$filter": f"'virtualMachineScaleSet/id' eq '{scale_set['id']}'", "$expand": "instanceView"},

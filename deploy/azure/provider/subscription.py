@@ -15,7 +15,7 @@ _NAMESPACES = (COMPUTE, "Microsoft.KeyVault", "Microsoft.ManagedIdentity", NETWO
 
 def check_region(group: ResourceGroup, region: str) -> None:
     locations = group.rest.list_all("list the regions", f"{group.subscription}/locations")
-    regions = sorted(each["name"] for each in locations if at(each, "metadata", "regionType") != "Logical")
+    regions = sorted(item["name"] for item in locations if at(item, "metadata", "regionType") != "Logical")
     if region not in regions:
         raise DeployError(f"Azure has no region {region}", remedy=f"Set --region to one of: {', '.join(regions)}.")
 

@@ -18,9 +18,7 @@ def warnings(token: str, admin_from: Sequence[str]) -> list[str]:
 
 
 def _address_warnings(claims: Any, admin_from: Sequence[str]) -> list[str]:
-    """Warn if --admin-from excludes the caller. Azure cannot report a caller's address, but a user's token usually has
-    it.
-    """
+    """Warn if --admin-from excludes the caller, whose address Azure reports only in a user's token, if at all."""
     try:
         address = ipaddress.IPv4Address(at(claims, "ipaddr"))
     except ValueError:
