@@ -186,9 +186,9 @@ def absolute(field: str, path: str) -> None:
         reject(field, f"{path!r} is not an absolute path")
 
 
-def number(field: str, value: int, minimum: int, most: int) -> None:
-    if not minimum <= value <= most:
-        reject(field, f"{value} is not between {minimum} and {most}")
+def number(field: str, value: int, minimum: int, maximum: int) -> None:
+    if not minimum <= value <= maximum:
+        reject(field, f"{value} is not between {minimum} and {maximum}")
 
 
 def one_of(field: str, value: str, choices: Iterable[str]) -> None:

@@ -146,7 +146,7 @@ class Entry:
         return self._output is not None
 
     def open_output(self, clock: Clock, terminal: int | None = None) -> None:
-        """Start reading the container's output from its pipes, or from the master `terminal`, taking ownership of it."""
+        """Start reading the container's output, from its pipes or from `terminal`, of which it takes ownership."""
         if isinstance(self._target, Relay):
             self._target.begin()
         target: Target = (

@@ -27,7 +27,7 @@ log = get_logger(__name__)
 
 
 class ExitHandler:
-    """`tasks` owns the background tasks."""
+    """Finalizes containers that have exited. Background work runs in `tasks`."""
 
     def __init__(
         self,
@@ -130,7 +130,7 @@ class ExitHandler:
             if write:
                 self._state.write_outcome(entry.record.id, outcome)
         except OSError as error:
-            # It is stopped regardless; after a daemon restart, its exit record shows that again.
+            # The container still counts as stopped; a restarted daemon learns that from the exit record.
             log.error("failed to write the container's exit status", container=entry.record.id, error=error)
         if self._inventory.apply(entry, Ended(outcome)) is Action.CLOSE:
             entry.close()
@@ -154,8 +154,6 @@ def _is_from_failed_start(entry: Entry) -> bool:
 def _exit_error(status: int | None, record: ExitRecord | None) -> str:
     if record is not None and record.failure is not None:
         return f"it could not be started: {os.strerror(record.failure[1])}"
-    return (
-        "its exit status was lost: the container monitor (spawner) died, and this kernel cannot report it"
-        if status is None
-        else ""
-    )
+    if status is None:
+        return "its exit status was lost: the container monitor (spawner) died, and this kernel cannot report it"
+    return ""

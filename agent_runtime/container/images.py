@@ -49,8 +49,8 @@ class ImageStore(Protocol):
 
     async def remote_tags(self, reference: str, login: pb.RegistryLogin) -> list[str]: ...
 
-    async def detailed(self, wanted: str, *, with_sizes: bool) -> list[pb.Image]:
-        """Return every image, or the one that is `wanted`, with its details."""
+    async def detailed(self, reference: str, *, with_sizes: bool) -> list[pb.Image]:
+        """Return the details of the image `reference`, or of every image if it is empty."""
 
     async def check_login(self, registry: str, login: str) -> None:
         """Raise PermissionDenied if the registry rejects the credentials."""
@@ -60,12 +60,12 @@ class ImageStore(Protocol):
     async def layer_sizes(self, reference_or_id: str) -> list[int]:
         """Return the total file size of each layer of an image."""
 
-    def save(self, wanted: Sequence[str]) -> AsyncGenerator[bytes]:
+    def save(self, references: Sequence[str]) -> AsyncGenerator[bytes]:
         """Yield an archive of images."""
 
     async def push(
         self,
-        wanted: str,
+        reference: str,
         report: Callable[[pb.PushProgress], None],
         *,
         all_tags: bool = False,

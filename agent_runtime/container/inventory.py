@@ -108,7 +108,7 @@ class Inventory:
         """Return a running container's record and a pidfd of its main process. The caller must close the pidfd."""
         entry = self.entry(container_id)
         action_for(entry.record, Request.JOIN)
-        assert entry.pidfd is not None, "it runs"
+        assert entry.pidfd is not None, "a running container has a pidfd"
         return entry.record, os.dup(entry.pidfd)
 
     def uses_image(self, image_id: str) -> bool:
@@ -131,28 +131,28 @@ class Watchers:
     """
 
     def __init__(self) -> None:
-        self._pending: set[_Subscription] = set()
+        self._subscriptions: set[_Subscription] = set()
 
     def publish(self, record: ContainerRecord, *, removed: bool = False) -> None:
         """Notify subscribers that a container has changed or was removed."""
-        if self._pending:
+        if self._subscriptions:
             container = record.to_message(removed=removed)
-            for subscription in self._pending:
+            for subscription in self._subscriptions:
                 subscription.put(container)
 
-    async def subscribe(self, present: Callable[[], Iterable[pb.Container]]) -> AsyncIterator[pb.Container]:
-        """Yield what `present` returns, then every later change, without a gap."""
+    async def subscribe(self, current: Callable[[], Iterable[pb.Container]]) -> AsyncIterator[pb.Container]:
+        """Yield what `current` returns, then every later change, without a gap."""
         subscription = _Subscription()
-        for container in present():
+        for container in current():
             subscription.put(container)
-        self._pending.add(subscription)
+        self._subscriptions.add(subscription)
         try:
             while True:
                 await subscription.changed.wait()
                 for container in subscription.take():
                     yield container
         finally:
-            self._pending.discard(subscription)
+            self._subscriptions.discard(subscription)
 
 
 class _Subscription:
@@ -161,12 +161,12 @@ class _Subscription:
         self._latest: dict[str, pb.Container] = {}
 
     def put(self, container: pb.Container) -> None:
-        self._latest.pop(container.id, None)  # in the order of the latest change
+        self._latest.pop(container.id, None)  # keeps the containers ordered by their latest change
         self._latest[container.id] = container
         self.changed.set()
 
     def take(self) -> list[pb.Container]:
-        taken = list(self._latest.values())
+        containers = list(self._latest.values())
         self._latest.clear()
         self.changed.clear()
-        return taken
+        return containers

@@ -34,9 +34,7 @@ START_SECONDS = 60.0
 
 
 class CannotStart(Exception):
-    """A container failed to start. Carries the reason, a remedy if one is known, and the exit code that a shell would
-    give.
-    """
+    """A container failed to start. Carries the reason, a remedy if known, and the exit code a shell would give."""
 
     def __init__(self, reason: str, exit_code: int, cause: BaseException) -> None:
         super().__init__(reason)
@@ -49,7 +47,7 @@ class CannotStart(Exception):
 
 
 class Launcher:
-    """Call with the container's lock held."""
+    """Starts containers' main processes. Call its methods with the container's lock held."""
 
     def __init__(self, preparer: Preparer, volumes: MountedVolumes, spawner: SpawnerClient, clock: Clock) -> None:
         self._preparer = preparer
@@ -116,9 +114,7 @@ class Launcher:
             await self._drop(entry.record.id)
 
     async def discard_cgroup(self, container_id: str) -> None:
-        """Kill a container's remaining processes and remove its cgroup. If a process is stuck in the kernel, the cgroup
-        is left to the next daemon.
-        """
+        """Kill the remaining processes and remove the cgroup. If one is stuck, the next daemon removes the cgroup."""
         try:
             # The exit of PID 1 kills all other processes, so the cgroup is nearly always empty.
             if not self._preparer.cgroups.try_remove(container_id):
@@ -154,15 +150,15 @@ class Launcher:
 
     async def _start_held(self, entry: Entry, held: HeldProcess) -> Started | None:
         """Start a held container; return None if its child has died."""
-        assert held.gate is not None, "it is complete"
+        assert held.gate is not None, "a held process has a gate"
         container_id, entry.held = entry.record.id, None
         started_at = self._clock.now()
         with closing(held.gate):
             try:
-                # Start reading before it writes anything: data that waits in two pipes loses its relative order.
+                # Start reading before the container writes: data that waits in two pipes loses its relative order.
                 if not entry.reads_output:
                     entry.open_output(self._clock, held.terminal)
-                # Record it before it can exit, so that the next daemon knows about it.
+                # Record the process before it can exit, so that the next daemon knows about it.
                 self._preparer.state.publish_process(container_id)
                 held.gate.open()
             except OSError as error:

@@ -85,7 +85,7 @@ TRANSITIONS: Mapping[tuple[Phase, type[StateChange]], Transition | Ignored] = {
     (Phase.ENDING, LimitsUpdated): Ignored(),
     (Phase.ENDING, HealthChecked): Ignored(),
     (Phase.STOPPED, ResetForRestart): Transition(Phase.CREATED),
-    # Its start timed out and was abandoned.
+    # The container's start timed out and was abandoned.
     (Phase.STOPPED, HasExited): Ignored(Action.RELEASE),
     (Phase.STOPPED, Paused): Ignored(),
     (Phase.STOPPED, Unpaused): Ignored(),
@@ -110,9 +110,8 @@ RESTARTABLE_TRANSITIONS: Mapping[tuple[Phase, type[StateChange]], Transition | I
 
 def apply_change(record: ContainerRecord, change: StateChange) -> tuple[ContainerRecord, Transition | Ignored]:
     """Return the record after a state change, and the transition. A change that is too late is ignored."""
-    transition = (RESTARTABLE_TRANSITIONS if record.config.restartable else TRANSITIONS).get(
-        (record.phase, type(change))
-    )
+    table = RESTARTABLE_TRANSITIONS if record.config.restartable else TRANSITIONS
+    transition = table.get((record.phase, type(change)))
     assert transition is not None, f"container {record.id}: {type(change).__name__} while it is {record.phase.name}"
     if isinstance(transition, Ignored):
         return record, transition
@@ -148,10 +147,10 @@ class Refusal(NamedTuple):
 _NOT_RUNNING = Refusal("container {} is not running", "Start it first.")
 _STILL_RUNNING = Refusal("container {} is running", "Stop it first, or remove it with force.")
 _PAUSED = Refusal("container {} is paused", "Unpause it first.")
-_PAUSED_ALREADY = Refusal("container {} is paused already", "Unpause it.")
+_ALREADY_PAUSED = Refusal("container {} is paused already", "Unpause it.")
 _NOT_PAUSED = Refusal("container {} is not paused", "Pause it first.")
 _NO_LIMITS = Refusal("container {} has ended", "The limits of an exited container cannot be updated.")
-_RAN_ALREADY = Refusal("container {} has already run", "Create a new one: this container cannot be restarted.")
+_ALREADY_RAN = Refusal("container {} has already run", "Create a new one: this container cannot be restarted.")
 _ATTACH_STOPPED = Refusal("you cannot attach to a stopped container", "Start it first.")
 _ATTACH_PAUSED = Refusal("you cannot attach to a paused container", "Unpause it first.")
 
@@ -159,10 +158,10 @@ _COLUMNS = {Phase.CREATED: 0, Phase.GONE_EARLY: 0, Phase.RUNNING: 1, Phase.PAUSE
 
 REQUEST_ACTIONS: Mapping[Request, tuple[Action | Refusal, ...]] = {
     # ............ CREATED, RUNNING, PAUSED, ENDING, STOPPED
-    Request.START: (Action.LAUNCH, Action.NOTHING, Action.NOTHING, Action.NOTHING, _RAN_ALREADY),
+    Request.START: (Action.LAUNCH, Action.NOTHING, Action.NOTHING, Action.NOTHING, _ALREADY_RAN),
     Request.STOP: (Action.NOTHING, Action.END, Action.END, Action.END, Action.NOTHING),
     Request.SIGNAL: (_NOT_RUNNING, Action.ACT, Action.ACT, Action.ACT, _NOT_RUNNING),
-    Request.PAUSE: (_NOT_RUNNING, Action.ACT, _PAUSED_ALREADY, _NOT_RUNNING, _NOT_RUNNING),
+    Request.PAUSE: (_NOT_RUNNING, Action.ACT, _ALREADY_PAUSED, _NOT_RUNNING, _NOT_RUNNING),
     Request.UNPAUSE: (_NOT_PAUSED, _NOT_PAUSED, Action.ACT, _NOT_PAUSED, _NOT_PAUSED),
     Request.LIMIT: (Action.ACT, Action.ACT, Action.ACT, _NO_LIMITS, _NO_LIMITS),
     Request.CHECK: (_NOT_RUNNING, Action.ACT, Action.ACT, Action.ACT, _NOT_RUNNING),
@@ -185,9 +184,8 @@ _RESTARTABLE_REQUEST_ACTIONS: Mapping[Request, tuple[Action | Refusal, ...]] = {
 
 def action_for(record: ContainerRecord, request: Request) -> Action:
     """Return the action for a request. Raises FailedPrecondition if the container's phase does not allow it."""
-    action = (_RESTARTABLE_REQUEST_ACTIONS if record.config.restartable else REQUEST_ACTIONS)[request][
-        _COLUMNS[record.phase]
-    ]
+    table = _RESTARTABLE_REQUEST_ACTIONS if record.config.restartable else REQUEST_ACTIONS
+    action = table[request][_COLUMNS[record.phase]]
     if isinstance(action, Refusal):
         raise FailedPrecondition(action.message.format(record.id), remedy=action.remedy)
     return action

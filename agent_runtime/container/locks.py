@@ -18,14 +18,14 @@ T = TypeVar("T")
 
 
 class ContainerLocks:
-    """`tasks` owns the operations."""
+    """Per-container locks. Shielded operations run in `tasks`."""
 
     def __init__(self, inventory: Inventory, tasks: asyncio.TaskGroup) -> None:
         self._inventory = inventory
         self._tasks = tasks
         self._operations: set[asyncio.Task[Any]] = set()
         self._frozen_volumes: dict[asyncio.Event, frozenset[str]] = {}
-        """Keyed by the event that is set when their freeze ends."""
+        """The names of frozen volumes, keyed by the event that is set when their freeze ends."""
 
     @asynccontextmanager
     async def locked(self, container_id: str) -> AsyncIterator[Entry]:
@@ -95,15 +95,15 @@ class ContainerLocks:
             if not result.done():
                 result.set_result(outcome)
 
-        def end(task: asyncio.Task[None]) -> None:
+        def on_done(task: asyncio.Task[None]) -> None:
             self._operations.discard(task)
             if not result.done():
-                result.cancel()  # the daemon stops
+                result.cancel()  # the daemon is stopping
 
         # Not `asyncio.shield`, which would cost the caller one more loop iteration.
         task = self._tasks.create_task(run())
         self._operations.add(task)
-        task.add_done_callback(end)
+        task.add_done_callback(on_done)
         return (await result)()
 
     def close(self) -> None:

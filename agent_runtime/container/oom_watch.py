@@ -34,7 +34,7 @@ class _Watched:
     """How many kills have been reported."""
     timer: asyncio.TimerHandle | None = None
     quiet_until: float = 0.0
-    """In event loop time."""
+    """The earliest time of the next report, on the event loop's clock."""
     eventfd: int | None = None
     watch: int | None = None
     recheck_delays: list[float] = field(default_factory=list)
@@ -42,7 +42,7 @@ class _Watched:
 
 
 class OomWatch:
-    """Create it inside the event loop."""
+    """Reports OOM kills to a callback. Must be created inside the event loop."""
 
     def __init__(self, cgroups: Cgroups, on_oom_kill: OomCallback) -> None:
         self._cgroups = cgroups
@@ -71,7 +71,7 @@ class OomWatch:
             os.close(watched.eventfd)
         if watched.watch is not None:
             del self._names[watched.watch]
-            assert self._inotify is not None, "it gave the watch"
+            assert self._inotify is not None, "a watch implies an inotify instance"
             try:
                 self._inotify.remove(watched.watch)
             except OSError as error:
@@ -109,14 +109,14 @@ class OomWatch:
         self._check(name, watched)
 
     def _on_changes(self) -> None:
-        assert self._inotify is not None, "it is what became readable"
+        assert self._inotify is not None
         changed = self._inotify.changed()
         names = self._watched if OVERFLOWED in changed else {self._names[watch] for watch in changed & set(self._names)}
         for name in list(names):
             self._check(name, self._watched[name])
 
     def _on_v1_event(self, name: str, watched: _Watched) -> None:
-        assert watched.eventfd is not None, "it is what became readable"
+        assert watched.eventfd is not None
         os.eventfd_read(watched.eventfd)
         watched.recheck_delays = list(RECHECK_DELAYS_SECONDS)
         self._check(name, watched)

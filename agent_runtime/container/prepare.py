@@ -68,8 +68,8 @@ class Prepared:
 
     @property
     def joins_pid_namespace(self) -> bool:
-        """Whether it is cloned into another container's PID namespace."""
-        return any(each.type == "pid" and each.path for each in self.spec.linux.namespaces)
+        """Whether the container is cloned into another container's PID namespace."""
+        return any(ns.type == "pid" and ns.path for ns in self.spec.linux.namespaces)
 
     def close(self) -> None:
         descriptors, self.descriptors = self.descriptors, ()
@@ -181,15 +181,15 @@ class Preparer:
             return descriptor
 
         directory = f"{self.state.root}/{record.id}"
-        changed = os.listdir(f"{directory}/upper")
+        upper_names = os.listdir(f"{directory}/upper")
         layers = self.lower_layers(record, has_started=True)
         rootfs = close_later(self.overlay(record, directory, layers))
-        spec = _with_user(spec, self._user(record, rootfs, is_unchanged=not changed))
+        spec = _with_user(spec, self._user(record, rootfs, is_unchanged=not upper_names))
         if record.config.run_as_non_root and spec.process.user.uid == 0:
             raise _runs_as_root(record.config)
         if devices is not None:
             spec = self.privileges.add_devices(spec, devices, rootfs)
-        if "etc" in changed or layers == record.created.layers:
+        if "etc" in upper_names or layers == record.created.layers:
             rootfs_files.write_files(rootfs, "/etc", _ETC_MOUNT_POINTS, etc_files.LINKS)
         requested = spec.mounts
         spec = with_links_followed(spec, partial(rootfs_files.follow_links, rootfs))
@@ -223,8 +223,8 @@ class Preparer:
             if name not in opened_by_name or stat.S_ISDIR(os.fstat(opened_by_name[name]).st_mode)
         )
         if record.config.mounts:
-            own = tuple(f"{path}/" for path in (record.config.task_directory, self.host.secrets) if path)
-            volume_setup.create_nested_mount_points(spec, handed_over, directories, own=own)
+            own_roots = tuple(f"{path}/" for path in (record.config.task_directory, self.host.secrets) if path)
+            volume_setup.create_nested_mount_points(spec, handed_over, directories, own=own_roots)
         granted = frozenset(spec.process.capabilities.bounding)
         seccomp = self.filter_for(record.config, granted)
         program = program_for(
@@ -237,29 +237,29 @@ class Preparer:
         )
 
         calls = SyscallBatch()
-        first = [memory_file(calls, program.encode())]
-        first.append(calls.call("openat", n.AT_FDCWD, directory.encode(), _DIRECTORY | os.O_RDONLY))
-        calls.write_file(first[1], SPEC_FILE.encode(), runtime_spec.encode(spec), flags=_NEW, mode=0o644)
+        leading = [memory_file(calls, program.encode())]
+        leading.append(calls.call("openat", n.AT_FDCWD, directory.encode(), _DIRECTORY | os.O_RDONLY))
+        calls.write_file(leading[1], SPEC_FILE.encode(), runtime_spec.encode(spec), flags=_NEW, mode=0o644)
         clone_cgroup = self.cgroups.clone_target(record.id)
         if clone_cgroup is not None:
-            first.append(calls.call("openat", n.AT_FDCWD, os.fsencode(clone_cgroup), _DIRECTORY | os.O_PATH))
-        made = {f"cgroup {at}": opening.file_to_write(calls, path) for at, path in enumerate(cgroup_files)}
+            leading.append(calls.call("openat", n.AT_FDCWD, os.fsencode(clone_cgroup), _DIRECTORY | os.O_PATH))
+        pending = {f"cgroup {at}": opening.file_to_write(calls, path) for at, path in enumerate(cgroup_files)}
         if terminal is None:
-            made |= {stream: opening.fifo(calls, first[1], stream, spec) for stream in STREAMS}
+            pending |= {stream: opening.fifo(calls, leading[1], stream, spec) for stream in STREAMS}
         if stdin is not None:
             os.fchown(stdin, spec.process.user.uid, spec.process.user.gid)
             opened_by_name["stdin"] = close_later(os.dup(stdin))
         elif has_stdin:
-            made["stdin"] = opening.fifo(calls, first[1], STDIN, spec)
-        made |= self._etc_mounts(calls, record, spec, first[1], generated)
-        made |= self._cgroup_mounts(calls, record, handed_over, opened_by_name)
+            pending["stdin"] = opening.fifo(calls, leading[1], STDIN, spec)
+        pending |= self._etc_mounts(calls, record, spec, leading[1], generated)
+        pending |= self._cgroup_mounts(calls, record, handed_over, opened_by_name)
         results = calls.make()
-        ours = [close_later(results[each]) for each in first]
-        opened_by_name |= {name: close_later(results[each]) for name, each in made.items()}
+        leading_fds = [close_later(results[index]) for index in leading]
+        opened_by_name |= {name: close_later(results[index]) for name, index in pending.items()}
         if terminal is not None:
-            ours.append(terminal)
+            leading_fds.append(terminal)
         slots = (opened_by_name[name] for name in handover.names)
-        return Prepared(spec, program, (*ours, *slots), clone_cgroup is not None, terminal)
+        return Prepared(spec, program, (*leading_fds, *slots), clone_cgroup is not None, terminal)
 
     def _etc_mounts(
         self, calls: SyscallBatch, record: ContainerRecord, spec: Spec, directory_fd: int, paths: Sequence[str]
@@ -284,11 +284,11 @@ class Preparer:
         """Create mounts of the container's cgroups, and of the directory with their mount points."""
         if self.view is None:
             return {}
-        own = self.privileges.own_cgroups(record.id) if record.id in self.cgroups.paths.known else {}
+        separate = self.privileges.own_cgroups(record.id) if record.id in self.cgroups.paths.known else {}
         return {
             name: opening.inert_tree(
                 calls,
-                str(own.get(mount.source) or self.view.source(mount.source, record.id)),
+                str(separate.get(mount.source) or self.view.source(mount.source, record.id)),
                 is_writable="rw" in mount.options,
             )
             for name, mount in handed_over.items()
@@ -296,15 +296,13 @@ class Preparer:
         }
 
     def _user(self, record: ContainerRecord, rootfs: int, *, is_unchanged: bool) -> users.ResolvedUser:
-        """Resolve the container's user. Layers are immutable, so the result is cached per image for containers whose
-        writable layer is still empty.
-        """
-        wanted = record.config.user or record.created.image.get("User") or ""
-        key = record.created.layers, wanted, tuple(record.config.groups)
+        """Resolve the container's user. The result is cached per image while the writable layer is still empty."""
+        user_spec = record.config.user or record.created.image.get("User") or ""
+        key = record.created.layers, user_spec, tuple(record.config.groups)
         resolved_user = self._users.get(key) if is_unchanged else None
         if resolved_user is None:
             passwd, group = (rootfs_files.read_file(rootfs, path) for path in ("/etc/passwd", "/etc/group"))
-            resolved_user = users.resolve(wanted, passwd, group, key[2])
+            resolved_user = users.resolve(user_spec, passwd, group, key[2])
             if len(self._users) >= _MAX_CACHE_ENTRIES:
                 self._users.clear()
             if is_unchanged and record.id not in self.build_step_extras:
@@ -312,12 +310,10 @@ class Preparer:
         return resolved_user
 
     def lower_layers(self, record: ContainerRecord, *, has_started: bool) -> tuple[str, ...]:
-        """Return the layers below a container's writable one, lowest first: its image's and, from its first start on,
-        an init layer. Raises OSError.
-        """
+        """Return the image's layers, lowest first, plus an init layer once the container has started. Raises OSError."""
         layers = record.created.layers
-        is_wanted = has_started and record.id not in self.build_step_extras
-        init_layer = self.init_layers.layer_for(layers) if is_wanted else None
+        needs_init = has_started and record.id not in self.build_step_extras
+        init_layer = self.init_layers.layer_for(layers) if needs_init else None
         return layers if init_layer is None else (*layers, init_layer)
 
     def overlay(
@@ -351,9 +347,9 @@ def can_be_held(config: pb.ContainerConfig) -> bool:
     """Whether a container may be held before its start. It may not if it joins another container's namespaces, which
     may be gone by then, or has a custom seccomp filter, which may forbid waiting.
     """
-    wanted = config.confinement
-    joins = wanted.pid_namespace.startswith(OF_CONTAINER) or wanted.ipc_namespace.startswith(OF_CONTAINER)
-    return not joins and not wanted.seccomp
+    settings = config.confinement
+    joins = settings.pid_namespace.startswith(OF_CONTAINER) or settings.ipc_namespace.startswith(OF_CONTAINER)
+    return not joins and not settings.seccomp
 
 
 def _has_custom_privileges(config: pb.ContainerConfig) -> bool:
@@ -378,18 +374,18 @@ def _runs_as_root(config: pb.ContainerConfig) -> FailedPrecondition:
     )
 
 
-def _as_executed(spec: Spec, config: pb.ContainerConfig, more_env: Sequence[str]) -> Spec:
+def _as_executed(spec: Spec, config: pb.ContainerConfig, extra_env: Sequence[str]) -> Spec:
     """Return the spec with the variables and arguments that are never written to disk."""
     process = with_variables(spec.process, config)
-    if more_env:
-        env = {line.partition("=")[0]: line for line in (*process.env, *more_env)}
+    if extra_env:
+        env = {line.partition("=")[0]: line for line in (*process.env, *extra_env)}
         process = msgspec.structs.replace(process, env=tuple(env.values()))
     return spec if process is spec.process else msgspec.structs.replace(spec, process=process)
 
 
-def _handed_over(spec: Spec, given: Handover) -> dict[str, Mount]:
+def _handed_over(spec: Spec, handover: Handover) -> dict[str, Mount]:
     """Return the mounts that the daemon creates, by their `Handover` names."""
-    return {name: mount for at, mount in enumerate(spec.mounts) if (name := f"mounts[{at}]") in given.names}
+    return {name: mount for at, mount in enumerate(spec.mounts) if (name := f"mounts[{at}]") in handover.names}
 
 
 def memory_file(calls: SyscallBatch, content: bytes) -> int:

@@ -39,9 +39,7 @@ from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-_compiling = threading.Lock()
-
-_CLONE_FS = 0x200
+_compile_lock = threading.Lock()
 
 
 class PrivilegeSetup:
@@ -60,31 +58,31 @@ class PrivilegeSetup:
 
     def check(self, config: pb.ContainerConfig) -> None:
         """Raise InvalidArgument for a configuration that is invalid or that this host does not support."""
-        wanted = from_message(config.confinement, Confinement)
-        raise_if_any("the container", confinement_problems(wanted))
+        settings = from_message(config.confinement, Confinement)
+        raise_if_any("the container", confinement_problems(settings))
         self._check_tuning(from_message(config.tuning, Tuning), config.limits)
-        if wanted.seccomp not in ("", UNCONFINED):
-            seccomp_of(wanted.seccomp, (), n.ARCHITECTURE, kernel_version())
-        if wanted.apparmor not in ("", UNCONFINED) and not self._has_apparmor:
+        if settings.seccomp not in ("", UNCONFINED):
+            seccomp_of(settings.seccomp, (), n.ARCHITECTURE, kernel_version())
+        if settings.apparmor not in ("", UNCONFINED) and not self._has_apparmor:
             raise InvalidArgument(
-                f"the AppArmor profile {wanted.apparmor} cannot be applied: this node has no AppArmor",
+                f"the AppArmor profile {settings.apparmor} cannot be applied: this node has no AppArmor",
                 remedy="Omit the profile, or boot the node with AppArmor.",
             )
 
     def _check_tuning(self, tuning: Tuning, limits: types.Resources) -> None:
         raise_if_any("the container", tuning_problems(tuning, from_message(limits, Resources)))
-        has_sets = (tuning.cpuset_cpus or tuning.cpuset_mems) and kernel_support.CPUSET not in self.lacks
-        sets = {what: custom.available(self._cgroups, what) for what in ("cpus", "mems") if has_sets}
-        tuned.check_kernel(tuning, self.lacks, sets)
+        has_cpusets = (tuning.cpuset_cpus or tuning.cpuset_mems) and kernel_support.CPUSET not in self.lacks
+        available = {key: custom.available(self._cgroups, key) for key in ("cpus", "mems") if has_cpusets}
+        tuned.check_kernel(tuning, self.lacks, available)
         custom.parent_for(self._cgroups, tuning.cgroup_parent)
 
     def make_cgroup(self, container_id: str, config: pb.ContainerConfig) -> node_devices.DeviceSet:
         """Create a container's cgroup, and return the devices that it may use. Raises SwarmError, OSError."""
-        wanted, tuning = from_message(config.confinement, Confinement), from_message(config.tuning, Tuning)
-        devices, limits = node_devices.find(wanted, Path(self._host.root)), limits_of(config.limits)
-        if wanted.privileged or devices.rules or tuned.needs_separate_cgroup(tuning):
+        settings, tuning = from_message(config.confinement, Confinement), from_message(config.tuning, Tuning)
+        devices, limits = node_devices.find(settings, Path(self._host.root)), limits_of(config.limits)
+        if settings.privileged or devices.rules or tuned.needs_separate_cgroup(tuning):
             parent = custom.parent_for(self._cgroups, tuning.cgroup_parent)
-            rules = None if wanted.privileged else devices.rules
+            rules = None if settings.privileged else devices.rules
             custom.create_separate(self._cgroups, container_id, parent, limits, rules)
             if self._caps is not None:
                 self._caps.cap_new(container_id)
@@ -93,29 +91,27 @@ class PrivilegeSetup:
         self.tune(container_id, config.tuning)
         return devices
 
-    def updated_tuning(self, old: types.Tuning, given: types.Tuning, limits: types.Resources) -> types.Tuning:
+    def updated_tuning(self, old: types.Tuning, update: types.Tuning, limits: types.Resources) -> types.Tuning:
         """Return a container's tuning with an update applied. Raises InvalidArgument."""
-        tuning = tuned.updated(from_message(old, Tuning), from_message(given, Tuning))
+        tuning = tuned.updated(from_message(old, Tuning), from_message(update, Tuning))
         self._check_tuning(tuning, limits)
         return to_message(tuning, types.Tuning)
 
     def tune(self, container_id: str, message: types.Tuning) -> None:
         """Write a tuning to the container's cgroup. Raises FailedPrecondition."""
         tuning = kernel_support.without_unsupported(from_message(message, Tuning), self.lacks)
-        resources = tuned.resources_of(tuning, {each.path: _block_device(each.path) for each in tuning.device_limits})
+        resources = tuned.resources_of(tuning, {disk.path: _block_device(disk.path) for disk in tuning.device_limits})
         files = cgroup_files.v1_files(resources), cgroup_files.v2_files(resources)
         custom.tune(self._cgroups, container_id, *files)
 
     def add_devices(self, spec: Spec, devices: node_devices.DeviceSet, rootfs: int) -> Spec:
-        """Return the spec with the devices and their mounts, variables and groups. Their symlinks are created in
-        `rootfs`.
-        """
+        """Return the spec with the devices' nodes, mounts, variables and groups. Creates their symlinks in `rootfs`."""
         for link, target in devices.links.items():
             rootfs_files.write_files(rootfs, posixpath.dirname(link), {}, {posixpath.basename(link): target})
         env = {line.partition("=")[0]: line for line in (*spec.process.env, *devices.env)}
         if devices.libraries:
-            own = env.get("LD_LIBRARY_PATH", "").partition("=")[2]
-            env["LD_LIBRARY_PATH"] = f"LD_LIBRARY_PATH={':'.join(filter(None, (own, *devices.libraries)))}"
+            existing = env.get("LD_LIBRARY_PATH", "").partition("=")[2]
+            env["LD_LIBRARY_PATH"] = f"LD_LIBRARY_PATH={':'.join(filter(None, (existing, *devices.libraries)))}"
         user = spec.process.user
         user = replace(user, additional_gids=tuple(dict.fromkeys((*user.additional_gids, *devices.groups))))
         return replace(
@@ -125,35 +121,33 @@ class PrivilegeSetup:
             linux=replace(spec.linux, devices=tuple(devices.nodes.values())),
         )
 
-    def open_shared(self, spec: Spec, keep: Callable[[int], int]) -> dict[str, int]:
+    def open_shared(self, spec: Spec, close_later: Callable[[int], int]) -> dict[str, int]:
         """Open the namespaces and mounts shared with other containers, keyed by their `Handover` names."""
         opened = {
-            f"namespace {each.type}": keep(first_process(self._state, each.path, each.type))
-            for each in spec.linux.namespaces
-            if each.path.startswith(OF_CONTAINER)
+            f"namespace {ns.type}": close_later(first_process(self._state, ns.path, ns.type))
+            for ns in spec.linux.namespaces
+            if ns.path.startswith(OF_CONTAINER)
         }
         for at, mount in enumerate(spec.mounts):
             if mount.source.startswith(OF_CONTAINER):
-                opened[f"mounts[{at}]"] = keep(shared_memory(opened["namespace ipc"]))
+                opened[f"mounts[{at}]"] = close_later(shared_memory(opened["namespace ipc"]))
         return opened
 
     def own_cgroups(self, container_id: str) -> dict[str, Path]:
-        """Return the cgroup directories of a container with a separate cgroup, keyed by the names under which it sees
-        them.
-        """
-        place = self._cgroups.path_of(container_id)
-        return {name: top / place for name, top in self._cgroups.privileged_view.items()}
+        """Return the directories of a container's separate cgroup, keyed by their names inside the container."""
+        path = self._cgroups.path_of(container_id)
+        return {name: root / path for name, root in self._cgroups.privileged_view.items()}
 
-    def filter_for(self, wanted: types.Confinement, capabilities: frozenset[str]) -> bytes:
+    def filter_for(self, settings: types.Confinement, capabilities: frozenset[str]) -> bytes:
         """Return the BPF program of a container that does not use the default filter; empty if it is unconfined."""
-        return b"" if wanted.seccomp in ("", UNCONFINED) else _compiled(wanted.seccomp, capabilities)
+        return b"" if settings.seccomp in ("", UNCONFINED) else _compile_filter(settings.seccomp, capabilities)
 
 
 @lru_cache(maxsize=16)
-def _compiled(text: str, capabilities: frozenset[str]) -> bytes:
+def _compile_filter(text: str, capabilities: frozenset[str]) -> bytes:
     seccomp = seccomp_of(text, capabilities, n.ARCHITECTURE, kernel_version())
     try:
-        with _compiling:
+        with _compile_lock:
             return b"" if seccomp is None else compile_config(seccomp)
     except ValueError as error:
         raise InvalidArgument(f"invalid seccomp profile: {error}", remedy="Correct the profile.") from error
@@ -162,17 +156,16 @@ def _compiled(text: str, capabilities: frozenset[str]) -> bytes:
 def _block_device(path: str) -> tuple[int, int]:
     try:
         status = os.stat(path)
-        why = "" if stat.S_ISBLK(status.st_mode) else "not a block device"
+        problem = "" if stat.S_ISBLK(status.st_mode) else "not a block device"
     except OSError as error:
-        why = os.strerror(error.errno or 0).lower()
-    if why:
-        raise FailedPrecondition(f"cannot limit the I/O of {path}: {why}", remedy="Name a disk of this node.")
+        problem = os.strerror(error.errno or 0).lower()
+    if problem:
+        raise FailedPrecondition(f"cannot limit the I/O of {path}: {problem}", remedy="Name a disk of this node.")
     return os.major(status.st_rdev), os.minor(status.st_rdev)
 
 
 def first_process(state: StateDirectory, mode: str, kind: str) -> int:
-    """Return a pidfd of the container that `mode` names, whose `kind` of namespace is to be joined. Raises
-    FailedPrecondition, in Docker's words."""
+    """Return a pidfd of the container named in `mode`, to join its `kind` namespace. Raises FailedPrecondition."""
     other = mode.removeprefix(OF_CONTAINER)
     check_id(other)
     record = state.process_record(other)
@@ -200,9 +193,9 @@ def shared_memory(pidfd: int) -> int:
 
     def copy() -> int:
         # A mount can only be cloned from inside its namespace. This thread enters it permanently, and then exits.
-        syscalls.unshare(_CLONE_FS)
+        syscalls.unshare(n.CLONE_FS)
         syscalls.syscall("setns", pidfd, n.CLONE_NEWNS)
         return mounts.clone_tree(Path("/dev/shm"), recursive=False)
 
-    with ThreadPoolExecutor(1) as one:
-        return one.submit(copy).result()
+    with ThreadPoolExecutor(1) as executor:
+        return executor.submit(copy).result()

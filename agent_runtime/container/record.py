@@ -34,11 +34,11 @@ class Phase(Enum):
 
     CREATED = auto()
     GONE_EARLY = auto()
-    """Its exit was reported before its start."""
+    """The container's exit was reported before its start."""
     RUNNING = auto()
     PAUSED = auto()
     ENDING = auto()
-    """Its main process has exited; its output and exit status are being saved."""
+    """The main process has exited; its output and exit status are being saved."""
     STOPPED = auto()
 
 
@@ -51,9 +51,7 @@ class ExitRecord(msgspec.Struct, frozen=True):
 
 
 class Exited(msgspec.Struct, frozen=True):
-    """What is known of the main process's exit: the spawner's record, or only the wait status. With neither, the record
-    may be on disk.
-    """
+    """The main process's exit: the spawner's record or just the wait status. If neither is set, check the disk."""
 
     record: ExitRecord | None = None
     status: int | None = None
@@ -98,14 +96,14 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     exited: Exited | None = None
     outcome: ContainerOutcome | None = None
     limits: types.Resources | None = None
-    """Limits that were updated since; None: those of the request."""
+    """The limits set by the latest update; None if those of the request still apply."""
     tuning: types.Tuning | None = None
-    """Tuning that was updated since; None: that of the request."""
+    """The tuning set by the latest update; None if that of the request still applies."""
     paused: bool = False
     oom_kills: int = 0
-    """How many OOM kills have been detected in it."""
+    """The number of OOM kills detected so far."""
     health: pb.ContainerHealth | None = None
-    """Its last reported health; None if it has no health check."""
+    """The last reported health; None if the container has no health check."""
     former: PreviousRun | None = None
     was_stopped: bool = False
     """A stop of this restartable container was requested during this run."""
@@ -113,13 +111,13 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     etc_directory: str = ""
     """The directory with its /etc/hosts, /etc/hostname and /etc/resolv.conf, once it has been started."""
     apparmor_profile: str = ""
-    """The profile that its latest start applied."""
+    """The profile that the latest start applied."""
 
     def matches_request(self, config: pb.ContainerConfig) -> bool:
         return fingerprint(config) == self.created.request if self.created.request else config == self.config
 
     def needs_durable_volume(self, name: str) -> bool:
-        """Return whether one of its volumes is used again after a power failure. A private volume has no name."""
+        """Return whether a volume of this container must survive a power failure. A private volume has no name."""
         return bool(name) and not (self.config.volatile and name in self.created.anonymous)
 
     def writes_to(self, volume_names: Collection[str]) -> bool:
@@ -137,7 +135,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
 
     @property
     def input_can_end(self) -> bool:
-        """Whether its stdin is closed when the attached client's input ends. Never true for a terminal."""
+        """Whether stdin is closed when the attached client's input ends. Never true for a terminal."""
         config = self.config
         return config.restartable and config.open_stdin and config.stdin_once and not config.tty
 
@@ -146,8 +144,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
         """The requested config, with the current limits."""
         if self.limits is None:
             return self.config
-        config = pb.ContainerConfig()
-        config.CopyFrom(self.config)
+        config = copy_of(self.config)
         config.limits.CopyFrom(self.limits)
         if self.tuning is not None:
             config.tuning.CopyFrom(self.tuning)
@@ -155,9 +152,9 @@ class ContainerRecord(msgspec.Struct, frozen=True):
 
     @property
     def labels(self) -> dict[str, str]:
-        """Its labels over the image's, without the image's ownership labels (`pyswarm.…`)."""
-        of_image = self.created.image.get("Labels") or {}
-        image_labels = {name: str(value or "") for name, value in of_image.items() if not name.startswith("pyswarm.")}
+        """The container's labels merged over the image's, without the image's ownership labels (`pyswarm.…`)."""
+        inherited = self.created.image.get("Labels") or {}
+        image_labels = {name: str(value or "") for name, value in inherited.items() if not name.startswith("pyswarm.")}
         return {**image_labels, **self.config.labels}
 
     @property
@@ -166,7 +163,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
 
     @property
     def is_alive(self) -> bool:
-        """Whether its main process was started and has not ended: it is running or paused."""
+        """Whether the container is running or paused: its main process was started and has not ended."""
         return self.process is not None and self.outcome is None
 
     @property
@@ -277,7 +274,7 @@ def parse_signal(text: str) -> int:
         return signal.SIGRTMIN + offset
     if name.startswith("RTMAX-") and (offset := whole_number(name[6:], most=realtime)) is not None:
         return signal.SIGRTMAX - offset
-    named = getattr(signal, f"SIG{name}", None)
-    if isinstance(named, signal.Signals):
-        return int(named)
+    member = getattr(signal, f"SIG{name}", None)
+    if isinstance(member, signal.Signals):
+        return int(member)
     raise InvalidArgument(f"invalid signal {text!r}", remedy="Use a name such as SIGTERM, or a number.")

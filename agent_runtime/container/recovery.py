@@ -60,12 +60,12 @@ def discover(stored: list[StoredContainer], *, owned: Set[str], machine: str) ->
         undecided = container.record.outcome is None and container.process is not None and container.exit is None
         same_machine = container.process is not None and container.process.machine == machine
         pidfd = open_pidfd(container.process.process) if undecided and same_machine and container.process else None
-        fate, reason = classify(
+        state, reason = classify(
             container,
             alive=pidfd is not None,
             owned=container.record.id in owned,
             machine=machine,
             init_start_ticks=init.start_ticks if init else 0,
         )
-        discoveries.append(Discovery(container.record, fate, pidfd, reason))
+        discoveries.append(Discovery(container.record, state, pidfd, reason))
     return discoveries

@@ -34,7 +34,7 @@ from google.protobuf.message import DecodeError
 
 from pyswarm.agent_runtime.container.mounts import etc_mounts
 from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord, Created, ExitRecord
-from pyswarm.agent_runtime.container.runs import files as lives
+from pyswarm.agent_runtime.container.runs import files as run_files
 from pyswarm.agent_runtime.container.spawner.protocol import EXIT_FILE, PROCESS_FILE, correct_record, publish_record
 from pyswarm.agent_runtime.image.config import normalised_settings
 from pyswarm.agent_runtime.kernel import numbers as n
@@ -113,9 +113,7 @@ class StateDirectory:
         mark_top_directory(self.root)
 
     def create(self, record: ContainerRecord) -> None:
-        """Write a new container, which exists once its directory is renamed into place. Raises FailedPrecondition if
-        the write fails.
-        """
+        """Write a new container; it exists once its directory is renamed into place. Raises FailedPrecondition."""
         temporary = f"{self.root}/.new-{self._instance_tag}-{record.id}"
         try:
             try:
@@ -155,10 +153,10 @@ class StateDirectory:
     def sync(self, container_id: str) -> None:
         """Fsync a new container. Raises OSError."""
         directory = self.path(container_id)
-        lives.sync([directory / "config.pb", directory / "container.json", directory, self.root])
+        run_files.sync([directory / "config.pb", directory / "container.json", directory, self.root])
 
     def write_outcome(self, container_id: str, outcome: ContainerOutcome) -> None:
-        self._replace(container_id, lives.OUTCOME_FILE, msgspec.json.encode(outcome))
+        self._replace(container_id, run_files.OUTCOME_FILE, msgspec.json.encode(outcome))
 
     def write_limits(self, container_id: str, limits: types.Resources, tuning: types.Tuning | None = None) -> None:
         if tuning is not None:
@@ -166,7 +164,7 @@ class StateDirectory:
         self._replace(container_id, _LIMITS_FILE, limits.SerializeToString())
 
     def write_oom_kills(self, container_id: str, oom_kills: int) -> None:
-        self._replace(container_id, lives.OOM_KILLS_FILE, str(oom_kills).encode())
+        self._replace(container_id, run_files.OOM_KILLS_FILE, str(oom_kills).encode())
 
     def _replace(self, container_id: str, name: str, content: bytes) -> None:
         path = self._file(container_id, name)
@@ -218,17 +216,20 @@ class StateDirectory:
             config = pb.ContainerConfig.FromString((path / "config.pb").read_bytes())
             created = msgspec.json.decode((path / "container.json").read_bytes(), type=Created)
             created = msgspec.structs.replace(created, image=normalised_settings(created.image))
-            updated = path / _LIMITS_FILE
-            limits = types.Resources.FromString(updated.read_bytes()) if path_exists(updated) else None
-            tuned = path / _TUNING_FILE
-            tuning = types.Tuning.FromString(tuned.read_bytes()) if limits is not None and path_exists(tuned) else None
+            limits_pb, tuning_pb = path / _LIMITS_FILE, path / _TUNING_FILE
+            limits = types.Resources.FromString(limits_pb.read_bytes()) if path_exists(limits_pb) else None
+            tuning = (
+                types.Tuning.FromString(tuning_pb.read_bytes())
+                if limits is not None and path_exists(tuning_pb)
+                else None
+            )
         except (FileNotFoundError, DecodeError, msgspec.DecodeError) as error:
             log.error("discarding a damaged container", directory=path.name, error=error)
             return None
         process = _read(path / PROCESS_FILE, ProcessRecord)
         if process is None and path_exists(path / PROCESS_FILE):
             process = _TORN_PROCESS_RECORD
-        outcome = _read(path / lives.OUTCOME_FILE, ContainerOutcome)
+        outcome = _read(path / run_files.OUTCOME_FILE, ContainerOutcome)
         record = ContainerRecord(
             path.name,
             config,
@@ -238,11 +239,11 @@ class StateDirectory:
             outcome=outcome,
             limits=limits,
             tuning=tuning,
-            oom_kills=_read(path / lives.OOM_KILLS_FILE, int) or 0,
+            oom_kills=_read(path / run_files.OOM_KILLS_FILE, int) or 0,
             apparmor_profile=(_read(path / SPEC_FILE, _SpecExcerpt) or _SpecExcerpt()).process.apparmor_profile,
         )
         if config.restartable:
-            record = lives.load_into(path, record)
+            record = run_files.load_into(path, record)
         record = msgspec.structs.replace(record, etc_directory=etc_mounts.existing_directory(self.root, record))
         return StoredContainer(record, process, _read(path / EXIT_FILE, ExitRecord))
 
@@ -261,7 +262,7 @@ def _root_of(layers: Sequence[str]) -> tuple[int, int, int]:
 
 
 def _read(path: Path | str, kind: type[T]) -> T | None:
-    """Return a record, or None if it is missing; one torn by a power cut counts as missing."""
+    """Return a record, or None if it is missing or was torn by a power failure."""
     try:
         return msgspec.json.decode(small_files.read(path), type=kind)
     except FileNotFoundError:

@@ -54,8 +54,7 @@ class ContainerStopper:
             self._signal(entry, number or entry.record.stop_signal)
             await self._thaw(entry)
         seconds = entry.record.grace_seconds if grace_seconds is None else grace_seconds
-        # Wait without the lock: a grace period may be long, and another caller must be able to stop or remove it
-        # sooner.
+        # Wait without the lock, so that another caller can stop or remove the container during the grace period.
         try:
             async with asyncio.timeout(None if seconds < 0 and entry.record.config.restartable else max(0.0, seconds)):
                 await ended.wait()
@@ -95,7 +94,7 @@ class ContainerStopper:
             ) from None
 
     def _record_stop_request(self, entry: Entry) -> None:
-        """Record that the stop was requested, which restart policies check; not during a host shutdown."""
+        """Record the stop request for restart policies to check, unless the host is shutting down."""
         if entry.record.config.restartable and not entry.record.was_stopped and not entry.stop_reason:
             try:
                 write_was_stopped(entry.directory)

@@ -19,17 +19,17 @@ _MAX_QUEUED_CHUNKS = 16
 
 
 class ExecSession:
-    """Owns `streams` from now on. `tasks` must outlive it. The process is killed after `timeout_seconds`, if given."""
+    """Takes ownership of `streams`; `tasks` must outlive the session. The process is killed after `timeout_seconds`."""
 
     def __init__(
         self,
-        running: ExecProcess,
+        process: ExecProcess,
         streams: ExecStreams,
         tasks: asyncio.TaskGroup,
         *,
         timeout_seconds: float | None = None,
     ) -> None:
-        self._running = running
+        self._process = process
         self._timeout_seconds = timeout_seconds
         self._timed_out = False
         self._streams = streams
@@ -54,11 +54,11 @@ class ExecSession:
     async def _wait_for_exit(self) -> int | None:
         try:
             async with asyncio.timeout(self._timeout_seconds):
-                return await asyncio.shield(self._running.ended)
+                return await asyncio.shield(self._process.ended)
         except TimeoutError:
             self._timed_out = True
-            self._running.signal(signal.SIGKILL)
-        return await self._running.ended
+            self._process.signal(signal.SIGKILL)
+        return await self._process.ended
 
     async def _pump(self, name: str) -> None:
         while data := await self._streams.read(name):
@@ -93,4 +93,4 @@ class ExecSession:
             elif kind == "resize":
                 self._streams.resize(message.resize.rows, message.resize.columns)
             elif kind == "signal":
-                self._running.signal(parse_signal(message.signal))
+                self._process.signal(parse_signal(message.signal))

@@ -34,11 +34,8 @@ class ExecStreams:
             self.child_ends = (slave, slave, slave)
             self.stdin = os.dup(master) if stdin else None
         else:
-            ends = [os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)]
-            if stdin:
-                os.close(ends.pop())
-                read, self.stdin = os.pipe2(os.O_CLOEXEC)
-                ends.append(read)
+            read, self.stdin = os.pipe2(os.O_CLOEXEC) if stdin else (os.open(os.devnull, os.O_RDONLY), None)
+            ends = [read]
             for name in ("stdout", "stderr"):
                 self.outputs[name], write = os.pipe2(os.O_CLOEXEC)
                 ends.append(write)
@@ -56,7 +53,7 @@ class ExecStreams:
                 os.fchown(descriptor, uid, -1)
 
     def move_terminal(self, devpts: int) -> None:
-        """Replace the terminal by one from another devpts. Call before the child is started."""
+        """Replace the terminal with one from another devpts. Call this before the child is started."""
         size = fcntl.ioctl(self.outputs["stdout"], termios.TIOCGWINSZ, bytes(8))
         master, slave = terminals.open_pair(devpts)
         fcntl.ioctl(master, termios.TIOCSWINSZ, size)

@@ -61,9 +61,9 @@ class CompressedFile(PlainFile):
 
     def __init__(self, descriptor: int) -> None:
         super().__init__(descriptor)
-        self._begins = [0]
+        self._member_offsets = [0]
         """Offsets of the members found so far."""
-        self._last = -1, b""
+        self._cached_block = -1, b""
         """The last block read, cached for sequential reads."""
 
     def read(self, length: int, offset: int) -> bytes:
@@ -78,21 +78,21 @@ class CompressedFile(PlainFile):
         return result
 
     def _block(self, number: int) -> bytes:
-        if self._last[0] != number:
-            begins = self._begins
-            while len(begins) <= number + 1:
-                header = os.pread(self._descriptor, _HEADER.size, begins[-1])
+        if self._cached_block[0] != number:
+            offsets = self._member_offsets
+            while len(offsets) <= number + 1:
+                header = os.pread(self._descriptor, _HEADER.size, offsets[-1])
                 if not header:
                     return b""
                 if len(header) < _HEADER.size or _HEADER.unpack(header)[-3] != _FIELD:
                     raise _damaged()
-                begins.append(begins[-1] + _HEADER.unpack(header)[-1])
-            member = os.pread(self._descriptor, begins[number + 1] - begins[number], begins[number])
+                offsets.append(offsets[-1] + _HEADER.unpack(header)[-1])
+            member = os.pread(self._descriptor, offsets[number + 1] - offsets[number], offsets[number])
             try:
-                self._last = number, zlib.decompress(member, wbits=16 + zlib.MAX_WBITS)
+                self._cached_block = number, zlib.decompress(member, wbits=16 + zlib.MAX_WBITS)
             except zlib.error as error:
                 raise _damaged() from error
-        return self._last[1]
+        return self._cached_block[1]
 
 
 def _damaged() -> OSError:
@@ -117,37 +117,37 @@ class LogCompressor:
     """
 
     def __init__(self, full: Callable[[], list[Path]], tasks: asyncio.TaskGroup) -> None:
-        self._full = full
+        self._list_full_files = full
         self._tasks = tasks
-        self._work: asyncio.Task[None] | None = None
+        self._task: asyncio.Task[None] | None = None
 
     def wake(self) -> None:
         """Signal that a file is full."""
-        if self._work is None or self._work.done():
-            self._work = self._tasks.create_task(self._pack_all())
+        if self._task is None or self._task.done():
+            self._task = self._tasks.create_task(self._compress_all())
 
     def stop(self) -> None:
         """Stop compressing. Uncompressed files remain readable."""
-        if self._work is not None:
-            self._work.cancel()
+        if self._task is not None:
+            self._task.cancel()
 
-    async def _pack_all(self) -> None:
+    async def _compress_all(self) -> None:
         try:
-            while full := self._full():
-                await self._pack(full[0])
+            while full := self._list_full_files():
+                await self._compress(full[0])
         except FileNotFoundError:
             return  # the container was removed
         except OSError as error:
             log.warning("failed to compress a container's log file", reason=str(error))
 
-    async def _pack(self, path: Path) -> None:
+    async def _compress(self, path: Path) -> None:
         temporary = Path(f"{path}{UNFINISHED}")
         blocks = _compress_blocks(path, temporary)
         try:
             # One block at a time, because the thread pool is shared.
             while await run_to_completion(partial(next, blocks, None), takes_long=True):
                 pass
-            if path in self._full():  # else it was rotated away meanwhile
+            if path in self._list_full_files():  # else it was rotated away meanwhile
                 temporary.rename(f"{path}{SUFFIX}")
                 path.unlink()
         finally:

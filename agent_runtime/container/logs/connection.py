@@ -16,22 +16,21 @@ async def connect(address: LogAddress, collector: str) -> socket.socket:
     kind = socket.SOCK_STREAM if address.kind == "tcp" else socket.SOCK_DGRAM
     candidates = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=kind)
     family, _, protocol, _, socket_address = candidates[0]
-    return await _connected(socket.socket(family, kind | socket.SOCK_NONBLOCK, protocol), socket_address, collector)
+    return await _connect_socket(socket.socket(family, kind, protocol), socket_address, collector)
 
 
 async def _connect_path(path: str, collector: str) -> socket.socket:
     """Connect to a Unix socket of either type, datagram or stream."""
     try:
-        return await _connected(
-            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK), path, collector
-        )
+        return await _connect_socket(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM), path, collector)
     except OSError as error:
         if error.errno != errno.EPROTOTYPE:
             raise
-    return await _connected(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK), path, collector)
+    return await _connect_socket(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM), path, collector)
 
 
-async def _connected(connection: socket.socket, socket_address: Any, collector: str) -> socket.socket:
+async def _connect_socket(connection: socket.socket, socket_address: Any, collector: str) -> socket.socket:
+    connection.setblocking(False)
     try:
         await asyncio.get_running_loop().sock_connect(connection, socket_address)
     except BaseException as error:

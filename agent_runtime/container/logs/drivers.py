@@ -51,7 +51,7 @@ class DiscardTarget:
     def append(self, data: bytes, stream: str, _now: float, /) -> None:
         self.taps.publish(stream, data)
 
-    def wants_more(self, _when_it_does: Callable[[], None], /) -> bool:
+    def wants_more(self, _resume: Callable[[], None], /) -> bool:
         return True
 
     def close(self) -> None:
@@ -113,8 +113,8 @@ def _sink(record: ContainerRecord, settings: LogSettings, tag: str) -> Sink | No
     if settings.driver == GELF:
         return GelfSink(settings, _gelf_fields(record, settings, tag))
     if settings.driver == FLUENTD:
-        named = {"container_id": record.id, "container_name": f"/{container_name(record.id, record.config)}"}
-        return FluentdSink(settings, tag, {**_extra_attributes(record, settings), **named})
+        identity = {"container_id": record.id, "container_name": f"/{container_name(record.id, record.config)}"}
+        return FluentdSink(settings, tag, {**_extra_attributes(record, settings), **identity})
     if settings.splunk is not None:
         # Imported lazily, so that an idle runtime does not load a second HTTP library.
         from pyswarm.agent_runtime.container.logs.splunk import SplunkSink
@@ -125,8 +125,8 @@ def _sink(record: ContainerRecord, settings: LogSettings, tag: str) -> Sink | No
 
 def details_of(record: ContainerRecord) -> str:
     """Return the labels and variables selected by the log options, in the format of `docker logs --details`."""
-    chosen = _extra_attributes(record, settings_of(record.config))
-    return ",".join(f"{quote_plus(name)}={quote_plus(value)}" for name, value in sorted(chosen.items()))
+    attributes = _extra_attributes(record, settings_of(record.config))
+    return ",".join(f"{quote_plus(name)}={quote_plus(value)}" for name, value in sorted(attributes.items()))
 
 
 def _extra_attributes(record: ContainerRecord, settings: LogSettings) -> dict[str, str]:
@@ -152,9 +152,9 @@ def _journal_fields(record: ContainerRecord, settings: LogSettings, tag: str) ->
 
 
 def _gelf_fields(record: ContainerRecord, settings: LogSettings, tag: str) -> dict[str, object]:
-    chosen = _extra_attributes(record, settings).items()
+    attributes = _extra_attributes(record, settings).items()
     return {
-        **{name if name.startswith("_") else f"_{name}": value for name, value in chosen},
+        **{name if name.startswith("_") else f"_{name}": value for name, value in attributes},
         "_container_id": record.id,
         "_container_name": container_name(record.id, record.config),
         "_image_id": record.created.image_id,

@@ -46,7 +46,7 @@ class ContainerLog:
         self._is_at_line_end = True
         self._file: _LogFile | None = None
         self._followers: set[Callable[[], None]] = set()
-        self._packer = None if packing is None else LogCompressor(lambda: _full_files(directory), packing)
+        self._compressor = None if packing is None else LogCompressor(lambda: _full_files(directory), packing)
         self.is_closed = False
 
     def take(self, pipe: int, stream: str, now: float) -> int:
@@ -65,7 +65,7 @@ class ContainerLog:
         self._wake()
         return moved
 
-    def wants_more(self, _when_it_does: Callable[[], None], /) -> bool:
+    def wants_more(self, _resume: Callable[[], None], /) -> bool:
         return True
 
     def append(self, data: bytes, stream: str, now: float) -> None:
@@ -93,19 +93,19 @@ class ContainerLog:
         """Return the file to write to and how much may be written at once."""
         if self._file is None:
             self.directory.mkdir(mode=0o755, exist_ok=True)
-            self._file = _reopened(self.directory, max(numbers(self.directory), default=1))
+            self._file = _reopen(self.directory, max(numbers(self.directory), default=1))
             if self._line_overhead_bytes:
                 self._accounted_bytes = self._file.accounted_bytes(self._line_overhead_bytes)
         size = max(self._file.size, self._accounted_bytes if self._is_at_line_end else 0)
         if self._largest_file_bytes and size >= self._largest_file_bytes:
-            former = self._file
-            self._file = _LogFile(self.directory, former.number + 1, former.unfinished())
-            former.close()
+            previous = self._file
+            self._file = _LogFile(self.directory, previous.number + 1, previous.unfinished())
+            previous.close()
             self._accounted_bytes = 0
             for old in numbers(self.directory)[: -self._most_files]:
                 _remove(self.directory, old)
-            if self._packer is not None:
-                self._packer.wake()
+            if self._compressor is not None:
+                self._compressor.wake()
         if not self._largest_file_bytes:
             return self._file, MAX_CHUNK_BYTES
         return self._file, min(MAX_CHUNK_BYTES, self._largest_file_bytes - self._file.size)
@@ -120,8 +120,8 @@ class ContainerLog:
 
     def stop_packing(self) -> None:
         """Stop compressing full files, until a later daemon fills the next one."""
-        if self._packer is not None:
-            self._packer.stop()
+        if self._compressor is not None:
+            self._compressor.stop()
 
     def add_follower(self, wake: Callable[[], None]) -> None:
         """Call `wake` whenever the log grows, and when it is closed."""
@@ -143,7 +143,7 @@ class _LogFile:
         self._directory = directory
         self._continued = set(continued)
         self._data: dict[str, int] = {}
-        self._without_entry = dict.fromkeys(STREAMS, 0)
+        self._unindexed_bytes = dict.fromkeys(STREAMS, 0)
         flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
         self._index = os.open(path_of(directory, number, "index"), flags, 0o600)
         self.size = os.fstat(self._index).st_size
@@ -160,17 +160,17 @@ class _LogFile:
     def add_entry(self, stream: str, length: int, now: float) -> None:
         """Write the index entry for data already in the file. On OSError, the next entry covers that data too."""
         self.size += length
-        self._without_entry[stream] += length
-        entry = LogChunk(now, self._without_entry[stream], stream, stream in self._continued).encode()
+        self._unindexed_bytes[stream] += length
+        entry = LogChunk(now, self._unindexed_bytes[stream], stream, stream in self._continued).encode()
         if (written := os.write(self._index, entry)) < ENTRY.size:
             os.ftruncate(self._index, os.fstat(self._index).st_size - written)
             raise OSError(28, "the disk is full")
         self.size += ENTRY.size
         self._continued.discard(stream)
-        self._without_entry[stream] = 0
+        self._unindexed_bytes[stream] = 0
 
     def accounted_bytes(self, line_overhead_bytes: int) -> int:
-        return sum(accounted_file_bytes(each, line_overhead_bytes) for each in self._data.values())
+        return sum(accounted_file_bytes(descriptor, line_overhead_bytes) for descriptor in self._data.values())
 
     def repair_index(self) -> bool:
         """Add entries for bytes that have none. Return whether all bytes that have an entry exist."""
@@ -178,13 +178,13 @@ class _LogFile:
         if torn := len(entries) % ENTRY.size:
             os.ftruncate(self._index, len(entries) - torn)
             self.size -= torn
-        known = dict.fromkeys(STREAMS, 0)
+        indexed = dict.fromkeys(STREAMS, 0)
         for chunk in decode(entries):
-            known[chunk.stream] += chunk.length
+            indexed[chunk.stream] += chunk.length
         for stream in STREAMS:
             path = path_of(self._directory, self.number, stream)
             status = os.stat(path) if path.exists() else None
-            extra = (status.st_size if status else 0) - known[stream]
+            extra = (status.st_size if status else 0) - indexed[stream]
             if extra < 0:
                 return False
             if status and extra:
@@ -210,15 +210,15 @@ class _LogFile:
         self._data.clear()
 
 
-def _reopened(directory: Path, number: int) -> _LogFile:
+def _reopen(directory: Path, number: int) -> _LogFile:
     """Continue the file that a previous daemon wrote. If a host crash damaged it, leave it and start the next one."""
     file = _LogFile(directory, number, frozenset())
     try:
-        is_whole = file.repair_index()
+        is_intact = file.repair_index()
     except BaseException:
         file.close()  # the disk is full: this is retried with each chunk of output
         raise
-    if is_whole:
+    if is_intact:
         for stream in STREAMS:
             if path_of(directory, number, stream).exists():
                 file.descriptor_of(stream)
@@ -249,8 +249,8 @@ def _full_files(directory: Path) -> list[Path]:
 
 
 def _remove(directory: Path, number: int) -> None:
-    written = (f"{stream}{suffix}" for stream in STREAMS for suffix in ("", SUFFIX, UNFINISHED))
-    for kind in (*written, "index"):  # delete the index last: files without one would never be removed
+    stream_files = (f"{stream}{suffix}" for stream in STREAMS for suffix in ("", SUFFIX, UNFINISHED))
+    for kind in (*stream_files, "index"):  # delete the index last: files without one would never be removed
         path_of(directory, number, kind).unlink(missing_ok=True)
 
 

@@ -23,9 +23,9 @@ def fluentd_event(line: Line, fields: Mapping[str, str], *, tag: str, has_sub_se
     """Return the event of one line; `fields` are those of the container."""
     seconds = int(line.timestamp)
     nanoseconds = round((line.timestamp - seconds) * 1e6) * 1000
-    exact = msgspec.msgpack.Ext(_EVENT_TIME, struct.pack(">II", seconds, nanoseconds))
+    event_time = msgspec.msgpack.Ext(_EVENT_TIME, struct.pack(">II", seconds, nanoseconds))
     record = {**fields, "source": line.stream, "log": line.data.decode(errors="replace")}
-    return msgspec.msgpack.encode((tag, exact if has_sub_seconds else seconds, record))
+    return msgspec.msgpack.encode((tag, event_time if has_sub_seconds else seconds, record))
 
 
 class FluentdSink:
@@ -42,7 +42,7 @@ class FluentdSink:
         self._socket = await connect(self._settings.address, "fluentd")
 
     async def send(self, lines: Sequence[Line]) -> None:
-        assert self._socket is not None, "it was opened"
+        assert self._socket is not None, "open() comes first"
         is_exact = self._settings.has_sub_seconds
         events = [fluentd_event(line, self._fields, tag=self._tag, has_sub_seconds=is_exact) for line in lines]
         await asyncio.get_running_loop().sock_sendall(self._socket, b"".join(events))

@@ -25,7 +25,7 @@ _CONTINUES = 1
 
 
 class LogChunk(NamedTuple):
-    """`timestamp`: seconds since the epoch; `continues`: the first of its stream in a file, in the middle of a line."""
+    """An index entry. `continues` marks a stream's first chunk in a file if it begins in the middle of a line."""
 
     timestamp: float
     length: int
@@ -38,10 +38,10 @@ class LogChunk(NamedTuple):
 
 def decode(entries: bytes) -> list[LogChunk]:
     """Return the chunks of an index, ignoring a torn last entry and entries with an invalid stream."""
-    whole = memoryview(entries)[: len(entries) // ENTRY.size * ENTRY.size]
+    complete = memoryview(entries)[: len(entries) // ENTRY.size * ENTRY.size]
     return [
         LogChunk(timestamp, length, STREAMS[stream], bool(flags & _CONTINUES))
-        for timestamp, length, stream, flags in ENTRY.iter_unpack(whole)
+        for timestamp, length, stream, flags in ENTRY.iter_unpack(complete)
         if stream < len(STREAMS)
     ]
 
@@ -115,7 +115,7 @@ class LineSplitter:
     """Splits each stream's output into lines. A line whose beginning is missing is dropped."""
 
     def __init__(self, longest_line_bytes: int = LONGEST_LINE_BYTES) -> None:
-        self._longest = longest_line_bytes
+        self._max_line_bytes = longest_line_bytes
         self._partial: dict[str, _PartialLine] = {}
         self.lost = 0
         """How many lines were dropped because their beginning was missing."""
@@ -138,8 +138,8 @@ class LineSplitter:
         if chunk.continues and chunk.stream not in self._partial:
             self.skip_to_next_line(chunk.stream)
         lines: list[Line] = []
-        for at in range(0, len(data), self._longest):  # one iteration, except for huge chunks
-            self._cut(chunk, data[at : at + self._longest], lines)
+        for at in range(0, len(data), self._max_line_bytes):  # one iteration, except for huge chunks
+            self._cut(chunk, data[at : at + self._max_line_bytes], lines)
         return lines
 
     def _cut(self, chunk: LogChunk, data: bytes, lines: list[Line]) -> None:
@@ -164,15 +164,17 @@ class LineSplitter:
 
     def _split_long_line(self, partial: _PartialLine, chunk: LogChunk, lines: list[Line]) -> None:
         """Emit the first part of a line that exceeds the maximum length."""
-        if partial.length > self._longest:
+        if partial.length > self._max_line_bytes:
             data = b"".join(partial.parts)
-            lines.append(Unfinished(partial.timestamp, chunk.stream, data[: self._longest]))
+            lines.append(Unfinished(partial.timestamp, chunk.stream, data[: self._max_line_bytes]))
             partial.timestamp, partial.parts, partial.length = chunk.timestamp, [], 0
-            partial.add(data[self._longest :])
+            partial.add(data[self._max_line_bytes :])
 
     def rest(self) -> list[Line]:
         """Return the unterminated lines, once the output has ended."""
-        remaining = {stream: b for stream, b in self._partial.items() if not b.is_skipped}
-        partial: list[Line] = [Unfinished(b.timestamp, stream, b"".join(b.parts)) for stream, b in remaining.items()]
+        remaining = {stream: line for stream, line in self._partial.items() if not line.is_skipped}
+        lines: list[Line] = [
+            Unfinished(line.timestamp, stream, b"".join(line.parts)) for stream, line in remaining.items()
+        ]
         self._partial.clear()
-        return sorted(partial)
+        return sorted(lines)

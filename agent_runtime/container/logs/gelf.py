@@ -61,11 +61,11 @@ class GelfSink:
         self._socket: socket.socket | None = None
 
     async def open(self) -> None:
-        assert self._settings.address is not None, "the driver asks for one"
+        assert self._settings.address is not None, "the driver requires an address"
         self._socket = await connect(self._settings.address, "GELF input")
 
     async def send(self, lines: Sequence[Line]) -> None:
-        assert self._socket is not None, "it was opened"
+        assert self._socket is not None, "open() comes first"
         loop = asyncio.get_running_loop()
         # GELF servers reject a message without text.
         messages = [gelf_message(line, self._fields, host=self._host) for line in lines if line.data]

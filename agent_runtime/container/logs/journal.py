@@ -16,14 +16,9 @@ _PRIORITY = {"stdout": "6", "stderr": "3"}
 
 def journal_message(line: Line, fields: Mapping[str, str]) -> bytes:
     """Return one entry. Pure."""
-    entry = b"".join(_field(name, value.encode()) for name, value in fields.items())
-    when = str(round(line.timestamp * 1_000_000)).encode()
-    return (
-        entry
-        + _field("PRIORITY", _PRIORITY[line.stream].encode())
-        + _field("SYSLOG_TIMESTAMP_USEC", when)
-        + _field("MESSAGE", line.data)
-    )
+    microseconds = str(round(line.timestamp * 1_000_000))
+    pairs = [*fields.items(), ("PRIORITY", _PRIORITY[line.stream]), ("SYSLOG_TIMESTAMP_USEC", microseconds)]
+    return b"".join(_field(name, value.encode()) for name, value in pairs) + _field("MESSAGE", line.data)
 
 
 def _field(name: str, value: bytes) -> bytes:
@@ -48,7 +43,7 @@ async def _send_in_file(connection: socket.socket, entry: bytes) -> None:
                 socket.send_fds(connection, [b""], [file])
                 return
             except BlockingIOError:
-                await _writable(connection)
+                await _wait_writable(connection)
     finally:
         os.close(file)
 
@@ -57,8 +52,8 @@ def _sealed_file(entry: bytes) -> int:
     """Return a sealed memfd with the entry, as the journal requires."""
     file = os.memfd_create("journal-entry", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
     try:
-        with open(file, "wb", closefd=False) as whole:
-            whole.write(entry)
+        with open(file, "wb", closefd=False) as stream:
+            stream.write(entry)
         fcntl.fcntl(file, fcntl.F_ADD_SEALS, _ALL_SEALS)
     except BaseException:
         os.close(file)
@@ -66,7 +61,7 @@ def _sealed_file(entry: bytes) -> int:
     return file
 
 
-async def _writable(connection: socket.socket) -> None:
+async def _wait_writable(connection: socket.socket) -> None:
     loop = asyncio.get_running_loop()
     writable = asyncio.Event()
     loop.add_writer(connection, writable.set)
@@ -96,7 +91,7 @@ class JournalSink:
         self._socket = connection
 
     async def send(self, lines: Sequence[Line]) -> None:
-        assert self._socket is not None, "it was opened"
+        assert self._socket is not None, "open() comes first"
         loop = asyncio.get_running_loop()
         for line in lines:
             entry = journal_message(line, self._fields)

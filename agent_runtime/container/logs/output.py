@@ -22,7 +22,6 @@ log = get_logger(__name__)
 
 _PIPE_BYTES = 1024 * 1024
 """Pipe capacity. With a large one, a container that writes faster than we read blocks less often."""
-_F_SETPIPE_SZ = 1031
 
 
 class Target(Protocol):
@@ -65,7 +64,7 @@ class PipePump:
         self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._open: dict[int, str] = {}
-        self._widened: set[int] = set()
+        self._resized: set[int] = set()
         self._failing = False
         for stream in STREAMS:
             # O_RDWR, so that this descriptor never reads EOF while no writer has the FIFO open.
@@ -82,10 +81,10 @@ class PipePump:
             self._loop.remove_reader(descriptor)
 
     def _read(self, descriptor: int) -> None:
-        if descriptor not in self._widened:  # many containers never write anything
-            self._widened.add(descriptor)
+        if descriptor not in self._resized:  # many containers never write anything
+            self._resized.add(descriptor)
             with suppress(PermissionError):  # the host's pipe limit is reached: the default size will do
-                fcntl.fcntl(descriptor, _F_SETPIPE_SZ, _PIPE_BYTES)
+                fcntl.fcntl(descriptor, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
         self._take(descriptor)
         if not self._target.wants_more(self._resume):
             self._pause()  # the container waits, as with Docker's blocking mode
@@ -93,9 +92,9 @@ class PipePump:
     def _take(self, descriptor: int) -> int:
         """Consume the data in a pipe, and return the number of bytes."""
         try:
-            taken = self._target.take(descriptor, self._open[descriptor], self._clock.now())
+            size = self._target.take(descriptor, self._open[descriptor], self._clock.now())
             self._failing = False
-            return taken
+            return size
         except BlockingIOError:
             return 0
         except OSError as error:
@@ -115,9 +114,9 @@ class PipePump:
         self._pause()
         for descriptor in list(self._open):
             # Read only what is there now: a process in another container may hold the pipe and keep writing.
-            left = _waiting_bytes(descriptor)
-            while left > 0 and (taken := self._take(descriptor)):
-                left -= taken
+            remaining = _waiting_bytes(descriptor)
+            while remaining > 0 and (size := self._take(descriptor)):
+                remaining -= size
         self._close()
 
     def abandon(self) -> None:

@@ -52,44 +52,44 @@ async def read_log(
     """
     loop = asyncio.get_running_loop()
     deadline = None if seconds is None else loop.time() + seconds
-    more = asyncio.Event()
-    log.add_follower(more.set)
-    cursor, wanted = LogCursor(log), _LineFilter(since, until)
+    has_data = asyncio.Event()
+    log.add_follower(has_data.set)
+    cursor, selector = LogCursor(log), _LineFilter(since, until)
     try:
         if tail >= 0:
             count = await _go_to_tail(cursor, tail, since, until, with_unfinished=not follow)
-            wanted.skip(count - tail)
+            selector.skip(count - tail)
             if not follow:
-                wanted.left = min(count, tail)
+                selector.left = min(count, tail)
         elif since:
             await cursor.go_to_time(since)
         splitter = cursor.splitter()
-        while wanted.left:
-            more.clear()
+        while selector.left:
+            has_data.clear()
             has_ended = log.is_closed
-            if (lines := _read_batch(cursor, splitter, wanted, joined=joined and not since and not until)) is None:
-                if not follow or has_ended or not await _wait_for_more(more, deadline):
+            if (lines := _read_batch(cursor, splitter, selector, joined=joined and not since and not until)) is None:
+                if not follow or has_ended or not await _wait_for_more(has_data, deadline):
                     break
             else:
                 if lines:
                     yield lines
                 await asyncio.sleep(0)  # a long log must not block the event loop
-        if lines := wanted.apply(splitter.rest()):
+        if lines := selector.apply(splitter.rest()):
             yield lines
     finally:
-        log.remove_follower(more.set)
+        log.remove_follower(has_data.set)
         cursor.close()
 
 
 async def _go_to_tail(cursor: "LogCursor", tail: int, since: float, until: float, *, with_unfinished: bool) -> int:
     """Move the cursor to somewhere before the last `tail` lines, and return how many lines follow it."""
-    least = tail
+    min_lines = tail
     while True:
-        await cursor.go_to_last(least, until=until)
-        count, is_whole = await _count(cursor, tail, since, until, with_unfinished=with_unfinished)
-        if is_whole or cursor.is_first:
+        await cursor.go_to_last(min_lines, until=until)
+        count, is_complete = await _count(cursor, tail, since, until, with_unfinished=with_unfinished)
+        if is_complete or cursor.is_first:
             return count
-        least = 4 * least + 100
+        min_lines = 4 * min_lines + 100
 
 
 async def _count(
@@ -100,33 +100,33 @@ async def _count(
     The log is read twice rather than buffered. A line that began before the cursor may still be among the last ones, if
     the other stream wrote a lot in the meantime.
     """
-    scout, wanted, past = cursor.duplicate(), _LineFilter(since, until), _LineFilter(0.0, until)
-    splitter, count, total, uncertain = scout.splitter(), 0, 0, 0
+    lookahead, selector, until_filter = cursor.duplicate(), _LineFilter(since, until), _LineFilter(0.0, until)
+    splitter, count, total, uncertain = lookahead.splitter(), 0, 0, 0
     size, joined = 0, not since and not until
     try:
-        while (read := scout.read(joined=joined)) is not None:
-            if scout.was_overtaken():
+        while (read := lookahead.read(joined=joined)) is not None:
+            if lookahead.was_overtaken():
                 splitter.forget()
             lost = splitter.lost
             lines = splitter.cut(*read)
             if splitter.lost > lost:
                 uncertain = total
-            total += sum(line.lines for line in past.apply(lines))
-            count += sum(line.lines for line in wanted.apply(lines))
+            total += sum(line.lines for line in until_filter.apply(lines))
+            count += sum(line.lines for line in selector.apply(lines))
             if (size := size + len(read[1]) + _CHUNK_OVERHEAD_BYTES) > _BATCH_BYTES:
                 size = 0
                 await asyncio.sleep(0)
         if with_unfinished:
             uncertain = total if splitter.is_skipping else uncertain
             rest = splitter.rest()
-            total, count = total + len(past.apply(rest)), count + len(wanted.apply(rest))
+            total, count = total + len(until_filter.apply(rest)), count + len(selector.apply(rest))
         return count, total - uncertain >= tail
     finally:
-        scout.close()
+        lookahead.close()
 
 
 def _read_batch(
-    cursor: "LogCursor", splitter: LineSplitter, wanted: "_LineFilter", *, joined: bool
+    cursor: "LogCursor", splitter: LineSplitter, selector: "_LineFilter", *, joined: bool
 ) -> list[Line] | None:
     """Return the next matching lines, possibly none. Return None at the current end of the log."""
     lines: list[Line] = []
@@ -134,8 +134,8 @@ def _read_batch(
     while size < _BATCH_BYTES and (read := cursor.read(joined=joined)) is not None:
         if cursor.was_overtaken():
             splitter.forget()
-            wanted.skip(0)
-        lines += wanted.apply(splitter.cut(*read))
+            selector.skip(0)
+        lines += selector.apply(splitter.cut(*read))
         size += len(read[1]) + _CHUNK_OVERHEAD_BYTES
     return lines if size else None
 
@@ -146,26 +146,26 @@ class _LineFilter:
     def __init__(self, since: float, until: float) -> None:
         self._since = since
         self._until = until or inf
-        self._skipped = 0
+        self._to_skip = 0
         self.left: float = inf
         """How many more lines may be returned."""
 
     def skip(self, lines: int) -> None:
         """Skip this many of the following lines."""
-        self._skipped = max(0, lines)
+        self._to_skip = max(0, lines)
 
     def apply(self, lines: list[Line]) -> list[Line]:
         matching = [line for line in lines if self._since <= line.timestamp < self._until]
-        return matching if self._skipped <= 0 and self.left == inf else list(self._counted(matching))
+        return matching if self._to_skip <= 0 and self.left == inf else list(self._limit(matching))
 
-    def _counted(self, lines: list[Line]) -> Iterator[Line]:
+    def _limit(self, lines: list[Line]) -> Iterator[Line]:
         for line in lines:
             count = line.lines
-            if count <= self._skipped:
-                self._skipped -= count
+            if count <= self._to_skip:
+                self._to_skip -= count
                 continue
-            rest = line.without(self._skipped)
-            count, self._skipped = count - self._skipped, 0
+            rest = line.without(self._to_skip)
+            count, self._to_skip = count - self._to_skip, 0
             if self.left < count:
                 if self.left:
                     yield rest.only(int(self.left))
@@ -180,33 +180,33 @@ class LogListener:
 
     def __init__(self, log: ContainerLog, *, from_start: bool = False) -> None:
         self._log = log
-        self._more = asyncio.Event()
+        self._has_data = asyncio.Event()
         self._cursor = LogCursor(log)
         if not from_start:
             self._cursor.go_to_end()
-        log.add_follower(self._more.set)
+        log.add_follower(self._has_data.set)
 
     async def next(self) -> tuple[str, bytes] | None:
         while True:
-            self._more.clear()
+            self._has_data.clear()
             has_ended = self._log.is_closed
             if (read := self._cursor.read()) is not None:
                 chunk, data = read
                 return chunk.stream, data
             if has_ended:
                 return None
-            await self._more.wait()
+            await self._has_data.wait()
 
     def close(self) -> None:
-        self._log.remove_follower(self._more.set)
+        self._log.remove_follower(self._has_data.set)
         self._cursor.close()
 
 
-async def _wait_for_more(more: asyncio.Event, deadline: float | None) -> bool:
+async def _wait_for_more(has_data: asyncio.Event, deadline: float | None) -> bool:
     """Wait for more data. Return False if the deadline passes first."""
     try:
         async with asyncio.timeout_at(deadline):
-            await more.wait()
+            await has_data.wait()
     except TimeoutError:
         return False
     return True
@@ -246,7 +246,7 @@ class LogCursor:
                 if self._chunks[0].stream != chunk.stream:
                     break
                 length += self._chunks.popleft().length
-            data = self._of(chunk.stream).read(length, self._offsets[chunk.stream])
+            data = self._stream_file(chunk.stream).read(length, self._offsets[chunk.stream])
             self._offsets[chunk.stream] += length
             if data:  # otherwise the data was lost in a host crash
                 return chunk, data
@@ -254,8 +254,8 @@ class LogCursor:
 
     def go_to_end(self) -> None:
         """Move to the current end of the log."""
-        if present := numbers(self._log.directory):
-            self._enter(present[-1])
+        if file_numbers := numbers(self._log.directory):
+            self._open_file(file_numbers[-1])
             while entries := self._next_entries():
                 self._skip_entries(entries)
 
@@ -277,15 +277,15 @@ class LogCursor:
         """Return a splitter for the following data, which starts at the next complete line of each stream."""
         splitter = LineSplitter()
         for stream, offset in self._offsets.items():
-            if offset and self._of(stream).read(1, offset - 1) != b"\n":
+            if offset and self._stream_file(stream).read(1, offset - 1) != b"\n":
                 splitter.skip_to_next_line(stream)
         return splitter
 
     async def go_to_last(self, lines: int, *, until: float) -> None:
         """Move back to shortly before the last `lines`, without scanning a long log from its beginning."""
-        wanted = lines + 2 * len(STREAMS)  # allow for each stream's partial lines at both ends
+        remaining = lines + 2 * len(STREAMS)  # allow for each stream's partial lines at both ends
         for number in reversed(numbers(self._log.directory)):
-            if not self._enter(number):
+            if not self._open_file(number):
                 return  # rotated away meanwhile: continue with the oldest remaining file
             positions = []
             while entries := self._next_entries():
@@ -295,12 +295,12 @@ class LogCursor:
             for position, length in reversed(positions):
                 entries = self._entries(position, length)
                 # Skip these entries in bulk if the position is not among them. A short tail is found chunk by chunk.
-                if wanted > length // ENTRY.size and (not until or latest(entries) < until):
-                    of_streams = lengths(entries)
-                    count = await self._count_before(of_streams)
-                    if count < wanted:
-                        wanted -= count
-                        self._offsets = {s: offset - of_streams[s] for s, offset in self._offsets.items()}
+                if remaining > length // ENTRY.size and (not until or latest(entries) < until):
+                    sizes = lengths(entries)
+                    count = await self._count_before(sizes)
+                    if count < remaining:
+                        remaining -= count
+                        self._offsets = {s: offset - sizes[s] for s, offset in self._offsets.items()}
                         continue
                 chunks = decode(entries)
                 scanned = 0
@@ -308,8 +308,8 @@ class LogCursor:
                     chunk = chunks[at]
                     self._offsets[chunk.stream] -= chunk.length
                     if not until or chunk.timestamp < until:
-                        wanted -= self._count_lines(chunk.stream, self._offsets[chunk.stream], chunk.length)
-                    if wanted <= 0:
+                        remaining -= self._count_lines(chunk.stream, self._offsets[chunk.stream], chunk.length)
+                    if remaining <= 0:
                         self._start_at(chunks[at:], position + length)
                         return
                     scanned += chunk.length
@@ -322,7 +322,7 @@ class LogCursor:
     async def go_to_time(self, since: float) -> None:
         """Move to the first chunk that is not older than `since`."""
         for number in numbers(self._log.directory):
-            if not self._enter(number):
+            if not self._open_file(number):
                 continue
             while entries := self._next_entries():
                 if latest(entries) >= since:
@@ -341,18 +341,18 @@ class LogCursor:
         self._chunks = deque(chunks)
         self._next_entry = next_entry
 
-    async def _count_before(self, of_streams: Mapping[str, int]) -> int:
+    async def _count_before(self, sizes: Mapping[str, int]) -> int:
         """Return how many lines end in the given number of bytes of each stream before the cursor."""
         count = 0
-        for stream, length in of_streams.items():
-            begins = self._offsets[stream] - length
-            for at in range(begins, begins + length, _YIELD_AFTER_BYTES):
-                count += self._count_lines(stream, at, min(_YIELD_AFTER_BYTES, begins + length - at))
+        for stream, length in sizes.items():
+            start = self._offsets[stream] - length
+            for at in range(start, start + length, _YIELD_AFTER_BYTES):
+                count += self._count_lines(stream, at, min(_YIELD_AFTER_BYTES, start + length - at))
                 await asyncio.sleep(0)
         return count
 
     def _count_lines(self, stream: str, offset: int, length: int) -> int:
-        source, end = self._of(stream), offset + length
+        source, end = self._stream_file(stream), offset + length
         return sum(newlines(source.read(min(_READ_BYTES, end - at), at)) for at in range(offset, end, _READ_BYTES))
 
     def _entries(self, position: int, length: int) -> bytes:
@@ -385,13 +385,13 @@ class LogCursor:
             if number > self._number:
                 if self._read_entries():
                     return True
-                former = self._number
-                if self._enter(number):
-                    self._was_overtaken = 0 < former < number - 1
+                previous = self._number
+                if self._open_file(number):
+                    self._was_overtaken = 0 < previous < number - 1
                     return True
         return False
 
-    def _enter(self, number: int) -> bool:
+    def _open_file(self, number: int) -> bool:
         """Move to the beginning of a file. Return False if it was rotated away."""
         try:
             index = os.open(path_of(self._log.directory, number, "index"), os.O_RDONLY | os.O_CLOEXEC)
@@ -407,7 +407,7 @@ class LogCursor:
                 self._data[stream] = open_stream_file(path_of(self._log.directory, number, stream))
         return True
 
-    def _of(self, stream: str) -> PlainFile:
+    def _stream_file(self, stream: str) -> PlainFile:
         if stream not in self._data:
             try:
                 self._data[stream] = open_stream_file(path_of(self._log.directory, self._number, stream))

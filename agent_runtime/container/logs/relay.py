@@ -75,7 +75,7 @@ class Relay:
         self._batch_lines = _MAX_BATCH_LINES if settings.splunk is None else _MAX_HTTP_BATCH_LINES
         self._tasks = tasks
         self.taps = Taps()
-        self._cutter = LineSplitter()
+        self._splitter = LineSplitter()
         self._lines: deque[Line] = deque()
         self._size = 0
         self._dropped = 0
@@ -83,7 +83,7 @@ class Relay:
         self._ended = False
         self._resume: Callable[[], None] | None = None
         self._is_open = False
-        self._try_again_at = 0.0
+        self._retry_at = 0.0
         self._give_up_at = inf
         self._flush_timeout: asyncio.Timeout | None = None
         self._task: asyncio.Task[None] | None = None
@@ -115,7 +115,7 @@ class Relay:
     def append(self, data: bytes, stream: str, now: float) -> None:
         self.taps.publish(stream, data)
         self._write_cache(data, stream, now)
-        self._enqueue(self._cutter.cut(LogChunk(now, len(data), stream), data))
+        self._enqueue(self._splitter.cut(LogChunk(now, len(data), stream), data))
 
     def _write_cache(self, data: bytes, stream: str, now: float) -> None:
         if self.cache is None:
@@ -134,7 +134,7 @@ class Relay:
         return self._is_blocking and not self._is_retrying
 
     def _enqueue(self, lines: Sequence[Line]) -> None:
-        for line in (one for several in lines for one in several.each()):
+        for line in (single for joined in lines for single in joined.each()):
             cost = len(line.data) + _LINE_OVERHEAD_BYTES
             if not self._blocks_when_full and self._lines and self._size + cost > self._buffer_bytes:
                 self._drop(1, "the collector is slow or down, and the buffer is full")
@@ -159,18 +159,18 @@ class Relay:
         self.taps.close()
         if self.cache is not None:
             self.cache.close()
-        self._enqueue(self._cutter.rest())
+        self._enqueue(self._splitter.rest())
         self._ended = True
         self._give_up_at = min(self._give_up_at, asyncio.get_running_loop().time() + FLUSH_SECONDS)
         self._wakeup.set()
         if self._flush_timeout is not None:
             self._flush_timeout.reschedule(asyncio.get_running_loop().time() + FLUSH_SECONDS)
-        if self._task is None:  # it never began: there is nothing to send
+        if self._task is None:  # the sender never started, so there is nothing to send
             self._sink.close()
 
     async def _run(self) -> None:
         try:
-            while not (self._ended and not self._lines):
+            while self._lines or not self._ended:
                 if not self._lines:
                     self._wakeup.clear()
                     await self._wakeup.wait()
@@ -204,7 +204,7 @@ class Relay:
         now = asyncio.get_running_loop().time
         try:
             if not self._is_open:
-                if now() < self._try_again_at:
+                if now() < self._retry_at:
                     raise ConnectionError("the collector is unreachable")
                 await self._sink.open()
                 self._is_open = True
@@ -217,8 +217,8 @@ class Relay:
             if self._retries and now() < self._give_up_at:
                 await self._wait_to_retry(error)
                 return
-            if now() >= self._try_again_at:
-                self._try_again_at = now() + REOPEN_SECONDS
+            if now() >= self._retry_at:
+                self._retry_at = now() + REOPEN_SECONDS
             self._drop(len(lines), str(error))
         self._is_retrying = False
         self._dequeue(len(lines))

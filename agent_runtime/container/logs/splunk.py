@@ -25,7 +25,7 @@ from pyswarm.common.specs.log_settings import SplunkSettings
 ENDPOINT = "/services/collector/event/1.0"
 REQUEST_SECONDS = 30.0
 _MAX_RESPONSE_BYTES = 1024
-_NOT_WORTH_RETRYING = (HTTPStatus.BAD_REQUEST, HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
+_PERMANENT_ERRORS = (HTTPStatus.BAD_REQUEST, HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
 
 
 def splunk_event(line: Line, settings: SplunkSettings, *, host: str, tag: str, attributes: Mapping[str, str]) -> bytes:
@@ -89,7 +89,7 @@ class SplunkSink:
             body = await asyncio.to_thread(gzip.compress, body, settings.gzip_level, mtime=0)
         status, response = await self._request("POST", headers, body)
         if status != HTTPStatus.OK:
-            error = LinesRejectedError if status in _NOT_WORTH_RETRYING else OSError
+            error = LinesRejectedError if status in _PERMANENT_ERRORS else OSError
             raise error(f"splunk: failed to send events to {settings.url} - {response}")
 
     def close(self) -> None:
@@ -141,7 +141,7 @@ class _Connection:
         """Return the response's status and the beginning of its body."""
         # Not `writelines`: on some Pythons since 3.12, an empty last part keeps the event loop busy.
         events = (request, h11.Data(body), h11.EndOfMessage())
-        self._writer.write(b"".join(self._http.send(each) or b"" for each in events))
+        self._writer.write(b"".join(self._http.send(part) or b"" for part in events))
         await self._writer.drain()
         status, content = 0, b""
         while len(content) < _MAX_RESPONSE_BYTES:

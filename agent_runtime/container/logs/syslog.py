@@ -23,14 +23,14 @@ def syslog_message(line: Line, settings: LogSettings, *, tag: str, host: str, pi
     timestamp = datetime.fromtimestamp(line.timestamp, UTC)
     if settings.format.startswith("rfc5424"):
         precision = "microseconds" if settings.format == "rfc5424micro" else "seconds"
-        when = timestamp.isoformat(timespec=precision).replace("+00:00", "Z")
-        head = f"<{priority}>1 {when} {host} {tag} {pid} {tag} - "
+        time_text = timestamp.isoformat(timespec=precision).replace("+00:00", "Z")
+        head = f"<{priority}>1 {time_text} {host} {tag} {pid} {tag} - "
     else:
         timestamp = timestamp.astimezone()  # RFC 3164 has no time zone, so readers assume local time
-        when = f"{timestamp:%b} {timestamp.day:2d} {timestamp:%H:%M:%S}"
+        time_text = f"{timestamp:%b} {timestamp.day:2d} {timestamp:%H:%M:%S}"
         # The local syslog knows the host name; a remote one needs it in the message.
         name = f"{host} " if settings.format or (settings.address and settings.address.host) else ""
-        head = f"<{priority}>{when} {name}{tag}[{pid}]: "
+        head = f"<{priority}>{time_text} {name}{tag}[{pid}]: "
     return head.encode() + line.data
 
 
@@ -44,15 +44,11 @@ class SyslogSink:
         self._socket: socket.socket | None = None
 
     async def open(self) -> None:
-        address = self._settings.address
-        if address is not None:
-            self._socket = await connect(address, "syslog")
-        else:
-            local_path = next((path for path in SYSLOG_SOCKETS if os.path.exists(path)), SYSLOG_SOCKETS[0])
-            self._socket = await connect(LogAddress("unix", path=local_path), "syslog")
+        local_path = next((path for path in SYSLOG_SOCKETS if os.path.exists(path)), SYSLOG_SOCKETS[0])
+        self._socket = await connect(self._settings.address or LogAddress("unix", path=local_path), "syslog")
 
     async def send(self, lines: Sequence[Line]) -> None:
-        assert self._socket is not None, "it was opened"
+        assert self._socket is not None, "open() comes first"
         loop = asyncio.get_running_loop()
         if self._socket.type == socket.SOCK_STREAM:
             await loop.sock_sendall(self._socket, b"".join(self._message(line) + b"\n" for line in lines))

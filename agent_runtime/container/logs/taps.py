@@ -43,15 +43,15 @@ class Taps:
 
 
 class Tap:
-    """A `Listener` for output that is not stored. `others`: the set of open taps, which includes it until closed."""
+    """A `Listener` for output that is not stored. It is a member of `open_taps` until it is closed."""
 
-    def __init__(self, others: "set[Tap]") -> None:
-        self._others = others
+    def __init__(self, open_taps: "set[Tap]") -> None:
+        self._open_taps = open_taps
         self._buffer: deque[tuple[str, bytes]] = deque()
         self._size = 0
         self._has_ended = False
         self._wakeup = asyncio.Event()
-        others.add(self)
+        open_taps.add(self)
 
     def put(self, stream: str, data: bytes) -> None:
         if self._size + len(data) <= MAX_BUFFERED_BYTES:
@@ -74,4 +74,4 @@ class Tap:
         return stream, data
 
     def close(self) -> None:
-        self._others.discard(self)
+        self._open_taps.discard(self)

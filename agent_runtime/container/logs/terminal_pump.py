@@ -81,9 +81,9 @@ class TerminalPump:
     def finish(self) -> None:
         self._loop.remove_reader(self._master)
         # A process in another container may hold the terminal and keep writing.
-        left = _MAX_FINAL_READ_BYTES if self._is_open else 0
-        while left > 0 and (taken := self._take()):
-            left -= taken
+        remaining = _MAX_FINAL_READ_BYTES if self._is_open else 0
+        while remaining > 0 and (size := self._take()):
+            remaining -= size
         self._close()
 
     def abandon(self) -> None:

@@ -37,12 +37,12 @@ def anonymous_volumes_of(record: ContainerRecord, host: build.HostInfo) -> list[
 
 
 def containers_by_volume(
-    records: Iterable[ContainerRecord], counts: Callable[[types.Mount], bool] = lambda _: True
+    records: Iterable[ContainerRecord], include: Callable[[types.Mount], bool] = lambda _: True
 ) -> dict[str, list[str]]:
     """Map each named volume to the ids of the containers that mount it or will do so when started."""
     users: defaultdict[str, list[str]] = defaultdict(list)
     for record in records:
-        mounts = filter(counts, record.config.mounts)
+        mounts = filter(include, record.config.mounts)
         for name in {mount.source for mount in mounts if mount.type == types.VOLUME and mount.source}:
             users[name].append(record.id)
     return {name: sorted(ids) for name, ids in users.items()}

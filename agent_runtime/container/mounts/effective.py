@@ -32,18 +32,18 @@ def resolve_mounts(
         return ResolvedMounts(record.config, ())
     config = copy_of(record.config)
     inherited = {
-        _target(each.mount): each
+        _target(m.mount): m
         for text in config.volumes_from
-        for each in _mounts_from(text, record_of)
-        if not each.mount.source.startswith(f"{private}/")
+        for m in _mounts_from(text, record_of)
+        if not m.mount.source.startswith(f"{private}/")
     }
     # Docker's precedence: an explicit source first, then inherited mounts, then an anonymous volume.
-    own = [each for each in record.config.mounts if not _is_anonymous(each) or _target(each) not in inherited]
-    targets = {_target(each) for each in own}
-    others = [each for target, each in inherited.items() if target not in targets]
+    explicit = [m for m in record.config.mounts if not _is_anonymous(m) or _target(m) not in inherited]
+    targets = {_target(m) for m in explicit}
+    added = [m for target, m in inherited.items() if target not in targets]
     del config.mounts[:]
-    config.mounts.extend([*own, *(each.mount for each in others)])
-    anonymous = [each.mount.source for each in others if each.anonymous]
+    config.mounts.extend([*explicit, *(m.mount for m in added)])
+    anonymous = [m.mount.source for m in added if m.anonymous]
     if config.keeps_volumes:
         config.mounts.extend(mounts_of(config, record.created.image)[len(config.mounts) :])
         for mount in filter(_is_anonymous, config.mounts):
@@ -57,19 +57,19 @@ def _mounts_from(text: str, record_of: Callable[[str], ContainerRecord]) -> Iter
     if colon and mode not in ("ro", "rw"):
         raise InvalidArgument(f"invalid mode: {mode}", remedy="Use CONTAINER, CONTAINER:ro or CONTAINER:rw.")
     other = record_of(container_id)
-    for each in other.mounts:
-        if each.mount.type == types.TMPFS:  # task volumes too
+    for original in other.mounts:
+        if original.mount.type == types.TMPFS:  # task volumes too
             continue
-        taken = copy_of(each)
-        taken.mount.read_only = each.mount.read_only or mode == "ro"
-        if each.anonymous and each.mount.source not in other.created.anonymous:
+        inherited = copy_of(original)
+        inherited.mount.read_only = original.mount.read_only or mode == "ro"
+        if original.anonymous and original.mount.source not in other.created.anonymous:
             # It is stored in the other container's directory, and is removed with it.
-            bound = types.Mount(type=types.BIND, source=each.directory, target=each.mount.target)
-            bound.read_only = taken.mount.read_only
-            taken = pb.EffectiveMount(mount=bound)
-        elif each.mount.type == types.VOLUME:
-            taken.mount.no_copy = True
-        yield taken
+            bind = types.Mount(type=types.BIND, source=original.directory, target=original.mount.target)
+            bind.read_only = inherited.mount.read_only
+            inherited = pb.EffectiveMount(mount=bind)
+        elif original.mount.type == types.VOLUME:
+            inherited.mount.no_copy = True
+        yield inherited
 
 
 def describe_mounts(

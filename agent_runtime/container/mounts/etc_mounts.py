@@ -68,8 +68,8 @@ def existing_directory(root: Path, record: ContainerRecord) -> str:
     """Return the directory with a container's files; "" if it has not run with them yet."""
     if not record.started_at and not (record.former and record.former.started_at):
         return ""
-    own = f"{root}/{record.id}"
-    return owner_directory(root, record.config) or (own if os.path.exists(f"{own}/hosts") else "")
+    directory = f"{root}/{record.id}"
+    return owner_directory(root, record.config) or (directory if os.path.exists(f"{directory}/hosts") else "")
 
 
 def write(calls: SyscallBatch, directory: int, contents: Mapping[str, str], *, may_be_updated: bool) -> None:

@@ -31,7 +31,7 @@ class InitLayers:
     def __init__(self, root: Path) -> None:
         self._root = root
         self._lock = threading.Lock()
-        self._complete: set[_Etc] = set()
+        self._created: set[_Etc] = set()
         self._etc_of = lru_cache(maxsize=64)(_etc_of)
 
     def layer_for(self, layers: tuple[str, ...]) -> str | None:
@@ -47,9 +47,9 @@ class InitLayers:
             return None
         layer = "-".join((f"{self._root}/{etc.mode:o}", str(etc.uid), str(etc.gid), *etc.missing_links))
         with self._lock:
-            if etc not in self._complete:
-                _complete(Path(layer), etc)
-                self._complete.add(etc)
+            if etc not in self._created:
+                _ensure_layer(Path(layer), etc)
+                self._created.add(etc)
         return layer
 
 
@@ -81,7 +81,7 @@ def _entries(directories: Sequence[str], name: str) -> Iterator[tuple[str, os.st
             yield f"{directory}/{name}", status
 
 
-def _complete(layer: Path, etc: _Etc) -> None:
+def _ensure_layer(layer: Path, etc: _Etc) -> None:
     """Create what is missing. Every daemon does this before its first use, so a layer need not survive a crash."""
     directory = layer / "etc"
     layer.parent.mkdir(mode=0o700, exist_ok=True)

@@ -58,19 +58,19 @@ class PersistentVolumes:
         """Create the volumes of a new container. Raises FailedPrecondition if the disk write fails."""
         if record.config.keeps_volumes and _volumes_of(record):
             try:
-                await asyncio.to_thread(self._make, record)
+                await asyncio.to_thread(self._create, record)
             except OSError as error:
                 raise FailedPrecondition(
-                    (f"failed to create the volumes of container {record.id} on this node's disk: {error.strerror}"),
+                    f"failed to create the volumes of container {record.id} on this node's disk: {error.strerror}",
                     remedy=f"Free disk space, or repair the disk: `df -h {self._volumes.root}`.",
                 ) from error
 
-    def _make(self, record: ContainerRecord) -> None:
+    def _create(self, record: ContainerRecord) -> None:
         for mount in _volumes_of(record):
             if self._volumes.find(mount.source) is None:
                 self._volumes.check_not_lost(mount.source)
-                mark = {ANONYMOUS_LABEL: ""} if mount.source in record.created.anonymous else {}
-                self._volumes.create(mount.source, {**mount.volume.labels, **mark}, origin_of(mount.volume))
+                marker = {ANONYMOUS_LABEL: ""} if mount.source in record.created.anonymous else {}
+                self._volumes.create(mount.source, {**mount.volume.labels, **marker}, origin_of(mount.volume))
                 if not record.config.volatile:
                     sync(self._volumes.files_of(mount.source))
 
@@ -78,11 +78,11 @@ class PersistentVolumes:
         """Populate a new container's volumes from its image. Errors are only logged here; the start reports them."""
         if record.config.keeps_volumes and _volumes_of(record):
             try:
-                await asyncio.to_thread(self._fill, record)
+                await asyncio.to_thread(self._populate, record)
             except (SwarmError, OSError) as error:
                 log.info("failed to populate a container's volumes before its start", container=record.id, error=error)
 
-    def _fill(self, record: ContainerRecord) -> None:
+    def _populate(self, record: ContainerRecord) -> None:
         state_path = str(self._preparer.state.path(record.id))
         rootfs = self._preparer.overlay(record, state_path, record.created.layers, only_to_read=True)
         try:
@@ -96,9 +96,7 @@ class PersistentVolumes:
             os.close(rootfs)
 
     def remove_anonymous(self, record: ContainerRecord) -> list[str]:
-        """Remove the anonymous volumes of a removed container, unless another container uses them. Return the
-        directories that remain to be erased.
-        """
+        """Remove a removed container's anonymous volumes, unless they are in use. Return the directories to erase."""
         others = (entry.record for entry in self._inventory if entry.record.id != record.id)
         users = containers_by_volume(others) if record.created.anonymous else {}
         leftovers = []

@@ -31,10 +31,10 @@ _KERNEL_TREES = ("/dev/", "/proc/", "/sys/")
 _BOTH_EMPTY = n.MOVE_MOUNT_F_EMPTY_PATH | n.MOVE_MOUNT_T_EMPTY_PATH
 
 
-def view_of_process(pidfd: int, opened: list[int]) -> int:
+def view_of_process(pidfd: int, descriptors: list[int]) -> int:
     """Return the root directory of a container's mount namespace, even if its main process has changed its root since.
 
-    Descriptors to close afterwards are added to `opened`. Raises ProcessLookupError if the process has exited.
+    Descriptors to close afterwards are added to `descriptors`. Raises ProcessLookupError if the process has exited.
     """
 
     def enter() -> int:
@@ -42,40 +42,42 @@ def view_of_process(pidfd: int, opened: list[int]) -> int:
         syscall("setns", pidfd, n.CLONE_NEWNS)
         return os.open("/", _ROOT)
 
-    return _open_in_thread(enter, opened)
+    return _open_in_thread(enter, descriptors)
 
 
-def view_of_files(preparer: Preparer, record: ContainerRecord, opened: list[int], *, to_write: bool = False) -> int:
-    """Return the root directory of a container without processes. Descriptors to close are added to `opened`."""
+def view_of_files(
+    preparer: Preparer, record: ContainerRecord, descriptors: list[int], *, to_write: bool = False
+) -> int:
+    """Return the root directory of a container without processes. Descriptors to close are added to `descriptors`."""
 
     def assemble() -> int:
         unshare(n.CLONE_NEWNS)
         mount("", "/", "", n.MS_REC | n.MS_SLAVE)
         root = _attached_rootfs(preparer, record, to_write=to_write)
         requested = build.build(record.id, record.config, record.created.image, preparer.host).mounts
-        for wanted in requested:
-            if wanted.type == "bind":
-                _attach(wanted, root, create_mount_point=record.config.restartable)
+        for bind in requested:
+            if bind.type == "bind":
+                _attach(bind, root, create_mount_point=record.config.restartable)
         if record.etc_directory:
             options = ("bind", "ro" if record.config.read_only else "rw")
-            for path in etc_files.paths_to_mount(each.destination for each in requested):
+            for path in etc_files.paths_to_mount(entry.destination for entry in requested):
                 source = record.etc_directory + path.removeprefix("/etc")
                 _attach(Mount(path, "bind", source, options), root, create_mount_point=False, follow=False)
         if record.config.read_only:
             mounts.change(root, add=n.MOUNT_ATTR_RDONLY)
         return root
 
-    return _open_in_thread(assemble, opened)
+    return _open_in_thread(assemble, descriptors)
 
 
-def _open_in_thread(enter: Callable[[], int], opened: list[int]) -> int:
+def _open_in_thread(enter: Callable[[], int], descriptors: list[int]) -> int:
     def open_view() -> int:
         namespaces = os.open("/proc/thread-self/ns", _ROOT)
-        opened.append(namespaces)
-        opened.append(enter())
+        descriptors.append(namespaces)
+        descriptors.append(enter())
         # A namespace's mounts disappear once no process is in it or has it open.
-        opened.append(os.open("mnt", os.O_RDONLY | os.O_CLOEXEC, dir_fd=namespaces))
-        return opened[-2]
+        descriptors.append(os.open("mnt", os.O_RDONLY | os.O_CLOEXEC, dir_fd=namespaces))
+        return descriptors[-2]
 
     with ThreadPoolExecutor(1) as executor:
         return executor.submit(open_view).result()
@@ -90,22 +92,22 @@ def _attached_rootfs(preparer: Preparer, record: ContainerRecord, *, to_write: b
     return root
 
 
-def _attach(wanted: Mount, root: int, *, create_mount_point: bool, follow: bool = True) -> None:
+def _attach(bind: Mount, root: int, *, create_mount_point: bool, follow: bool = True) -> None:
     """Attach a bind mount from the host. A source that no longer exists, such as a task's secrets, is skipped.
 
     `create_mount_point`: the container may never have run, so the mount point may be missing. `follow`: a symlink
     at the destination is followed, not covered.
     """
     try:
-        tree = bind_source(wanted)
+        tree = bind_source(bind)
     except FailedPrecondition as error:
-        log.info("skipping a mount of an exited container", target=wanted.destination, error=error)
+        log.info("skipping a mount of an exited container", target=bind.destination, error=error)
         return
     try:
-        if create_mount_point and not wanted.destination.startswith(_KERNEL_TREES):
-            _create_mount_point(root, wanted.destination, is_directory=stat.S_ISDIR(os.fstat(tree).st_mode))
+        if create_mount_point and not bind.destination.startswith(_KERNEL_TREES):
+            _create_mount_point(root, bind.destination, is_directory=stat.S_ISDIR(os.fstat(tree).st_mode))
         flags = os.O_PATH | os.O_CLOEXEC | (0 if follow else os.O_NOFOLLOW)
-        target = openat2(root, wanted.destination, flags, resolve=_IN_ROOT)
+        target = openat2(root, bind.destination, flags, resolve=_IN_ROOT)
         try:
             syscall("move_mount", tree, b"", target, b"", _BOTH_EMPTY)
         finally:

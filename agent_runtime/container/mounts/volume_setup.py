@@ -29,7 +29,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 
 log = get_logger(__name__)
 
-_REFUSALS = frozenset({errno.EPERM, errno.EACCES, errno.EROFS, errno.EOPNOTSUPP})
+_UNSUPPORTED_ERRNOS = frozenset({errno.EPERM, errno.EACCES, errno.EROFS, errno.EOPNOTSUPP})
 
 _BENEATH = n.RESOLVE_BENEATH | n.RESOLVE_NO_MAGICLINKS
 
@@ -53,34 +53,34 @@ def set_up_volumes(container_id: str, config: pb.ContainerConfig, host: build.Ho
 
 
 def create_nested_mount_points(
-    spec: Spec, opened: Mapping[str, Mount], directories: Collection[str], *, own: tuple[str, ...]
+    spec: Spec, mounts: Mapping[str, Mount], directories: Collection[str], *, own: tuple[str, ...]
 ) -> None:
     """Create the mount points that lie in read-only mounts, where the container's start program cannot.
 
-    Only mounts of pyswarm's `own` directories are changed. `opened` are the daemon's mounts by name, and
+    Only mounts of pyswarm's `own` directories are changed. `mounts` are the daemon's mounts by name, and
     `directories` the names of those that are directories. Raises SwarmError.
     """
     parents = {
         mount.destination: mount
-        for name, mount in opened.items()
+        for name, mount in mounts.items()
         if name in directories and "ro" in mount.options and mount.source.startswith(own)
     }
     if not parents:
         return
-    files = {mount.destination for name, mount in opened.items() if name not in directories}
+    files = {mount.destination for name, mount in mounts.items() if name not in directories}
     destinations = {mount.destination for mount in spec.mounts}
     for destination in sorted(destinations):
-        above = posixpath.dirname(destination)
-        while above not in destinations and above != "/":
-            above = posixpath.dirname(above)
-        if above in parents:
-            directory, _, subpath = parents[above].source.partition(SUBPATH_MARK)
-            path = f"{subpath}/{destination.removeprefix(above)}"
+        ancestor = posixpath.dirname(destination)
+        while ancestor not in destinations and ancestor != "/":
+            ancestor = posixpath.dirname(ancestor)
+        if ancestor in parents:
+            directory, _, subpath = parents[ancestor].source.partition(SUBPATH_MARK)
+            path = f"{subpath}/{destination.removeprefix(ancestor)}"
             _create(directory, path, f"the mount point {destination}", is_directory=destination not in files)
 
 
 def _gets_group(mount: types.Mount) -> bool:
-    """Task volumes are created with the group."""
+    """Whether `fs_group` must be applied to a mount. Task volumes already get the group when they are created."""
     return mount.type == types.VOLUME and not mount.read_only
 
 
@@ -92,14 +92,16 @@ def _is_shared_storage(origin: VolumeOrigin) -> bool:
 
 
 def _apply_group_once(directory: str, mount: types.Mount, config: pb.ContainerConfig, origin: VolumeOrigin) -> None:
-    """Apply it only once per task, as for a pod, so that an init container's later changes are kept."""
-    mark = Path(config.task_directory, FS_GROUP_MARKS, mount.source) if config.task_directory and mount.source else None
-    if mark is not None and mark.exists():
+    """Apply `fs_group` only once per task, as for a pod, so that an init container's later changes are kept."""
+    marker = (
+        Path(config.task_directory, FS_GROUP_MARKS, mount.source) if config.task_directory and mount.source else None
+    )
+    if marker is not None and marker.exists():
         return
     try:
         apply_group(directory, int(config.fs_group))
     except OSError as error:
-        if not (origin.driver and error.errno in _REFUSALS):
+        if not (origin.driver and error.errno in _UNSUPPORTED_ERRNOS):
             # A task's status has no field for a remedy, so it goes into the message.
             raise FailedPrecondition(
                 f"failed to give group {config.fs_group} access to the volume on {mount.target}: "
@@ -107,18 +109,18 @@ def _apply_group_once(directory: str, mount: types.Mount, config: pb.ContainerCo
                 remedy="",
             ) from error
         log.warning("the volume's storage refuses fs_group", volume=mount.source, driver=origin.driver, error=error)
-    if mark is not None:
-        mark.parent.mkdir(exist_ok=True)
-        mark.touch()
+    if marker is not None:
+        marker.parent.mkdir(exist_ok=True)
+        marker.touch()
 
 
 def _create(directory: str, path: str, what: str, *, is_directory: bool = True) -> None:
     try:
         create_beneath(directory, path, is_directory=is_directory)
     except OSError as error:
-        why = "it escapes the volume" if error.errno == errno.EXDEV else os.strerror(error.errno or 0)
+        reason = "it escapes the volume" if error.errno == errno.EXDEV else os.strerror(error.errno or 0)
         raise FailedPrecondition(
-            f"cannot create {what}: {why}",
+            f"cannot create {what}: {reason}",
             remedy="Choose another path, or remove the conflicting file from the volume.",
         ) from error
 
@@ -128,17 +130,17 @@ def create_beneath(directory: str, path: str, *, is_directory: bool = True) -> N
     left as it is. Raises OSError: EXDEV if a symbolic link leads out of the directory.
     """
     parts = [part for part in path.split("/") if part not in ("", ".")]
-    with ExitStack() as opened:
+    with ExitStack() as cleanup:
         root = parent = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-        opened.callback(os.close, root)
+        cleanup.callback(os.close, root)
         for depth, name in enumerate(parts, start=1):
-            so_far = "/".join(parts[:depth])
+            prefix = "/".join(parts[:depth])
             try:
-                child = openat2(root, so_far, os.O_PATH | os.O_CLOEXEC, resolve=_BENEATH)
+                child = openat2(root, prefix, os.O_PATH | os.O_CLOEXEC, resolve=_BENEATH)
             except FileNotFoundError:
                 _create_entry(parent, name, like=os.fstat(root), is_directory=is_directory or depth < len(parts))
-                child = openat2(root, so_far, os.O_PATH | os.O_CLOEXEC, resolve=_BENEATH)
-            opened.callback(os.close, child)
+                child = openat2(root, prefix, os.O_PATH | os.O_CLOEXEC, resolve=_BENEATH)
+            cleanup.callback(os.close, child)
             parent = child
 
 

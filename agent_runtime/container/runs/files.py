@@ -27,7 +27,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 OUTCOME_FILE = "outcome.json"
 OOM_KILLS_FILE = "oom-kills"
-_FORMER = "former.json"
+_PREVIOUS_RUN = "former.json"
 _NETWORK = "network.pb"
 _NAME = "name"
 _WAS_STOPPED = "was-stopped"
@@ -38,10 +38,10 @@ a daemon that is killed in between leaves one of these two states.
 """
 
 
-def reset(directory: Path, record: ContainerRecord, former: PreviousRun | None) -> None:
+def reset(directory: Path, record: ContainerRecord, previous: PreviousRun | None) -> None:
     """Reset a container that is not running to the created state. Raises OSError."""
-    if former is not None and former != record.former:
-        _replace(directory, _FORMER, msgspec.json.encode(former))
+    if previous is not None and previous != record.former:
+        _replace(directory, _PREVIOUS_RUN, msgspec.json.encode(previous))
     for name in _PER_RUN_FILES:
         with suppress(FileNotFoundError):
             os.unlink(f"{directory}/{name}")
@@ -80,16 +80,16 @@ def sync(paths: Iterable[Path]) -> None:
 
 def load_into(directory: Path, record: ContainerRecord) -> ContainerRecord:
     """Return the record with the content of these files applied. Raises OSError."""
-    config, former = record.config, None
+    config, previous = record.config, None
     if name := _read(directory, _NAME):
         config = with_name(config, name.decode(errors="replace"))
     with suppress(DecodeError):
         if network := _read(directory, _NETWORK):
             config = with_network(config, pb.StartContainerInRequest.FromString(network))
     with suppress(msgspec.DecodeError):
-        former = msgspec.json.decode(_read(directory, _FORMER), type=PreviousRun)
+        previous = msgspec.json.decode(_read(directory, _PREVIOUS_RUN), type=PreviousRun)
     was_stopped = record.process is not None and (directory / _WAS_STOPPED).exists()
-    return replace(record, config=config, former=former, was_stopped=was_stopped)
+    return replace(record, config=config, former=previous, was_stopped=was_stopped)
 
 
 def _read(directory: Path, name: str) -> bytes:

@@ -24,32 +24,32 @@ async def prepare_next_run(inventory: Inventory, entry: Entry, network: pb.Start
         await entry.cleaned.wait()
     record = entry.record
     config = record.config if network is None else with_network(record.config, network)
-    former = record.last_run
+    previous = record.last_run
     try:
         if network is not None and config != record.config:
             files.write_network(entry.directory, network)
-        if former is not None:
+        if previous is not None:
             files.recreate_fifos(entry.directory, config)
-        files.reset(entry.directory, record, former)
+        files.reset(entry.directory, record, previous)
     except OSError as error:
         raise _disk_write_error(entry, error) from error
-    inventory.apply(entry, ResetForRestart(config, former))
+    inventory.apply(entry, ResetForRestart(config, previous))
     entry.reset_for_next_run()
 
 
 def record_failed_start(inventory: Inventory, entry: Entry, outcome: ContainerOutcome) -> None:
     """Record a failed start: the container stays created, with the timestamps of its previous run."""
     record = entry.record
-    before = record.former or PreviousRun(0.0, ContainerOutcome(0, 0.0))
-    former = PreviousRun(
-        before.started_at, ContainerOutcome(outcome.exit_code, before.outcome.finished_at, error=outcome.error)
+    previous = record.former or PreviousRun(0.0, ContainerOutcome(0, 0.0))
+    failed = PreviousRun(
+        previous.started_at, ContainerOutcome(outcome.exit_code, previous.outcome.finished_at, error=outcome.error)
     )
     try:
-        files.reset(entry.directory, record, former)
+        files.reset(entry.directory, record, failed)
     except OSError as error:
         # The next start cleans up, or reports why it cannot.
         log.error("failed to record why the container did not start", container=record.id, error=error)
-    inventory.apply(entry, StartAborted(record.config, former))
+    inventory.apply(entry, StartAborted(record.config, failed))
     entry.detach_clients(outcome)
 
 
@@ -63,15 +63,15 @@ async def rename(inventory: Inventory, entry: Entry, name: str) -> None:
         raise FailedPrecondition(
             f"container {entry.record.id} cannot be renamed", remedy="Only standalone containers can be renamed."
         )
-    before = container_name(entry.record.id, entry.record.config)
-    if name == before:
+    old_name = container_name(entry.record.id, entry.record.config)
+    if name == old_name:
         return
     try:
         await asyncio.to_thread(files.write_name, entry.directory, name)
     except OSError as error:
         raise _disk_write_error(entry, error) from error
     inventory.apply(entry, Renamed(with_name(entry.record.config, name)))
-    inventory.events.emit("rename", entry.record, oldName=f"/{before}")
+    inventory.events.emit("rename", entry.record, oldName=f"/{old_name}")
 
 
 def _disk_write_error(entry: Entry, error: OSError) -> FailedPrecondition:

@@ -32,7 +32,7 @@ log = get_logger(__name__)
 
 _HELLO_SECONDS = 15.0
 _REQUEST_TIMEOUT_SECONDS = 60.0
-"""A request that is unanswered after this long will not be answered."""
+"""The spawner is assumed to be stuck if it has not answered a request after this long."""
 _FIRST_FREE_DESCRIPTOR = 10
 _encode, _decode = msgspec.json.Encoder().encode, msgspec.json.Decoder().decode
 
@@ -70,7 +70,7 @@ class StartGate:
         self._owned.add(self._container_id)
 
     async def passed(self, *, seconds: float) -> None:
-        """Return once it has reached execve, or was killed. Raises StartFailed, or TimeoutError."""
+        """Return once the container has reached execve or been killed. Raises StartFailed, TimeoutError."""
         loop = asyncio.get_running_loop()
         reported: asyncio.Future[bytes] = loop.create_future()
         loop.add_reader(self._report, self._read_report, reported)
@@ -78,8 +78,7 @@ class StartGate:
         try:
             if failure := await reported:
                 self._owned.discard(self._container_id)
-                # The spawner has yet to reap it and to write its exit record, into a directory that our caller may
-                # erase at once.
+                # Wait for the spawner to write the exit record: the caller may erase that directory at once.
                 async with asyncio.timeout(seconds):
                     await self.failure_recorded.wait()
                 raise StartFailed(*FAILURE.unpack(failure))
@@ -162,7 +161,7 @@ class SpawnerClient:
             if self._connection is not None:
                 return
             self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-            connection = self._find() or self._spawn()
+            connection = self._connect_existing() or self._spawn()
             connection.setblocking(False)
             loop = asyncio.get_running_loop()
             self._hello = loop.create_future()
@@ -193,7 +192,7 @@ class SpawnerClient:
     def _socket_path(self) -> Path:
         return self._directory / "spawner.sock"
 
-    def _find(self) -> socket.socket | None:
+    def _connect_existing(self) -> socket.socket | None:
         connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         try:
             connection.connect(str(self._socket_path))
@@ -212,20 +211,20 @@ class SpawnerClient:
         os.chmod(self._socket_path, 0o600)
         listener.listen(4)
         output = os.open(self._log_file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o640)
-        inherited = 3
+        listener_fd = 3
         executor = "native" if self._native else "python"
         script = os.path.join(os.path.dirname(__file__), "main.py")
         # No columns in tracebacks, to save memory: -E ignores the variable that does this for the daemons.
         interpreter = [sys.executable, "-I", "-S", "-E", "-X", "no_debug_ranges"]
-        arguments = [*interpreter, script, str(inherited), executor, str(scratch)]
+        arguments = [*interpreter, script, str(listener_fd), executor, str(scratch)]
         actions = [
             (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
             (os.POSIX_SPAWN_DUP2, output, 1),
             (os.POSIX_SPAWN_DUP2, output, 2),
-            (os.POSIX_SPAWN_DUP2, listener.fileno(), inherited),
+            (os.POSIX_SPAWN_DUP2, listener.fileno(), listener_fd),
         ]
         # Signals that the daemon inherited as ignored, such as a shell's SIGQUIT, must not be ignored in containers.
-        every = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
+        all_signals = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
         program = _read_only_program()
         try:
             child = os.posix_spawn(
@@ -235,14 +234,14 @@ class SpawnerClient:
                 file_actions=actions,
                 setsid=True,
                 setsigmask=[],
-                setsigdef=every,
+                setsigdef=all_signals,
             )
         finally:
             os.close(program)
             os.close(output)
         log.info("started a spawner", pid=child)
-        self._children.add(ended := os.pidfd_open(child))
-        asyncio.get_running_loop().add_reader(ended, self._reap, ended)
+        self._children.add(pidfd := os.pidfd_open(child))
+        asyncio.get_running_loop().add_reader(pidfd, self._reap, pidfd)
         connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         connection.connect(str(self._socket_path))
         listener.close()
@@ -260,18 +259,17 @@ class SpawnerClient:
         beside: bool = False,
         pauses: bool = False,
     ) -> Started:
-        """Start a container. `protocol.py` describes the descriptors. The caller keeps them, and should close them when
-        `when_sent` is called: closing an overlay's last descriptor takes a millisecond, and at that point others are
-        still open.
+        """Start a container, and return once it has reached execve. `protocol.py` describes the descriptors.
 
-        Returns once it has reached execve. Raises StartFailed, Unavailable when the spawner is gone, or TimeoutError
-        when it takes longer than `seconds`.
+        The caller still owns them, and should close them in `when_sent`: closing an overlay's last descriptor takes a
+        millisecond, and at that point others are still open. Raises StartFailed, Unavailable if the spawner is gone, or
+        TimeoutError after `seconds`.
         """
         await self.connect()
         if (terminal and not self._holds_terminals) or (beside and not self._joins_pids):
-            lacking = "share pid namespaces" if beside else "hold terminals"
+            feature = "share pid namespaces" if beside else "hold terminals"
             raise Unavailable(
-                f"the running container monitor (spawner) is too old to {lacking}",
+                f"the running container monitor (spawner) is too old to {feature}",
                 remedy="Stop this node's containers so that it is replaced by the installed version.",
             )
         return await self._begin(
@@ -300,7 +298,7 @@ class SpawnerClient:
         held = await self._begin(
             "hold", container_id, descriptors, when_sent, seconds, into_cgroup=into_cgroup, terminal=terminal
         )
-        assert held.gate is not None, "it was asked for"
+        assert held.gate is not None, "the response to a hold has a gate"
         return held.gate
 
     async def drop(self, container_id: str) -> None:
@@ -404,7 +402,7 @@ class SpawnerClient:
             log.warning("lost the spawner", error=error)
             message, descriptors = None, []
         if message is None:
-            self._lost()
+            self._handle_loss()
         else:
             self._handle(message, descriptors)
 
@@ -439,8 +437,8 @@ class SpawnerClient:
         elif event == "exit" and (ended := self._execs.pop(container_id, None)) is not None:
             ended.set_result(message["status"])
         elif event == "exit":
-            known = "finished_at" in message
-            self._on_exit(container_id, ExitRecord(message["status"], message["finished_at"]) if known else None)
+            has_record = "finished_at" in message
+            self._on_exit(container_id, ExitRecord(message["status"], message["finished_at"]) if has_record else None)
 
     def _take_gate(
         self, message: dict[str, Any], descriptors: list[int], future: "asyncio.Future[Started] | None"
@@ -453,7 +451,7 @@ class SpawnerClient:
             gate = StartGate(message["id"], message["record"], self.owned, self._gates, *descriptors)
             future.set_result(Started(gate.process, 0.0, gate))
 
-    def _lost(self) -> None:
+    def _handle_loss(self) -> None:
         log.warning(
             "lost the connection to the container monitor (spawner); containers keep running",
             containers=len(self.owned),

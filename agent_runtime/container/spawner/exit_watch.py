@@ -38,10 +38,10 @@ class ExitWatch:
         """Maps the PIDs that the connector is expected to report to their pidfds."""
         self._statuses: dict[int, int] = {}
 
-    def watch(self, pidfd: int, ended: ExitCallback) -> None:
-        """Call `ended` when the process has exited. The watch duplicates the descriptor."""
+    def watch(self, pidfd: int, callback: ExitCallback) -> None:
+        """Call `callback` when the process has exited. The watch duplicates the descriptor."""
         duplicate = os.dup(pidfd)
-        self._watched[duplicate] = ended
+        self._watched[duplicate] = callback
         if not supports_pidfd_exit_status():
             self._listen(duplicate)
         self._poll.register(duplicate, select.EPOLLIN | select.EPOLLET)
@@ -82,9 +82,9 @@ class ExitWatch:
                 self._loop.call_later(EVENT_SECONDS, self._end, descriptor, None)
 
     def _end(self, descriptor: int, status: int | None) -> None:
-        if (ended := self._watched.pop(descriptor, None)) is not None:
+        if (callback := self._watched.pop(descriptor, None)) is not None:
             os.close(descriptor)
-            ended(self._statuses.pop(descriptor, status))
+            callback(self._statuses.pop(descriptor, status))
 
     def close(self) -> None:
         self._loop.remove_reader(self._poll.fileno())

@@ -17,7 +17,7 @@ def _package(name: str, directory: str) -> None:
 
 
 _package("pyswarm", _AGENT_RUNTIME.rpartition("/")[0])
-# Its __init__.py would import the protocol's package, which the spawner does not need.
+# common/__init__.py would import the proto package, which the spawner does not need.
 _package("pyswarm.common", f"{_AGENT_RUNTIME.rpartition('/')[0]}/common")
 
 from pyswarm.agent_runtime.container.spawner import spawner  # noqa: E402

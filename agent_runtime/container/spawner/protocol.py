@@ -57,7 +57,7 @@ MAX_DESCRIPTORS = 250
 
 _encoder = json.JSONEncoder(separators=(",", ":"))
 _ANCILLARY_BYTES = socket.CMSG_LEN(MAX_DESCRIPTORS * 4)
-_received = bytearray(LARGEST_MESSAGE_BYTES)
+_receive_buffer = bytearray(LARGEST_MESSAGE_BYTES)
 """Reused for each message: allocating and freeing this much memory costs more than handling the message."""
 
 _RECORD_BYTES = 256
@@ -87,7 +87,7 @@ def receive(
 
     Returns all descriptors or none: none if this process has too many open to receive them.
     """
-    length, ancillary, flags, _ = connection.recvmsg_into([_received], _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC)
+    length, ancillary, flags, _ = connection.recvmsg_into([_receive_buffer], _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC)
     descriptors = array.array("i")
     for level, kind, data in ancillary:
         if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):
@@ -95,7 +95,7 @@ def receive(
     if flags & socket.MSG_CTRUNC:
         while descriptors:
             os.close(descriptors.pop())
-    return (decode(_received[:length]) if length else None), list(descriptors)
+    return (decode(_receive_buffer[:length]) if length else None), list(descriptors)
 
 
 def release_gate(gate: int) -> None:

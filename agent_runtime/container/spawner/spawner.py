@@ -28,10 +28,10 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.program_format import FAILURE, READY
 from pyswarm.common.procfs import machine_identity
 
-_FIRST_SLOT_OUTPUT = slice(1, 3)
+_OUTPUT_SLOTS = slice(1, 3)
 """The slots of stdout and stderr, which the spawner keeps open."""
 _FIRST_DAEMON_SECONDS = 60.0
-_FIRST_KEPT = 512
+_FIRST_LONG_LIVED_FD = 512
 """Descriptors held for containers start at this number, above any that one start needs. A new child can then cheaply
 avoid inheriting those of the other containers.
 """
@@ -59,9 +59,9 @@ class _Container:
         self.record = record
         self.report = report
         self.gate = gate
-        """Open while it is held."""
+        """Open while the container is held."""
         self.is_held = is_held
-        """Not known to be released yet, so it must leave nothing on disk: see `_check_released`."""
+        """While this is true, the container must leave nothing on disk: see `_check_released`."""
         self.was_ready = False
         self.started = b""
         """The event to send to the daemon when it has reached execve."""
@@ -80,8 +80,7 @@ class _Log(io.FileIO):
 
 
 def main(*, socket_descriptor: int, scratch: str, native: bool) -> None:
-    """Serve daemons on the listening socket until there is nothing left to watch over. `native`: use the C executor
-    if there is one."""
+    """Serve daemons until no daemon or container is left. With `native`, use the C executor if it was built."""
     sys.stderr = io.TextIOWrapper(_Log(2, "w", closefd=False), write_through=True)
     listener = socket.socket(fileno=socket_descriptor)
     os.set_inheritable(socket_descriptor, False)
@@ -126,7 +125,7 @@ class Spawner:
         self._containers: dict[str, _Container] = {}
         self._by_pid: dict[int, _Container] = {}
         self._reports: dict[int, _Container] = {}
-        self._greeted = False
+        self._has_had_daemon = False
         self._poll = select.epoll()
         self._poll.register(listener, select.EPOLLIN)
         self._wakeup, wakeup_write = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
@@ -137,9 +136,9 @@ class Spawner:
             signal.signal(number, lambda *_: None)
 
     def run(self) -> None:
-        while self._containers or self._daemon or not self._greeted:
-            events = self._poll.poll(None if self._greeted else _FIRST_DAEMON_SECONDS)
-            if not events and not self._greeted:
+        while self._containers or self._daemon or not self._has_had_daemon:
+            events = self._poll.poll(None if self._has_had_daemon else _FIRST_DAEMON_SECONDS)
+            if not events and not self._has_had_daemon:
                 return  # the daemon that started us died before connecting
             for descriptor, _ in events:
                 if descriptor == self._listener.fileno():
@@ -160,11 +159,10 @@ class Spawner:
             connection.close()
             return
         self._disconnect()  # a new daemon takes over from one that is still closing
-        self._daemon, self._greeted = connection, True
+        self._daemon, self._has_had_daemon = connection, True
         self._poll.register(connection, select.EPOLLIN)
-        known = (each for each in self._containers.values() if each.directory is not None and not each.is_held)
         hello = {"event": "hello", "version": protocol.VERSION, "pid": os.getpid()}
-        ids = [container.id for container in known]
+        ids = [child.id for child in self._containers.values() if child.directory is not None and not child.is_held]
         features = dict.fromkeys(("holds_terminals", "hands_over_gates", "joins_pids", "accepts_pauses"), True)
         self._send_event({**hello, "containers": ids, **features})
 
@@ -178,7 +176,7 @@ class Spawner:
                 self._drop(container)
 
     def _send_event(self, message: dict[str, object], descriptors: Sequence[int] = ()) -> None:
-        """Send an event to the daemon, if one is connected. A daemon that misses it finds what matters on disk."""
+        """Send an event to the daemon, if one is connected. A daemon that misses it reads the records on disk."""
         self._send(protocol.encode(message), descriptors)
 
     def _send(self, message: bytes, descriptors: Sequence[int] = ()) -> None:
@@ -211,8 +209,8 @@ class Spawner:
 
     def _hand_out_terminal(self, container_id: str) -> None:
         container = self._containers.get(container_id)
-        held = container.outputs if container is not None else []
-        self._send_event({"event": "terminal", "id": container_id}, held[:1])
+        outputs = container.outputs if container is not None else []
+        self._send_event({"event": "terminal", "id": container_id}, outputs[:1])
 
     def _start(self, message: dict[str, Any], descriptors: list[int], *, is_exec: bool, is_held: bool) -> None:
         container_id = message["id"]
@@ -224,25 +222,22 @@ class Spawner:
         cgroup = slots.pop(0) if message["into_cgroup"] else None
         # An exec's output ends with its readers. A container's is held for the next daemon: its pipes, or its
         # terminal's master. Only the container holds the slave, so that its closing can be detected.
-        outputs = [] if is_exec else [slots.pop(0)] if message.get("terminal") else slots[_FIRST_SLOT_OUTPUT]
+        outputs = [] if is_exec else [slots.pop(0)] if message.get("terminal") else slots[_OUTPUT_SLOTS]
         try:
-            program, beside = (
-                _read_all(program_file),
-                slots[0] if is_exec else slots[-1] if message.get("beside") else None,
-            )
+            beside = slots[0] if is_exec else slots[-1] if message.get("beside") else None
             child = executor.clone(
-                program,
+                _read_all(program_file),
                 slots,
                 into_cgroup=cgroup,
                 beside=beside,
                 native=self.is_native,
                 shares_memory=not is_held,
-                others_from=_FIRST_KEPT,
+                others_from=_FIRST_LONG_LIVED_FD,
                 opens_gate=is_held or message.get("pauses", False),
             )
         except (OSError, ValueError) as error:
             print(f"cannot clone {container_id}: {error}", file=sys.stderr, flush=True)
-            number = error.errno if isinstance(error, OSError) and error.errno else 22
+            number = error.errno if isinstance(error, OSError) and error.errno else errno.EINVAL
             self._send_event({"event": "failed", "id": container_id, "index": -1, "errno": number})
             for descriptor in descriptors:
                 os.close(descriptor)
@@ -267,7 +262,7 @@ class Spawner:
             self._record_and_release(container)
 
     def _record_and_release(self, container: _Container) -> None:
-        """Write its process record, then open its gate."""
+        """Write the container's process record, then open its gate."""
         assert container.gate is not None
         container.record["started_at"] = time.time()
         try:
@@ -285,9 +280,7 @@ class Spawner:
         container.started = protocol.encode({"event": "started", "id": container.id, **container.record})
 
     def _hand_over(self, container: _Container) -> None:
-        """Send the daemon everything it needs to start a held container. The process record is written now, off the
-        critical path, under a temporary name.
-        """
+        """Send the daemon what it needs to start a held container. Prepares the process record, to save time then."""
         assert container.directory is not None, "an exec is never held"
         assert container.gate is not None
         assert container.report is not None
@@ -296,8 +289,8 @@ class Spawner:
             protocol.prepare_record(container.directory, protocol.PROCESS_FILE, container.record)
         except OSError as error:  # the daemon will find it gone and start another one
             print(f"cannot record {container.id} yet: {error}", file=sys.stderr, flush=True)
-        beside = container.gate, container.report
-        self._send_event({"event": "held", "id": container.id, "record": container.record}, beside)
+        descriptors = container.gate, container.report
+        self._send_event({"event": "held", "id": container.id, "record": container.record}, descriptors)
 
     def _check_released(self, container: _Container) -> None:
         """Check whether the daemon has released a held container; it sends no message for that."""
@@ -358,9 +351,9 @@ class Spawner:
                 return
             container = self._by_pid.pop(pid, None)
             if container is not None:  # otherwise an orphan that was reparented to this subreaper
-                self._ended(container, status)
+                self._on_exit(container, status)
 
-    def _ended(self, container: _Container, status: int) -> None:
+    def _on_exit(self, container: _Container, status: int) -> None:
         while container.report is not None:
             self._read_report(container)
         self._check_released(container)
@@ -404,7 +397,7 @@ class Spawner:
 def _move_high(descriptor: int) -> int:
     """Move a long-lived descriptor to a high number, and return the new number."""
     try:
-        moved = fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, _FIRST_KEPT)
+        moved = fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, _FIRST_LONG_LIVED_FD)
     except OSError as error:
         if error.errno not in (errno.EINVAL, errno.EMFILE):
             raise

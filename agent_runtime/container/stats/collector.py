@@ -18,7 +18,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 class StatsCollector:
-    """Use it inside the event loop."""
+    """Collects containers' statistics. Call its methods only from the event loop."""
 
     def __init__(self, inventory: Inventory, cgroups: Cgroups, clock: Clock) -> None:
         self._inventory = inventory
@@ -36,18 +36,18 @@ class StatsCollector:
         records = [self._inventory.record(name) for name in ids] if ids else running
         alive = [record for record in records if record.is_alive]
         read_at = self._clock.now()
-        counts = await self._usage_cache.read(alive, running)
+        usages = await self._usage_cache.read(alive, running)
         pressures = await asyncio.to_thread(self._read_pressures, alive) if pressure else {}
         detailed = await asyncio.to_thread(self._read_details, alive) if details else {}
         response = pb.GetStatsResponse()
         for record in records:
-            response.stats.append(counts.get(record.id) or pb.ContainerStats(id=record.id))
+            response.stats.append(usages.get(record.id) or pb.ContainerStats(id=record.id))
             stats = response.stats[-1]
             stats.read_at = read_at
             if record.id in detailed:
                 stats.details.CopyFrom(_details(detailed[record.id], stats))
-            for kind, waited in pressures.get(record.id, {}).items():
-                getattr(stats, f"{kind}_pressure").CopyFrom(_pressure(waited))
+            for kind, stalls in pressures.get(record.id, {}).items():
+                getattr(stats, f"{kind}_pressure").CopyFrom(_pressure(stalls))
         return response
 
     def _read_pressures(self, records: Sequence[ContainerRecord]) -> dict[str, dict[str, cgroup_usage.Pressure]]:
@@ -74,11 +74,11 @@ def _pid_in_own_network(record: ContainerRecord) -> int | None:
     return None if record.process is None or record.config.network_namespace == HOST else record.process.pid
 
 
-def _details(details: Details, sums: pb.ContainerStats) -> pb.StatsDetails:
-    devices = [pb.DeviceCounts(**each._asdict()) for each in details.devices]
-    if not devices and (sums.block_read_bytes or sums.block_written_bytes):
-        devices = [pb.DeviceCounts(read_bytes=sums.block_read_bytes, written_bytes=sums.block_written_bytes)]
-    interfaces = [pb.InterfaceCounts(**each._asdict()) for each in details.interfaces]
+def _details(details: Details, totals: pb.ContainerStats) -> pb.StatsDetails:
+    devices = [pb.DeviceCounts(**counts._asdict()) for counts in details.devices]
+    if not devices and (totals.block_read_bytes or totals.block_written_bytes):
+        devices = [pb.DeviceCounts(read_bytes=totals.block_read_bytes, written_bytes=totals.block_written_bytes)]
+    interfaces = [pb.InterfaceCounts(**counts._asdict()) for counts in details.interfaces]
     return pb.StatsDetails(**(details._asdict() | {"interfaces": interfaces, "devices": devices}))
 
 

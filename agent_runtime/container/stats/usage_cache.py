@@ -37,7 +37,7 @@ class _CachedUsage:
 
 
 class UsageCache:
-    """Use it inside the event loop."""
+    """Call its methods only from the event loop."""
 
     def __init__(self, files: UsageFiles) -> None:
         self._files = files
@@ -51,19 +51,19 @@ class UsageCache:
         self._readings += 1
         threads = min(len(os.sched_getaffinity(0)), 1 + len(requested) // _CONTAINERS_PER_THREAD)
         read = partial(
-            self._read, before=self._cache, reading=self._readings, refresh_count=IDLE_REFRESH_COUNT // threads
+            self._read, cache=self._cache, reading=self._readings, refresh_count=IDLE_REFRESH_COUNT // threads
         )
         parts = await asyncio.gather(*(asyncio.to_thread(read, requested[part::threads]) for part in range(threads)))
-        fresh = {name: known for part in parts for name, known in part.items()}
-        known = self._cache | fresh
-        self._cache = {record.id: known[record.id] for record in running if record.id in known}
-        return {name: each.stats for name, each in fresh.items()}
+        fresh = {name: usage for part in parts for name, usage in part.items()}
+        merged = self._cache | fresh
+        self._cache = {record.id: merged[record.id] for record in running if record.id in merged}
+        return {name: entry.stats for name, entry in fresh.items()}
 
     def _read(
         self,
         requested: Sequence[ContainerRecord],
         *,
-        before: Mapping[str, _CachedUsage],
+        cache: Mapping[str, _CachedUsage],
         reading: int,
         refresh_count: int,
     ) -> dict[str, _CachedUsage]:
@@ -71,7 +71,7 @@ class UsageCache:
         usage_by_id: dict[str, _CachedUsage] = {}
         ran: list[tuple[ContainerRecord, bytes]] = []
         for record, clock in zip(requested, clocks, strict=True):
-            cached = before.get(record.id)
+            cached = cache.get(record.id)
             # A record is replaced by another one when anything about its container changes.
             if cached is not None and cached.record is record and cached.clock == clock:
                 usage_by_id[record.id] = cached
@@ -87,7 +87,7 @@ class UsageCache:
 
 
 def _to_message(record: ContainerRecord, usage: Usage, network: tuple[int, int]) -> pb.ContainerStats:
-    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    host_memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     limits = limits_of(record.current_limits)
     return pb.ContainerStats(
         id=record.id,
@@ -98,7 +98,7 @@ def _to_message(record: ContainerRecord, usage: Usage, network: tuple[int, int])
         throttled_ns=usage.throttled,
         memory_bytes=max(0, usage.memory - usage.memory_inactive),
         memory_cache_bytes=usage.memory_inactive,
-        memory_limit_bytes=min(limits.memory_bytes or machine, machine),
+        memory_limit_bytes=min(limits.memory_bytes or host_memory, host_memory),
         oom_kills=record.oom_kills,
         pids=usage.pids,
         pids_limit=limits.pids or DEFAULT_PIDS,
