@@ -177,18 +177,11 @@ def _with_default_order(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
 
 
 def _new_mode(flags: Flags) -> ServiceMode:
-    name, replicas, concurrent = (
-        flags.get("mode") or _default_mode(flags),
-        flags.get("replicas"),
-        flags.get("max_concurrent"),
-    )
+    name = flags.get("mode") or ("replicated-job" if flags.get("cron") else "replicated")
+    replicas, concurrent = flags.get("replicas"), flags.get("max_concurrent")
     if name in ("global", "global-job") and replicas is not None:
         raise InvalidArgument(
             "replicas can only be used with replicated or replicated-job mode", remedy="Remove --replicas."
-        )
-    if name != "replicated-job" and concurrent is not None:
-        raise InvalidArgument(
-            "max-concurrent can only be used with replicated-job mode", remedy="Remove --max-concurrent."
         )
     if name == "global":
         return ServiceMode(global_mode=GlobalMode())
@@ -208,11 +201,6 @@ def _with_autoscale(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
     if text is not None:
         return replace(spec, autoscale=parse_autoscale(text, spec.autoscale))
     return replace(spec, autoscale=None) if flags.get("no_autoscale") else spec
-
-
-def _default_mode(flags: Flags) -> str:
-    """A service with a cron schedule is a job."""
-    return "replicated-job" if flags.get("cron") else "replicated"
 
 
 def _schedule(schedule: CronSchedule | None, flags: Flags) -> CronSchedule | None:
