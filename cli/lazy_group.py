@@ -49,9 +49,9 @@ class LazyGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        known = self.list_commands(ctx)
-        if args and not args[0].startswith("-") and args[0] not in known:
-            remedy = self._alternatives.get(args[0]) or _suggestion(ctx.command_path, args[0], known)
+        commands = self.list_commands(ctx)
+        if args and not args[0].startswith("-") and args[0] not in commands:
+            remedy = self._alternatives.get(args[0]) or _suggestion(ctx.command_path, args[0], commands)
             raise click.UsageError(f"`{ctx.command_path}` has no command {args[0]}\n{remedy}", ctx)
         return super().resolve_command(ctx, args)
 
@@ -80,8 +80,8 @@ def complete_group(
     return commands + click.Command.shell_complete(ctx.command, ctx, incomplete)
 
 
-def _suggestion(path: str, word: str, known: Sequence[str]) -> str:
+def _suggestion(path: str, word: str, commands: Sequence[str]) -> str:
     from difflib import get_close_matches
 
-    near = get_close_matches(word, known, n=1)
-    return f"Did you mean `{path} {near[0]}`?" if near else f"See `{path} --help` for a list of commands."
+    matches = get_close_matches(word, commands, n=1)
+    return f"Did you mean `{path} {matches[0]}`?" if matches else f"See `{path} --help` for a list of commands."

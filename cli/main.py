@@ -128,9 +128,9 @@ class _Root(LazyGroup):
             sys.exit(EXIT_INTERRUPTED)
         except (click.ClickException, SwarmError, OSError, UnicodeError) as error:
             # A broken pipe does not get here: Click exits with status 1 when the reader of our output closes it.
-            text, failed = explain(error)
+            text, exit_status = explain(error)
             click.echo(text, err=True)
-            sys.exit(failed)
+            sys.exit(exit_status)
         sys.exit(status if isinstance(status, int) else 0)
 
 
@@ -172,7 +172,7 @@ def system() -> None:
 
 
 def main() -> None:
-    # Imports create many objects and no garbage. With this threshold, only commands that run for long collect any.
+    # Imports create many objects but no garbage. With this threshold, only long-running commands run the collector.
     gc.set_threshold(100_000)
     prepare()
     try:

@@ -1,4 +1,4 @@
-"""What the translation of a pod template (`pod/`) gets from its workload, and what it returns."""
+"""The inputs and the result of translating a pod template (`pod/`)."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -49,7 +49,7 @@ class ClaimedVolume:
 
 
 class Sources(Protocol):
-    """The objects that one pod refers to. What it uses is added to the stack file's top-level sections.
+    """The objects that one pod refers to. Those that it uses are added to the stack file's top-level sections.
 
     `reference` and `field` say where the name is written; a missing object is reported there, unless it is optional.
     """

@@ -45,7 +45,7 @@ class Reader:
         return any(not _is_absent(node) for node in self.table.entries.values())
 
     def check(self, fields: Fields) -> "Reader":
-        """Refuse unknown and unsupported fields, warn of ignored ones, and return this reader."""
+        """Refuse unknown and unsupported fields, warn about ignored ones, and return this reader."""
         for key, node in self.table.entries.items():
             if key in fields.accepted:
                 continue
@@ -63,7 +63,7 @@ class Reader:
         return self
 
     def name(self, key: str) -> str:
-        """Return the path of a field; "" means this mapping itself, here and in the methods that report."""
+        """Return the path of a field. Here and in the reporting methods, the key "" means this mapping itself."""
         return f"{self.path}.{key}" if self.path and key else key or self.path
 
     def position(self, key: str) -> FilePosition:
@@ -76,7 +76,7 @@ class Reader:
         self.report.error(self.position(key), self.subject, message, remedy, is_predicate=not path)
 
     def warn(self, key: str, predicate: str) -> None:
-        """Record the warning `PATH PREDICATE`. Those with the same key and predicate are printed as one."""
+        """Record the warning `PATH PREDICATE`. Warnings with the same key and predicate are printed as one."""
         path = self.name(key)
         message = f"{path} {predicate}".lstrip()
         self.report.warn(self.position(key), self.subject, message, topic=f"{key} {predicate}", is_predicate=not path)
@@ -225,14 +225,14 @@ def parse_integer(text: str) -> int | None:
     return -number if match[1] == "-" else number
 
 
-def suggestion(word: str, known: Collection[str], *, cutoff: float = 0.7) -> str:
-    """Return a remedy that names the nearest known word, whatever its case, or all of them if they are few."""
-    by_lower_case = {name.lower(): name for name in sorted(known)}
-    near = get_close_matches(word[:100].lower(), by_lower_case, n=1, cutoff=cutoff)
-    if near:
-        return f"Did you mean {by_lower_case[near[0]]}?"
-    if 0 < len(known) <= _LISTED_MAX:
-        return f"Valid here: {', '.join(sorted(known))}."
+def suggestion(word: str, candidates: Collection[str], *, cutoff: float = 0.7) -> str:
+    """Return a remedy that names the closest candidate, ignoring case, or lists all candidates if there are few."""
+    by_lower_case = {name.lower(): name for name in sorted(candidates)}
+    matches = get_close_matches(word[:100].lower(), by_lower_case, n=1, cutoff=cutoff)
+    if matches:
+        return f"Did you mean {by_lower_case[matches[0]]}?"
+    if 0 < len(candidates) <= _LISTED_MAX:
+        return f"Valid here: {', '.join(sorted(candidates))}."
     return "Check its spelling and indentation, or remove it."
 
 

@@ -53,7 +53,7 @@ class Report:
         """Return a line for each topic: its first occurrence, and the other objects that it concerns."""
         groups = [sorted(group, key=_position) for group in self._warnings.values()]
         groups.sort(key=lambda group: _position(group[0]))
-        return (*self._option_warnings, *map(_folded, groups))
+        return (*self._option_warnings, *map(_format_group, groups))
 
 
 def _text(subject: str, message: str, is_predicate: bool) -> str:
@@ -64,7 +64,7 @@ def _position(warning: _Warning) -> tuple[str, int, int]:
     return warning.location.file, warning.location.line, warning.location.column
 
 
-def _folded(group: list[_Warning]) -> str:
+def _format_group(group: list[_Warning]) -> str:
     first = group[0]
     line = f"{first.location}: {first.text}"
     others = list(dict.fromkeys(warning.subject for warning in group if warning.subject != first.subject))

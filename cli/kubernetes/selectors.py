@@ -61,8 +61,8 @@ class PodIndex:
     def __init__(self, labels: Mapping[str, Mapping[str, str]]) -> None:
         self._labels = labels
         self._by_label: dict[tuple[str, str], list[str]] = defaultdict(list)
-        for service, own in labels.items():
-            for label in own.items():
+        for service, pod_labels in labels.items():
+            for label in pod_labels.items():
                 self._by_label[label].append(service)
 
     def select(self, selector: Selector) -> list[str]:

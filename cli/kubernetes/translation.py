@@ -33,7 +33,7 @@ _LAST_APPLIED_ANNOTATION = "kubectl.kubernetes.io/last-applied-configuration"
 
 @dataclass(frozen=True)
 class Options:
-    """`namespace` is for objects that name none; `networks` are joined in addition; `skips` are KIND or KIND/NAME."""
+    """`namespace` is the default namespace, `networks` are extra networks to join, and `skips` are KIND[/NAME]."""
 
     stack: str
     namespace: str = ""
@@ -85,19 +85,21 @@ class _Stack:
         check_network_policies(self._manifests, self._index)
         warn_of_other_namespaces(self._manifests)
         self._claims.warn_of_unused_volumes()
-        self._warn_of_plain_passwords()
-        kept = (name for sources in self._sources.values() if sources.keeps_data for name in sources.secret_names)
+        self._warn_about_plain_passwords()
+        kept_secrets = (
+            name for sources in self._sources.values() if sources.keeps_data for name in sources.secret_names
+        )
         networks = self._networks(location)
         sections: dict[str, Value] = {
             "services": self._services(tuple(networks)),
             "networks": networks,
             "volumes": self._claims.section(),
             "configs": self._payloads.section("configs"),
-            "secrets": self._payloads.section("secrets", kept),
+            "secrets": self._payloads.section("secrets", kept_secrets),
         }
         return table(sections, location)
 
-    def _warn_of_plain_passwords(self) -> None:
+    def _warn_about_plain_passwords(self) -> None:
         """A deploy refuses a regenerated password only if it is in a Secret."""
         for key, workload in self._workloads.items():
             if workload.manifest.is_from_chart and self._sources[key].keeps_data:
@@ -139,9 +141,9 @@ class _Stack:
         attached = attachments(services, self._workloads, self._pods, self._manifests.namespace)
         ports = self._ports(services)
         dependencies = hook_dependencies(self._workloads)
-        replicas = {key: self._replicas(each) for key, each in self._workloads.items() if each.is_replicated}
+        replicas = {key: self._replicas(item) for key, item in self._workloads.items() if item.is_replicated}
         moves = move_parallelism(self._manifests, self._index, replicas)
-        pod_counts = {key: self._most_pods(workload) for key, workload in self._workloads.items()}
+        pod_counts = {key: self._max_pods(workload) for key, workload in self._workloads.items()}
         affinities = self._claims.job_affinities(pod_counts)
         entries: dict[str, Value] = {}
         for key, workload in self._workloads.items():
@@ -193,7 +195,7 @@ class _Stack:
         autoscaler = self._autoscalers.get(workload.service)
         return workload.replicas if autoscaler is None else autoscaler.initial_replicas(workload)
 
-    def _most_pods(self, workload: Workload) -> int:
+    def _max_pods(self, workload: Workload) -> int:
         """Return how many pods the workload may have; for a DaemonSet, more than one."""
         if workload.kind == "DaemonSet":
             return 2
@@ -204,10 +206,10 @@ class _Stack:
 def _with_affinities(placement: Value, affinities: Sequence[str], location: FilePosition) -> Value:
     if not affinities:
         return placement
-    built = node(placement or {}, location)
-    assert isinstance(built, Table)
-    own = Section(built, "placement").texts("affinities")
-    return {**built.entries, "affinities": list(dict.fromkeys((*own, *affinities)))}
+    mapping = node(placement or {}, location)
+    assert isinstance(mapping, Table)
+    existing = Section(mapping, "placement").texts("affinities")
+    return {**mapping.entries, "affinities": list(dict.fromkeys((*existing, *affinities)))}
 
 
 def _container_labels(workload: Workload) -> Mapping[str, str]:

@@ -222,7 +222,7 @@ class Environment:
         return (self._service_variables[reference.name],) if reference.name in self._service_variables else None
 
     def _counted(self, value: Parts) -> Parts:
-        """Count the value against the expansion limit, because each variable can double the length of the previous one."""
+        """Count the value against the size limit: each variable can double the length of the previous one."""
         if self._substituted_characters > MAX_SERVICE_BYTES:
             return ()
         self._substituted_characters += sum(len(part) if isinstance(part, str) else 16 for part in value)

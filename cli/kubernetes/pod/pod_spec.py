@@ -95,7 +95,7 @@ TABLES = (POD_SPEC,)
 def translate_pod(spec: Reader, context: PodContext) -> Pod:
     """Return the service's keys. Errors and warnings go to the reader's report."""
     spec.check(POD_SPEC)
-    _warn_of_injection(spec, context)
+    _warn_about_injection(spec, context)
     init_readers, readers = spec.children("initContainers", CONTAINER), spec.children("containers", CONTAINER)
     if not _check_containers(spec, init_readers, readers, is_job=context.is_job):
         return Pod({}, {})
@@ -116,7 +116,7 @@ def translate_pod(spec: Reader, context: PodContext) -> Pod:
         "drain_delay": seconds(drain_seconds) if drain_seconds else None,
         "main_container": main.name if steps or sidecars else None,
         "pre_start": [_step(step) for step in steps],
-        "sidecars": {each.name: table({**each.keys, "resources": each.resources}, each.location) for each in sidecars},
+        "sidecars": {item.name: table({**item.keys, "resources": item.resources}, item.location) for item in sidecars},
     }
     return Pod(
         service=service,
@@ -131,14 +131,14 @@ def translate_pod(spec: Reader, context: PodContext) -> Pod:
     )
 
 
-def _warn_of_injection(spec: Reader, context: PodContext) -> None:
+def _warn_about_injection(spec: Reader, context: PodContext) -> None:
     for name in _INJECTION_ANNOTATIONS:
         if context.annotations.get(name, context.labels.get(name)) in ("true", "enabled"):
             spec.warn("", f"gets no injected sidecar: {name} needs a Kubernetes admission webhook")
 
 
 def _check_containers(spec: Reader, init_readers: list[Reader], readers: list[Reader], *, is_job: bool) -> bool:
-    """Report what is wrong with the list of containers, and return whether they can be translated."""
+    """Report errors in the list of containers, and return whether they can be translated."""
     if not readers:
         spec.error("containers", "has no container", "Add a container with a name and an image.")
         return False
@@ -163,11 +163,11 @@ def _check_containers(spec: Reader, init_readers: list[Reader], readers: list[Re
 
 def _main_container(spec: Reader, readers: list[Reader], context: PodContext) -> Reader:
     by_name = {reader.text("name"): reader for reader in readers}
-    wanted = context.annotations.get(DEFAULT_CONTAINER, "")
-    if wanted and wanted not in by_name:
-        hint = suggestion(wanted, by_name)
+    requested = context.annotations.get(DEFAULT_CONTAINER, "")
+    if requested and requested not in by_name:
+        hint = suggestion(requested, by_name)
         spec.warn("containers", f"lacks the one that {DEFAULT_CONTAINER} names, so the first is the main one. {hint}")
-    return by_name.get(wanted, readers[0]) if wanted else readers[0]
+    return by_name.get(requested, readers[0]) if requested else readers[0]
 
 
 def _scope(spec: Reader, context: PodContext, readers: list[Reader]) -> PodScope:

@@ -63,7 +63,7 @@ TABLES = (PROBE, EXEC, HTTP_GET, HTTP_HEADER, TCP_SOCKET, GRPC)
 
 @dataclass(frozen=True)
 class ProbeScope:
-    """What the probes and hooks of one container refer to."""
+    """The ports and variables that one container's probes and hooks can refer to."""
 
     ports: tuple[ContainerPort, ...]
     environment: Environment
@@ -98,7 +98,7 @@ class _Probe:
         }
 
     def passing_once(self) -> dict[str, Value]:
-        """Return a check that holds back the task's start until it passes, and never fails after that."""
+        """Return a check that delays the task's start until it passes, and never fails after that."""
         return {
             **self.check(extra_start_seconds=self.period_seconds * self.failures),
             "interval": seconds(_DAY_SECONDS),
@@ -126,7 +126,6 @@ def probe_keys(container: Reader, scope: ProbeScope) -> dict[str, Value]:
 
 
 def http_request(action: Reader, scope: ProbeScope) -> HttpRequest:
-    """Read an HTTPGetAction."""
     action.check(HTTP_GET)
     _check_host(action, scope)
     path = quote(action.text("path").partition("#")[0].removeprefix("/"), safe=_URL_PUNCTUATION, errors="replace")
@@ -139,7 +138,6 @@ def http_request(action: Reader, scope: ProbeScope) -> HttpRequest:
 
 
 def exec_command(action: Reader) -> tuple[str, ...]:
-    """Read an ExecAction."""
     return action.texts("command") if action.check(EXEC).require("command") else ()
 
 
@@ -174,11 +172,11 @@ def _port(action: Reader, scope: ProbeScope) -> int:
     port = action.integer_or_text("port", least=1, most=PORT_MAX) if action.require("port") else None
     if not isinstance(port, str):
         return port or 0
-    named = {each.name: each.port for each in reversed(scope.ports) if each.name}
-    if port not in named:
-        remedy = suggestion(port, named) if named else "Write the port's number, or name it under ports."
+    by_name = {item.name: item.port for item in reversed(scope.ports) if item.name}
+    if port not in by_name:
+        remedy = suggestion(port, by_name) if by_name else "Write the port's number, or name it under ports."
         action.error("port", f'names "{port}", which is not a port of this container', remedy)
-    return named.get(port, 0)
+    return by_name.get(port, 0)
 
 
 def _check_host(action: Reader, scope: ProbeScope) -> None:

@@ -61,7 +61,7 @@ _PROJECTION_KINDS = {
 }
 
 _Item = tuple[str, Callable[[], Payload], Reader | None]
-"""A file's path, what declares its content, and its entry under `items` if it has one."""
+"""A file's path, the function that declares its content, and its entry under `items` if it has one."""
 
 
 @dataclass(frozen=True)
@@ -75,7 +75,7 @@ class ProjectedFile:
 
 
 class Projections:
-    """Reads the volumes of one pod that consist of files."""
+    """Reads the file-based volumes of one pod."""
 
     def __init__(self, sources: Sources, downward_api: DownwardApi, *, fs_group: int | None) -> None:
         self._sources = sources
@@ -107,9 +107,9 @@ class Projections:
             return
         for projection in source.children("sources", PROJECTION):
             is_supported = projection and not any(map(projection.has, PROJECTION.refused))
-            if is_supported and (own_kind := one_of(projection, tuple(_PROJECTION_KINDS))):
-                own = projection.child(own_kind, _PROJECTION_KINDS[own_kind])
-                yield from self._items(volume, own_kind, own, name_field="name")
+            if is_supported and (source_kind := one_of(projection, tuple(_PROJECTION_KINDS))):
+                projected = projection.child(source_kind, _PROJECTION_KINDS[source_kind])
+                yield from self._items(volume, source_kind, projected, name_field="name")
 
     def _items(self, volume: str, kind: str, source: Reader, *, name_field: str) -> Iterator[_Item]:
         if kind == "downwardAPI":

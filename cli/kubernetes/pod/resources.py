@@ -14,7 +14,7 @@ from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES
 
 GPU = "nvidia.com/gpu"
 _STORAGE = "ephemeral-storage"
-_KNOWN = ("cpu", "memory", _STORAGE, GPU)
+_SUPPORTED = ("cpu", "memory", _STORAGE, GPU)
 _CPUS_MAX = 1_000_000
 
 REQUIREMENTS = Fields(
@@ -43,18 +43,18 @@ class ContainerResources:
     def keys(self) -> Value:
         """Return the value of `deploy.resources`."""
         return {
-            "limits": _amounts(self.limits, least_bytes=MEMORY_LIMIT_MIN_BYTES),
-            "reservations": _amounts(self.requests, least_bytes=MIN_MEMORY_BYTES),
+            "limits": _amounts(self.limits, min_bytes=MEMORY_LIMIT_MIN_BYTES),
+            "reservations": _amounts(self.requests, min_bytes=MIN_MEMORY_BYTES),
         }
 
 
 def read_resources(spec: Reader, containers: Sequence[Reader]) -> dict[str, ContainerResources]:
-    """Return the resources by container name. The pod's own are the defaults of its only container."""
+    """Return the resources by container name. If a pod has one container, the pod's resources are its defaults."""
     pod = spec.child("resources", REQUIREMENTS)
     if pod and len(containers) > 1:
         spec.ignore("resources", "containers cannot share a limit; set resources for each container")
     defaults = [pod] if pod and len(containers) == 1 else []
-    return {each.text("name"): _read([*defaults, each.child("resources", REQUIREMENTS)]) for each in containers}
+    return {item.text("name"): _read([*defaults, item.child("resources", REQUIREMENTS)]) for item in containers}
 
 
 def size_text(size_bytes: int) -> str:
@@ -71,12 +71,14 @@ def _read(levels: Sequence[Reader]) -> ContainerResources:
     for requirements in levels:
         limits |= _resource_list(requirements.child("limits"))
         requests |= _resource_list(requirements.child("requests"))
-    own = levels[-1]
+    innermost = levels[-1]
     for name, amount in requests.items():
         if name in limits and amount > limits[name]:
-            own.child("requests").error(name, "is more than its limit", "Lower the request, or raise the limit.")
+            innermost.child("requests").error(name, "is more than its limit", "Lower the request, or raise the limit.")
     if 0 < limits.get("memory", 0) < MEMORY_LIMIT_MIN_BYTES:
-        own.child("limits").warn("memory", f"is raised to the smallest limit, {format_bytes(MEMORY_LIMIT_MIN_BYTES)}")
+        innermost.child("limits").warn(
+            "memory", f"is raised to the smallest limit, {format_bytes(MEMORY_LIMIT_MIN_BYTES)}"
+        )
     return ContainerResources(limits, limits | requests)
 
 
@@ -88,21 +90,21 @@ def _resource_list(resources: Reader) -> dict[str, Fraction]:
             continue
         if name == "cpu" and amount > _CPUS_MAX:
             resources.type_error(name, "a number of CPUs, such as 2 or 500m")
-        elif name in _KNOWN:
+        elif name in _SUPPORTED:
             amounts[name] = amount
         elif amount:
             is_extended = "/" in name or name.startswith("hugepages-")
             remedy = f"Remove it: only cpu, memory and {GPU} can be requested." if is_extended else ""
-            resources.error(name, "is not a supported resource", remedy or suggestion(name, _KNOWN))
+            resources.error(name, "is not a supported resource", remedy or suggestion(name, _SUPPORTED))
     if amounts.get(_STORAGE):
         resources.ignore(_STORAGE, "disk space is neither reserved nor limited")
     return amounts
 
 
-def _amounts(amounts: Mapping[str, Fraction], *, least_bytes: int) -> Value:
+def _amounts(amounts: Mapping[str, Fraction], *, min_bytes: int) -> Value:
     """Like Kubernetes, round up to a thousandth of a CPU and to a byte. Zero means none."""
     millis, size_bytes = math.ceil(amounts.get("cpu", 0) * 1000), math.ceil(amounts.get("memory", 0))
     return {
         "cpus": format_nano_cpus(millis * NANO_CPUS_PER_CPU // 1000) if millis else None,
-        "memory": size_text(max(size_bytes, least_bytes)) if size_bytes else None,
+        "memory": size_text(max(size_bytes, min_bytes)) if size_bytes else None,
     }

@@ -75,38 +75,38 @@ class PodSecurity:
         sysctls = self._pod.children("sysctls", SYSCTL)
         return {
             "fs_group": self.fs_group,
-            "sysctls": {each.required_text("name").replace("/", "."): each.text("value") for each in sysctls},
+            "sysctls": {item.required_text("name").replace("/", "."): item.text("value") for item in sysctls},
         }
 
     def container_keys(self, container: Reader) -> dict[str, Value]:
-        own = container.child("securityContext", SECURITY)
-        capabilities = own.child("capabilities", CAPABILITIES)
+        context = container.child("securityContext", SECURITY)
+        capabilities = context.child("capabilities", CAPABILITIES)
         added, dropped = (_capability_names(capabilities, key) for key in ("add", "drop"))
         return {
-            **self._user_keys(own),
+            **self._user_keys(context),
             # In containerd a capability that is both added and dropped is dropped; in stack files it is added.
             "cap_add": [name for name in added if name not in dropped],
             "cap_drop": list(dropped),
-            "privileged": own.flag("privileged") or None,
-            "read_only": own.flag("readOnlyRootFilesystem") or None,
-            "security_opt": list(self._options(own, container.text("name"))),
+            "privileged": context.flag("privileged") or None,
+            "read_only": context.flag("readOnlyRootFilesystem") or None,
+            "security_opt": list(self._options(context, container.text("name"))),
             "pid": "host" if self._spec.flag("hostPID") else None,
             "ipc": "host" if self._spec.flag("hostIPC") else None,
         }
 
-    def _level(self, own: Reader, key: str) -> Reader:
-        return own if own.has(key) else self._pod
+    def _source_of(self, context: Reader, key: str) -> Reader:
+        return context if context.has(key) else self._pod
 
-    def _user_keys(self, own: Reader) -> dict[str, Value]:
-        uid, gid = (self._level(own, key).optional_integer(key) for key in ("runAsUser", "runAsGroup"))
-        non_root = self._level(own, "runAsNonRoot").flag("runAsNonRoot")
+    def _user_keys(self, context: Reader) -> dict[str, Value]:
+        uid, gid = (self._source_of(context, key).optional_integer(key) for key in ("runAsUser", "runAsGroup"))
+        non_root = self._source_of(context, "runAsNonRoot").flag("runAsNonRoot")
         if non_root and uid == 0:
             remedy = "Choose another user, or set runAsNonRoot: false for this container."
-            self._level(own, "runAsUser").error("runAsUser", "is root, which runAsNonRoot forbids", remedy)
+            self._source_of(context, "runAsUser").error("runAsUser", "is root, which runAsNonRoot forbids", remedy)
         groups = self._groups
         if uid is None and gid is not None:
             # `user: ":GID"` would replace the image's user with root.
-            level = self._level(own, "runAsGroup")
+            level = self._source_of(context, "runAsGroup")
             level.warn("runAsGroup", "becomes an additional group: the primary group can only be set with runAsUser")
             groups = (*groups, gid)
         return {
@@ -115,23 +115,23 @@ class PodSecurity:
             "run_as_non_root": non_root or None,
         }
 
-    def _options(self, own: Reader, container: str) -> Iterator[str]:
-        if own.flag("allowPrivilegeEscalation", default=own.flag("privileged")):
+    def _options(self, context: Reader, container: str) -> Iterator[str]:
+        if context.flag("allowPrivilegeEscalation", default=context.flag("privileged")):
             yield "no-new-privileges:false"
-        seccomp = self._level(own, "seccompProfile").child("seccompProfile", SECCOMP)
+        seccomp = self._source_of(context, "seccompProfile").child("seccompProfile", SECCOMP)
         if _profile_type(seccomp) == "Unconfined":
             yield "seccomp=unconfined"
-        if apparmor := self._apparmor(own, container):
+        if apparmor := self._apparmor(context, container):
             yield f"apparmor={apparmor}"
-        if own.choice("procMount", ("Default", "Unmasked")) == "Unmasked":
+        if context.choice("procMount", ("Default", "Unmasked")) == "Unmasked":
             yield "systempaths=unconfined"
 
-    def _apparmor(self, own: Reader, container: str) -> str:
+    def _apparmor(self, context: Reader, container: str) -> str:
         """Return the profile's name, or "" for the default. Older manifests name it in an annotation."""
         annotated = self._annotations.get(_APPARMOR_ANNOTATION + container, "")
-        if annotated and not own.has("appArmorProfile"):
+        if annotated and not context.has("appArmorProfile"):
             return "" if annotated == "runtime/default" else annotated.removeprefix("localhost/")
-        profile = self._level(own, "appArmorProfile").child("appArmorProfile", APPARMOR)
+        profile = self._source_of(context, "appArmorProfile").child("appArmorProfile", APPARMOR)
         kind = _profile_type(profile)
         return "unconfined" if kind == "Unconfined" else profile.text("localhostProfile") if kind == "Localhost" else ""
 

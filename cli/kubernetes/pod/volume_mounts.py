@@ -67,7 +67,7 @@ def mount_keys(container: Reader, volumes: PodVolumes, environment: Environment)
 def _read_mounts(container: Reader, volumes: PodVolumes, environment: Environment) -> dict[str, _Mount]:
     mounts: dict[str, _Mount] = {}
     for reader in container.children("volumeMounts", VOLUME_MOUNT):
-        # The kubelet accepts a relative path, and counts it from the root.
+        # The kubelet accepts a relative path, and resolves it against the root.
         path = reader.required_text("mountPath")
         target = path if is_windows_path(path) else posixpath.normpath("/" + path.lstrip("/"))
         if (volume := volumes.mounted_by(reader)) is None or not path:
@@ -82,7 +82,7 @@ def _read_mounts(container: Reader, volumes: PodVolumes, environment: Environmen
 
 
 def _subpath(mount: Reader, volume: Directory | Files, environment: Environment) -> str | None:
-    """Return None after an error."""
+    """Return the mount's subpath, or None after reporting an error."""
     key = "subPathExpr" if mount.has("subPathExpr") else "subPath"
     if key == "subPathExpr" and mount.has("subPath"):
         mount.error(key, "cannot be combined with subPath", "Remove one of them.")

@@ -16,8 +16,9 @@ from pyswarm.common.rules.windows import is_windows_path
 from pyswarm.common.template.placeholders import escape_placeholders
 
 MOUNTED_OBJECTS_LABEL = "io.pyswarm.mounted-objects"
-"""In Kubernetes, mounting an object of another name replaces the pods; Kustomize's hash suffixes rely on that. Without
-this label, only the files would be replaced."""
+"""In Kubernetes, mounting a differently named object replaces the pods, and Kustomize's hash suffixes rely on that.
+Without this label, only the files would be replaced.
+"""
 
 _HOST_PATH_TYPES = ("DirectoryOrCreate", "Directory", "FileOrCreate", "File", "Socket", "CharDevice", "BlockDevice")
 _FILES = "files that are replaced in place"
@@ -77,7 +78,7 @@ class Directory:
 
 @dataclass(frozen=True)
 class Files:
-    """`by_path` has paths relative to the volume."""
+    """A volume's files, keyed by their paths relative to the volume."""
 
     by_path: Mapping[str, ProjectedFile]
 
@@ -100,8 +101,8 @@ class PodVolumes:
         name, templates = mount.required_text("name"), self._context.claim_templates
         if name not in self._declared and name not in templates:
             if name:
-                known = {*self._declared, *templates}
-                remedy = suggestion(name, known) if known else "Add it to the pod's volumes."
+                names = {*self._declared, *templates}
+                remedy = suggestion(name, names) if names else "Add it to the pod's volumes."
                 mount.error("name", f'names "{name}", which is not a volume of the pod', remedy)
             return None
         if name not in self._resolved:
@@ -113,8 +114,8 @@ class PodVolumes:
 
     def node_selectors(self) -> list[Reader]:
         """Return the NodeSelectors of the PersistentVolumes that have been mounted."""
-        directories = (each for each in self._resolved.values() if isinstance(each, Directory))
-        return [each.node_selector for each in directories if each.node_selector is not None]
+        directories = (volume for volume in self._resolved.values() if isinstance(volume, Directory))
+        return [volume.node_selector for volume in directories if volume.node_selector is not None]
 
     def labels(self) -> dict[str, Value]:
         """Return the container label that names the mounted ConfigMaps and Secrets."""

@@ -70,7 +70,7 @@ NODE_AFFINITY = Fields("VolumeNodeAffinity", {"required": "as a pod's required n
 _CLASS_ANNOTATIONS = ("volume.beta.kubernetes.io/storage-class", "volume.alpha.kubernetes.io/storage-class")
 _ORDINAL = re.compile(r"0|[1-9][0-9]{0,9}")
 _KEY_CHARACTERS_MAX = 180
-"""A volume's name has up to 255, with the stack's name and an ordinal."""
+"""A volume's full name, including the stack's name and an ordinal, may have up to 255 characters."""
 
 
 class _ReplicaClaim(NamedTuple):
@@ -128,7 +128,7 @@ class Claims:
         source.check(NFS)
         server, path = source.required_text("server"), source.required_text("path")
         options = {"type": "nfs", "device": f":{path}", "o": ",".join((f"addr={server}", *mount_options))}
-        # A node keeps the options of a volume that it has, so other options need another name.
+        # A node never changes the options of an existing volume, so different options need a different name.
         key = hashed(f"nfs-{server}", 48, identity=f"{options['device']} {options['o']}")
         self._volumes[key] = table({"driver_opts": options}, source.location)
         return ClaimedVolume("volume", key, read_only=source.flag("readOnly"))
@@ -236,32 +236,32 @@ def _cluster_options(claim: Reader) -> dict[str, Value]:
 
 
 def _bind(manifests: Manifests) -> dict[str, Manifest]:
-    """Return each claim's PersistentVolume: the one that either names, or else the smallest that fits."""
+    """Return each claim's PersistentVolume: the one set by `volumeName` or `claimRef`, or the smallest that fits."""
     claims = manifests.of_kind("PersistentVolumeClaim")
     free = {volume.name: volume for volume in manifests.of_kind("PersistentVolume")}
     bound: dict[str, Manifest] = {}
     for volume in list(free.values()):
         if claim_name := volume.root.child("spec").child("claimRef").text("name"):
             bound.setdefault(claim_name, free.pop(volume.name))
-    named = {claim.name: claim.root.child("spec", CLAIM_SPEC).text("volumeName") for claim in claims}
-    bound.update({claim: free.pop(name) for claim, name in named.items() if name in free})
+    volume_names = {claim.name: claim.root.child("spec", CLAIM_SPEC).text("volumeName") for claim in claims}
+    bound.update({claim: free.pop(name) for claim, name in volume_names.items() if name in free})
     unbound = _UnboundVolumes(free)
     for claim in claims:
-        if claim.name not in bound and not named[claim.name] and (match := unbound.take(claim)) is not None:
+        if claim.name not in bound and not volume_names[claim.name] and (match := unbound.take(claim)) is not None:
             bound[claim.name] = match
     return bound
 
 
-class _Offer(NamedTuple):
-    """What a PersistentVolume has, or the least that a claim asks for."""
+class _VolumeTraits(NamedTuple):
+    """The properties of a PersistentVolume, or the minimum that a claim requests."""
 
     capacity: Fraction
     storage_class: str
     access_modes: tuple[str, ...]
 
-    def satisfies(self, wanted: "_Offer") -> bool:
-        has_modes = set(wanted.access_modes).issubset(self.access_modes)
-        return has_modes and self.storage_class == wanted.storage_class and self.capacity >= wanted.capacity
+    def satisfies(self, request: "_VolumeTraits") -> bool:
+        has_modes = set(request.access_modes).issubset(self.access_modes)
+        return has_modes and self.storage_class == request.storage_class and self.capacity >= request.capacity
 
 
 class _UnboundVolumes:
@@ -270,27 +270,27 @@ class _UnboundVolumes:
     def __init__(self, volumes: Mapping[str, Manifest]) -> None:
         self._volumes = volumes
         self._index = PodIndex({name: volume.labels for name, volume in volumes.items()})
-        self._offers = {name: _offer(each, each.root.child("spec").child("capacity")) for name, each in volumes.items()}
-        self._groups: dict[_Offer, OrderedDict[str, None]] = defaultdict(OrderedDict)
-        for name, offer in self._offers.items():
-            self._groups[offer][name] = None
+        self._traits = {name: _traits_of(pv, pv.root.child("spec").child("capacity")) for name, pv in volumes.items()}
+        self._groups: dict[_VolumeTraits, OrderedDict[str, None]] = defaultdict(OrderedDict)
+        for name, traits in self._traits.items():
+            self._groups[traits][name] = None
 
     def take(self, claim: Manifest) -> Manifest | None:
         spec = claim.root.child("spec")
-        wanted = _offer(claim, spec.child("resources", CLAIM_RESOURCES).child("requests"))
+        request = _traits_of(claim, spec.child("resources", CLAIM_RESOURCES).child("requests"))
         if selector := label_selector(spec, "selector"):
-            names = [name for name in self._index.select(selector) if name in self._groups[self._offers[name]]]
+            names = [name for name in self._index.select(selector) if name in self._groups[self._traits[name]]]
         else:
             names = [next(iter(group)) for group in self._groups.values() if group]
-        fitting = [(self._offers[name], name) for name in names if self._offers[name].satisfies(wanted)]
+        fitting = [(self._traits[name], name) for name in names if self._traits[name].satisfies(request)]
         if not fitting:
-            if not selector and any(offer.satisfies(wanted) for offer in self._groups):
+            if not selector and any(traits.satisfies(request) for traits in self._groups):
                 claim.root.warn("", "becomes a local volume: other claims have taken the PersistentVolumes that fit")
             return None
-        offer, name = min(fitting)
-        del self._groups[offer][name]
+        traits, name = min(fitting)
+        del self._groups[traits][name]
         # Kubernetes stores a binding, whereas here each deploy computes it again.
-        if len(fitting) > 1 or (self._groups[offer] and not selector):
+        if len(fitting) > 1 or (self._groups[traits] and not selector):
             claim.root.warn(
                 "",
                 "fits several PersistentVolumes, so a later deploy with other claims or volumes may give it another; "
@@ -299,8 +299,10 @@ class _UnboundVolumes:
         return self._volumes[name]
 
 
-def _offer(manifest: Manifest, resources: Reader) -> _Offer:
+def _traits_of(manifest: Manifest, resources: Reader) -> _VolumeTraits:
     spec = manifest.root.child("spec")
     annotated = (manifest.annotations[key] for key in _CLASS_ANNOTATIONS if key in manifest.annotations)
     storage_class = next(annotated, spec.text("storageClassName"))
-    return _Offer(resources.quantity("storage") or Fraction(), storage_class, tuple(sorted(spec.texts("accessModes"))))
+    return _VolumeTraits(
+        resources.quantity("storage") or Fraction(), storage_class, tuple(sorted(spec.texts("accessModes")))
+    )

@@ -46,7 +46,7 @@ class Payloads:
     def __init__(self, manifests: Manifests, stack: str) -> None:
         self._manifests = manifests
         self._length_max = _NAME_CHARACTERS_MAX - max(len(stack), _STACK_CHARACTERS_RESERVED) - 1
-        self._objects = {each.subject: _KeyValueObject(each) for each in manifests.of_kind("ConfigMap", "Secret")}
+        self._objects = {item.subject: _KeyValueObject(item) for item in manifests.of_kind("ConfigMap", "Secret")}
         self._declared: dict[Payload, _Declared] = {}
 
     def find(self, kind: str, reference: Reader, field: str, *, optional: bool) -> KeyValues | None:
@@ -66,10 +66,10 @@ class Payloads:
         is_unique = source.spellings[key.lower()] == 1 and (is_secret or owner.kind == "ConfigMap")
         name = self._name(f"{owner.name}_{key}", f"{subject}/{key}", is_unique=is_unique)
         payload = Payload("secrets" if is_secret else "configs", name)
-        most = BYTES_MAX["secret" if is_secret else "config"]
-        if len(content) > most:
+        max_bytes = BYTES_MAX["secret" if is_secret else "config"]
+        if len(content) > max_bytes:
             remedy = "Put large files into the image."
-            source.holders[key].error(key, f"has {len(content):,} bytes; the maximum is {most:,}", remedy)
+            source.holders[key].error(key, f"has {len(content):,} bytes; the maximum is {max_bytes:,}", remedy)
         self._declared[payload] = _Declared(content, source.holders[key].position(key), owner.name)
         return payload
 
@@ -89,14 +89,14 @@ class Payloads:
 
     def section(self, section: str, kept_secrets: Iterable[str] = ()) -> dict[str, Value]:
         """Return `configs` or `secrets`. Data in volumes may depend on the Secrets named in `kept_secrets`."""
-        kept = frozenset(kept_secrets)
+        kept_names = frozenset(kept_secrets)
         entries: dict[str, Value] = {}
         for payload, declared in self._declared.items():
             if payload.section == section:
                 keys = {
                     **_content(declared.content, section),
                     "template_driver": TEMPLATE_DRIVER if declared.is_template else None,
-                    "labels": {KEEP_WITH_VOLUMES_LABEL: "true"} if declared.owner in kept else None,
+                    "labels": {KEEP_WITH_VOLUMES_LABEL: "true"} if declared.owner in kept_names else None,
                 }
                 entries[payload.source] = table(keys, declared.location)
         return dict(sorted(entries.items()))
@@ -116,13 +116,13 @@ class _KeyValueObject:
         encoded, plain = ("data", "stringData") if is_secret else ("binaryData", "data")
         data: dict[str, bytes] = {}
         self.holders: dict[str, Reader] = {}
-        for holder, key, text in _entries(manifest.root, encoded):
-            data[key], self.holders[key] = _decoded(holder, key, text, plain), holder
+        for parent, key, text in _entries(manifest.root, encoded):
+            data[key], self.holders[key] = _decoded(parent, key, text, plain), parent
         binary_keys = frozenset(() if is_secret else data)
-        for holder, key, text in _entries(manifest.root, plain):
+        for parent, key, text in _entries(manifest.root, plain):
             if key in data and not is_secret:
-                holder.error(key, "is also in binaryData", "Remove one of them.")
-            data[key], self.holders[key] = text.encode(errors="replace"), holder
+                parent.error(key, "is also in binaryData", "Remove one of them.")
+            data[key], self.holders[key] = text.encode(errors="replace"), parent
         data = dict(sorted(data.items()))
         self.values = KeyValues("Secret" if is_secret else "ConfigMap", manifest.name, data, binary_keys)
         self.spellings = Counter(key.lower() for key in data)
@@ -132,23 +132,23 @@ def _entries(root: Reader, field: str) -> Iterator[tuple[Reader, str, str]]:
     if not isinstance(root.get(field), Table | None):
         root.error(field, "must be a mapping", "Write KEY: VALUE.")
         return
-    holder = root.child(field)
-    for key, value in holder.table.entries.items():
+    parent = root.child(field)
+    for key, value in parent.table.entries.items():
         if not _KEY.fullmatch(key) or key == "." or key.startswith(".."):
             # A line that is indented wrongly can turn a value into a key, so the key is not quoted either.
             message = f"{field} has an invalid key"
-            root.report.error(holder.position(key), root.subject, message, "Use letters, digits, `-`, `_` and `.`.")
+            root.report.error(parent.position(key), root.subject, message, "Use letters, digits, `-`, `_` and `.`.")
         elif not isinstance(value, Scalar):
-            holder.error(key, "must be a string", "Quote it, or write it as a block: KEY: |.")
+            parent.error(key, "must be a string", "Quote it, or write it as a block: KEY: |.")
         else:
-            yield holder, key, "" if value.is_null else value.text
+            yield parent, key, "" if value.is_null else value.text
 
 
-def _decoded(holder: Reader, key: str, text: str, plain_field: str) -> bytes:
+def _decoded(parent: Reader, key: str, text: str, plain_field: str) -> bytes:
     try:
         return base64.b64decode(text.replace("\n", "").replace("\r", ""), validate=True)
     except ValueError:
-        holder.error(key, "is not valid base64", f"Encode the value, or move it to {plain_field}.")
+        parent.error(key, "is not valid base64", f"Encode the value, or move it to {plain_field}.")
         return b""
 
 

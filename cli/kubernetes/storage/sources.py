@@ -1,4 +1,4 @@
-"""The lookups of one pod template (`Sources`), which also record what its workload uses."""
+"""Implement `Sources` for one pod template, and record which objects its workload uses."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Refuse workloads that need the Kubernetes API, which a role binding for their ServiceAccount shows."""
+"""Refuse workloads that need the Kubernetes API, as indicated by a role binding for their ServiceAccount."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator
@@ -56,14 +56,14 @@ def _accounts(binding: Manifest, namespace: str) -> Iterator[str]:
     for subject in binding.root.children("subjects", SUBJECT):
         match subject.text("kind"), subject.text("name").split(":"):
             case "ServiceAccount", [name]:
-                named = subject.text("namespace")
-            case "User", ["system", "serviceaccount", named, name]:
+                subject_namespace = subject.text("namespace")
+            case "User", ["system", "serviceaccount", subject_namespace, name]:
                 pass
             case "Group", ["system", "serviceaccounts", *rest]:
-                named, name = "".join(rest), _ANY_ACCOUNT
+                subject_namespace, name = "".join(rest), _ANY_ACCOUNT
             case _:
                 continue
-        if not namespace or named in ("", namespace):
+        if not namespace or subject_namespace in ("", namespace):
             yield name
 
 

@@ -93,17 +93,17 @@ class _Target:
 
 
 def read_autoscalers(manifests: Manifests, workloads: Mapping[str, Workload]) -> dict[str, Autoscaler]:
-    by_subject = {each.manifest.subject: each for each in workloads.values() if each.is_replicated}
+    by_subject = {item.manifest.subject: item for item in workloads.values() if item.is_replicated}
     autoscalers: dict[str, Autoscaler] = {}
     for manifest in manifests.of_kind("HorizontalPodAutoscaler"):
         spec = manifest.root.child("spec", AUTOSCALER_SPEC)
         reference = spec.child("scaleTargetRef", TARGET_REFERENCE)
         workload = by_subject.get(f"{reference.required_text('kind')}/{reference.required_text('name')}")
-        least = spec.integer("minReplicas", 1)
-        if not least:
+        minimum = spec.integer("minReplicas", 1)
+        if not minimum:
             spec.warn("minReplicas", "is raised to 1: a service without tasks has no usage to scale by")
-        least = max(least, 1)
-        most = spec.integer("maxReplicas", least, least=least) if spec.require("maxReplicas") else least
+        minimum = max(minimum, 1)
+        maximum = spec.integer("maxReplicas", minimum, least=minimum) if spec.require("maxReplicas") else minimum
         if workload is None:
             manifest.root.warn("", "is ignored: its target is not a replicated workload in the input")
         elif workload.service in autoscalers:
@@ -112,7 +112,7 @@ def read_autoscalers(manifests: Manifests, workloads: Mapping[str, Workload]) ->
         elif not workload.replicas:
             manifest.root.warn("", "is ignored, as in Kubernetes: its target has 0 replicas")
         else:
-            autoscalers[workload.service] = Autoscaler(spec, least, most)
+            autoscalers[workload.service] = Autoscaler(spec, minimum, maximum)
     return autoscalers
 
 
@@ -147,20 +147,20 @@ def _targets(spec: Reader) -> Iterator[_Target]:
             source.warn("", f"is ignored: {_ONLY_CPU_AND_MEMORY}")
             continue
         target = source.child("target", METRIC_TARGET)
-        holder, percent_key, amount_key = (
+        parent, percent_key, amount_key = (
             (target, "averageUtilization", "averageValue")
             if target
             else (source, "targetAverageUtilization", "targetAverageValue")
         )
-        percentage = holder.optional_integer(percent_key, least=1, most=_PERCENT_MAX)
-        if holder.has(amount_key) or holder.require(percent_key):
-            yield _Target(source, source.text("name"), percentage, holder.quantity(amount_key))
+        percentage = parent.optional_integer(percent_key, least=1, most=_PERCENT_MAX)
+        if parent.has(amount_key) or parent.require(percent_key):
+            yield _Target(source, source.text("name"), percentage, parent.quantity(amount_key))
 
 
 def _target_text(target: _Target, resources: Section) -> str:
     """Return the target, lowered so that usage can exceed it within the limit; "" with a warning if impossible."""
     sections = (resources.section("reservations"), resources.section("limits"))
-    request, limit = (each.cpus("cpus") if target.resource == "cpu" else each.size("memory") for each in sections)
+    request, limit = (part.cpus("cpus") if target.resource == "cpu" else part.size("memory") for part in sections)
     base, percent = request or limit, target.percent
     amount = base * percent // 100 if percent else math.ceil((target.amount or 0) * _UNITS[target.resource])
     if limit and amount * (1 + TOLERANCE) >= limit:
@@ -171,11 +171,11 @@ def _target_text(target: _Target, resources: Section) -> str:
         )
         percent = min(limit * _LIMIT_PERCENT_MAX // base, _PERCENT_MAX)
         amount = base * percent // 100
-    least = _TARGETS_MIN[target.resource]
-    if 0 < amount < least and (not limit or least * (1 + TOLERANCE) < limit):
+    minimum = _TARGETS_MIN[target.resource]
+    if 0 < amount < minimum and (not limit or minimum * (1 + TOLERANCE) < limit):
         target.source.warn("", f"has its {target.resource} target raised to the smallest possible one")
-        amount, percent = least, None
-    if amount < least:
+        amount, percent = minimum, None
+    if amount < minimum:
         reason = "it is too small" if base or not percent else f"the pod has no {target.resource} request"
         target.source.warn("", f"has its {target.resource} target ignored: {reason}")
         return ""

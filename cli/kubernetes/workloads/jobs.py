@@ -63,18 +63,18 @@ def hook_dependencies(workloads: Mapping[str, Workload]) -> dict[str, dict[str, 
     Helm runs the pre-install hooks one by one, creates the other objects, and runs the post-install hooks one by one.
     It waits for a hook's Job to complete, but not for a workload to be ready.
     """
-    hooks = sorted((each for each in workloads.values() if each.manifest.hooks and _runs_once(each)), key=_hook_order)
-    before = [hook.service for hook in hooks if "pre-install" in hook.manifest.hooks]
-    after = [hook.service for hook in hooks if "pre-install" not in hook.manifest.hooks]
-    ordinary = [each for each in workloads.values() if not each.manifest.hooks]
+    hooks = sorted((item for item in workloads.values() if item.manifest.hooks and _runs_once(item)), key=_hook_order)
+    pre_install = [hook.service for hook in hooks if "pre-install" in hook.manifest.hooks]
+    post_install = [hook.service for hook in hooks if "pre-install" not in hook.manifest.hooks]
+    ordinary = [item for item in workloads.values() if not item.manifest.hooks]
     completed: Value = {"condition": "service_completed_successfully"}
-    dependencies = {later: {earlier: completed} for earlier, later in pairwise((*before, *after))}
-    if before:
-        dependencies.update({each.service: {before[-1]: completed} for each in ordinary})
-    if after:
+    dependencies = {later: {earlier: completed} for earlier, later in pairwise((*pre_install, *post_install))}
+    if pre_install:
+        dependencies.update({item.service: {pre_install[-1]: completed} for item in ordinary})
+    if post_install:
         started: Value = {"condition": "service_started", "required": False}
-        awaited = {each.service: started for each in ordinary if _starts_by_itself(each)}
-        dependencies[after[0]] = {**dependencies.get(after[0], {}), **awaited}
+        awaited = {item.service: started for item in ordinary if _starts_by_itself(item)}
+        dependencies[post_install[0]] = {**dependencies.get(post_install[0], {}), **awaited}
     return dependencies
 
 

@@ -26,7 +26,7 @@ _ALL_AT_ONCE = 0
 
 
 def rollout_keys(workload: Workload, *, replicas: int, can_overlap: bool) -> dict[str, Value]:
-    """Return the keys. `can_overlap`: a new task may run beside the one that it replaces."""
+    """Return the `deploy` keys. `can_overlap` is whether a new task may run beside the one that it replaces."""
     spec = workload.spec
     keys: dict[str, Value] = {"mode": "global"} if workload.kind == "DaemonSet" else {"replicas": replicas}
     order, parallelism = "stop-first", 1
@@ -63,16 +63,16 @@ def _deployment_strategy(spec: Reader, replicas: int, can_overlap: bool) -> tupl
         if rolling:
             strategy.ignore("rollingUpdate", "the type is Recreate")
         return "stop-first", _ALL_AT_ONCE
-    surge = _count(rolling, "maxSurge", "25%", of=max(replicas, 1), rounds_up=True)
-    unavailable = _count(rolling, "maxUnavailable", "25%", of=replicas, rounds_up=False)
+    surge = _count(rolling, "maxSurge", "25%", total=max(replicas, 1), rounds_up=True)
+    unavailable = _count(rolling, "maxUnavailable", "25%", total=replicas, rounds_up=False)
     return ("start-first", surge) if surge and can_overlap else ("stop-first", max(unavailable, 1))
 
 
 def _daemon_set_strategy(spec: Reader, can_overlap: bool) -> tuple[str, int]:
     """The number of nodes is not known here, so a percentage below 100 is taken of one node."""
     rolling = spec.child("updateStrategy", tables.DAEMON_SET_STRATEGY).child("rollingUpdate", tables.ROLLING_UPDATE)
-    surge = _count(rolling, "maxSurge", 0, of=1, rounds_up=True)
-    unavailable = max(_count(rolling, "maxUnavailable", 1, of=1, rounds_up=True), 1)
+    surge = _count(rolling, "maxSurge", 0, total=1, rounds_up=True)
+    unavailable = max(_count(rolling, "maxUnavailable", 1, total=1, rounds_up=True), 1)
     if surge and can_overlap:
         return "start-first", _ALL_AT_ONCE if rolling.text("maxSurge") == "100%" else surge
     return "stop-first", _ALL_AT_ONCE if rolling.text("maxUnavailable") == "100%" else unavailable
@@ -83,7 +83,7 @@ def _stateful_set_parallelism(spec: Reader, replicas: int) -> int:
     spec.child("ordinals", tables.ORDINALS)
     strategy = spec.child("updateStrategy", tables.STATEFUL_SET_STRATEGY)
     rolling = strategy.child("rollingUpdate", tables.STATEFUL_SET_ROLLING_UPDATE)
-    return max(_count(rolling, "maxUnavailable", 1, of=replicas, rounds_up=False), 1)
+    return max(_count(rolling, "maxUnavailable", 1, total=replicas, rounds_up=False), 1)
 
 
 def move_parallelism(manifests: Manifests, pods: PodIndex, replicas: Mapping[str, int]) -> dict[str, int]:
@@ -101,19 +101,19 @@ def move_parallelism(manifests: Manifests, pods: PodIndex, replicas: Mapping[str
             budget.root.warn("", "is ignored: it selects no replicated workload in the input")
         for service in services:
             count = replicas[service]
-            available = _count(spec, "minAvailable", 0, of=count, rounds_up=True)
-            allowed = _count(spec, "maxUnavailable", count - available, of=count, rounds_up=True)
+            available = _count(spec, "minAvailable", 0, total=count, rounds_up=True)
+            allowed = _count(spec, "maxUnavailable", count - available, total=count, rounds_up=True)
             if count and allowed < 1:
                 budget.root.warn("", "allows no disruption, but a drain still moves one task at a time")
             parallelism[service] = max(min(allowed, parallelism.get(service, allowed)), 1)
     return parallelism
 
 
-def _count(parent: Reader, key: str, default: int | str, *, of: int, rounds_up: bool) -> int:
-    """Return a number of pods, which may be written as a percentage `of` all."""
+def _count(parent: Reader, key: str, default: int | str, *, total: int, rounds_up: bool) -> int:
+    """Return a number of pods, which may be written as a percentage of `total`."""
     value = parent.integer_or_text(key)
     if isinstance(value, str) and not _PERCENTAGE.fullmatch(value):
         parent.type_error(key, "a whole number or a percentage such as 25%")
         value = None
     value = default if value is None else value
-    return value if isinstance(value, int) else (of * int(value[:-1]) + (99 if rounds_up else 0)) // 100
+    return value if isinstance(value, int) else (total * int(value[:-1]) + (99 if rounds_up else 0)) // 100

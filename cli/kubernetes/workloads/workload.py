@@ -82,8 +82,8 @@ class Workload:
         ordinal = labels.get(POD_INDEX_LABEL) or labels.get(POD_NAME_LABEL, "").rpartition("-")[2]
         if self.kind != "StatefulSet" or not _ORDINAL.fullmatch(ordinal):
             return None
-        own = {POD_NAME_LABEL: f"{self.manifest.name}-{ordinal}", POD_INDEX_LABEL: ordinal, **self.labels}
-        return int(ordinal) if matches(equality_selector(labels), own) else None
+        pod_labels = {POD_NAME_LABEL: f"{self.manifest.name}-{ordinal}", POD_INDEX_LABEL: ordinal, **self.labels}
+        return int(ordinal) if matches(equality_selector(labels), pod_labels) else None
 
 
 def read_workloads(manifests: Manifests, stack: str) -> dict[str, Workload]:
@@ -102,8 +102,8 @@ def _keys(workload: Workload, manifests: Manifests, stack: str) -> Iterator[str]
     name, subject = workload.manifest.name, workload.manifest.subject
     length_max = NAME_CHARACTERS_MAX - len(stack) - 1
     # A service's key is also a DNS name, which must not add the workload to a Service that does not select it.
-    namesake = manifests.get("Service", name)
-    labels = namesake.root.child("spec").text_map("selector") if namesake else {}
+    service = manifests.get("Service", name)
+    labels = service.root.child("spec").text_map("selector") if service else {}
     is_selected = matches(equality_selector(labels), workload.selectable_labels)
     if (
         "." not in name
