@@ -18,7 +18,7 @@ from pyswarm.common.values.cron import next_run_time
 from pyswarm.manager.allocator.addresses import full_network
 from pyswarm.manager.explain.autoscaling import autoscaling_of_service
 from pyswarm.manager.explain.conditions import conditions_of_node, conditions_of_tasks
-from pyswarm.manager.explain.history import Commits, HistoryStep, histories_of, history_of, update_step_text
+from pyswarm.manager.explain.history import Commits, HistoryStep, enum_text, histories_of, history_of, update_step_text
 from pyswarm.manager.explain.host_data import host_path_facts
 from pyswarm.manager.explain.networks import networks_of_node, networks_of_service, networks_of_task
 from pyswarm.manager.explain.restarts import EmptySlot, empty_slots, restart_limit_fact, utc_time
@@ -74,7 +74,7 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
     revision = _desired_revision(snapshot, task) if is_waiting else snapshot.revision_of(task)
     facts = [f"created because: {task.why}"] if task.why else []
     if task.stop_why:
-        facts.append(f"its desired state is {_enum_text(task.desired_state)} because: {task.stop_why}")
+        facts.append(f"its desired state is {enum_text(task.desired_state)} because: {task.stop_why}")
     if task.is_live and task.move is not None:
         facts.append(f"to be moved elsewhere because: {task.move.why}")
     if task.start_after and task.desired_state is TaskState.READY:
@@ -137,7 +137,7 @@ def explain_service(
         facts.append(": ".join(filter(None, update_step_text(status))))
     if service.spec.mode.is_job:
         run = service.job_status
-        summary = f"run {run.iteration} {_enum_text(run.state)}{': ' + run.message if run.message else ''}"
+        summary = f"run {run.iteration} {enum_text(run.state)}{': ' + run.message if run.message else ''}"
         facts.append(summary if run.iteration else "has not run yet")
     autoscaling = autoscaling_of_service(snapshot, service, autoscale_status)
     facts += [*autoscaling.facts, *_schedule_facts(service), *_move_facts(snapshot, service, tasks)]
@@ -239,7 +239,7 @@ def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanatio
     facts += [line for t in waiting[:WAITING_MAX] if (line := _refusal_fact(snapshot, node, t, table))]
     if len(waiting) > WAITING_MAX:
         facts.append(f"{len(waiting) - WAITING_MAX} more tasks wait for a node")
-    state = f"{_enum_text(node.status.state)}, availability {_enum_text(node.spec.availability)}"
+    state = f"{enum_text(node.status.state)}, availability {enum_text(node.spec.availability)}"
     if node.status.message:
         state += f" ({node.status.message})"
     conditions = conditions_of_node(node)
@@ -285,7 +285,7 @@ def _empty_slot_facts(slots: Sequence[EmptySlot]) -> list[str]:
 def _wait_facts(service: Service, tasks: Sequence[Task]) -> list[str]:
     """Return what the update and the tasks that have a node are waiting for, or what keeps them from running."""
     reasons = Counter(
-        f"{_enum_text(task.state) if task.is_wanted else 'stopping'}: {reason}"
+        f"{enum_text(task.state) if task.is_wanted else 'stopping'}: {reason}"
         for task in tasks
         if TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
         and (reason := task.status.err or wait_reason(task, with_detail=True))
@@ -343,7 +343,8 @@ def _task_state(snapshot: Snapshot, task: Task) -> str:
     node = snapshot.node(task.node_id)
     where = f" on {node_name(node)}" if node is not None else ""
     reason = task.status.err or wait_reason(task, with_detail=True)
-    return f"{_enum_text(task.state)}{where} (desired state: {_enum_text(task.desired_state)}){f': {reason}' if reason else ''}"
+    suffix = f": {reason}" if reason else ""
+    return f"{enum_text(task.state)}{where} (desired state: {enum_text(task.desired_state)}){suffix}"
 
 
 def _refusal_fact(snapshot: Snapshot, node: Node, task: Task, table: NodeTable) -> str:
@@ -365,7 +366,3 @@ def _is_waiting(task: Task) -> bool:
 
 def _most_common_reasons(reasons: Iterable[str]) -> list[tuple[str, int]]:
     return Counter(reason or "no reason yet" for reason in reasons).most_common(3)
-
-
-def _enum_text(value: object) -> str:
-    return str(getattr(value, "name", "")).lower().replace("_", " ")

@@ -17,7 +17,7 @@ from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import TaskState
 
 Commits = Sequence[tuple[int, tuple[Event, ...]]]
-"""Versions and what happened at them, oldest first."""
+"""Store versions with their events, oldest first."""
 
 
 class HistoryStep(Struct, frozen=True):
@@ -38,20 +38,20 @@ def histories_of(
     subjects: Iterable[Object], commits: Commits, node_names: Mapping[str, str]
 ) -> dict[str, tuple[HistoryStep, ...]]:
     """Return the steps of each object by its id, in one pass over the commits."""
-    known = {subject.id: subject for subject in subjects}
-    steps: dict[str, list[HistoryStep]] = {id: [] for id in known}
-    complete: set[str] = set()
+    by_id = {subject.id: subject for subject in subjects}
+    steps: dict[str, list[HistoryStep]] = {id: [] for id in by_id}
+    created_ids: set[str] = set()
     for version, events in commits:
         for event in events:
-            subject = known.get(event.object.id)
+            subject = by_id.get(event.object.id)
             if subject is not None and type(event.object) is type(subject):
                 if event.action == "create":
-                    complete.add(subject.id)
+                    created_ids.add(subject.id)
                 steps[subject.id] += _steps(version, event, node_names)
             elif subject and isinstance(scale := event.object, Scale) and scale.reason and event.action != "delete":
                 steps[subject.id].append(HistoryStep(version, scale.updated_at, f"autoscaled {change_text(scale)}"))
-    for id in known.keys() - complete:
-        steps[id] = [*_steps_from_object(known[id], steps[id]), *steps[id]]
+    for id in by_id.keys() - created_ids:
+        steps[id] = [*_steps_from_object(by_id[id], steps[id]), *steps[id]]
     return {id: tuple(object_steps) for id, object_steps in steps.items()}
 
 
@@ -70,17 +70,17 @@ def _steps(version: int, event: Event, node_names: Mapping[str, str]) -> Iterato
 def _task_steps(version: int, new: Task, old: Task | None, node_names: Mapping[str, str]) -> Iterator[HistoryStep]:
     at = new.updated_at or new.created_at
     if old is None:
-        yield HistoryStep(version, new.created_at, f"created (desired state: {_word(new.desired_state)})", new.why)
+        yield HistoryStep(version, new.created_at, f"created (desired state: {enum_text(new.desired_state)})", new.why)
         return
     if old.desired_state != new.desired_state:
         # A prepared replacement is now allowed to start. That is not a stop, so there is no stop reason.
-        cause = new.stop_why if new.desired_state > TaskState.COMPLETE else "its time has come"
-        yield HistoryStep(version, at, f"desired state set to {_word(new.desired_state)}", cause)
+        cause = new.stop_why if new.desired_state > TaskState.COMPLETE else "it is due to start"
+        yield HistoryStep(version, at, f"desired state set to {enum_text(new.desired_state)}", cause)
     if old.state != new.state:
         where = f" to node {node_names.get(new.node_id, new.node_id)}" if new.node_id and not old.node_id else ""
-        yield HistoryStep(version, new.status.timestamp or at, f"{_word(new.state)}{where}", _cause(new))
+        yield HistoryStep(version, new.status.timestamp or at, f"{enum_text(new.state)}{where}", _cause(new))
     elif old.status.err != new.status.err and new.status.err:
-        yield HistoryStep(version, new.status.timestamp or at, f"still {_word(new.state)}", new.status.err)
+        yield HistoryStep(version, new.status.timestamp or at, f"still {enum_text(new.state)}", new.status.err)
 
 
 def _cause(task: Task) -> str:
@@ -94,19 +94,19 @@ def _cause(task: Task) -> str:
 def _node_steps(version: int, new: Node, old: Node | None) -> Iterator[HistoryStep]:
     at = new.updated_at or new.created_at
     if old is None:
-        yield HistoryStep(version, new.created_at, "joined", f"as a {_word(new.role)}")
+        yield HistoryStep(version, new.created_at, "joined", f"as a {enum_text(new.role)}")
         return
     if old.status.state != new.status.state:
-        yield HistoryStep(version, at, _word(new.status.state), new.status.message)
+        yield HistoryStep(version, at, enum_text(new.status.state), new.status.message)
     raised, cleared = condition_changes(old, new)
-    yield from (HistoryStep(version, at, f"condition {each.type} raised", each.message) for each in raised)
-    yield from (HistoryStep(version, at, f"condition {each.type} cleared") for each in cleared)
+    yield from (HistoryStep(version, at, f"condition {item.type} raised", item.message) for item in raised)
+    yield from (HistoryStep(version, at, f"condition {item.type} cleared") for item in cleared)
     if old.spec.availability != new.spec.availability:
-        yield HistoryStep(version, at, f"availability {_word(new.spec.availability)}", "the operator changed it")
+        yield HistoryStep(version, at, f"availability {enum_text(new.spec.availability)}", "the operator changed it")
     if old.role != new.role:
-        yield HistoryStep(version, at, f"is a {_word(new.role)}", "the operator changed its role")
+        yield HistoryStep(version, at, f"is a {enum_text(new.role)}", "the operator changed its role")
     if old.spec.labels != new.spec.labels:
-        yield HistoryStep(version, at, "other labels", "the operator changed them")
+        yield HistoryStep(version, at, "labels changed", "the operator changed them")
 
 
 def _service_steps(version: int, new: Service, old: Service | None) -> Iterator[HistoryStep]:
@@ -124,7 +124,7 @@ def _service_steps(version: int, new: Service, old: Service | None) -> Iterator[
         yield HistoryStep(version, at, f"run {new.job_status.iteration} begins")
     elif old.job_status.state != new.job_status.state:
         yield HistoryStep(
-            version, at, f"run {new.job_status.iteration} {_word(new.job_status.state)}", new.job_status.message
+            version, at, f"run {new.job_status.iteration} {enum_text(new.job_status.state)}", new.job_status.message
         )
 
 
@@ -132,18 +132,18 @@ def update_step_text(status: UpdateStatus) -> tuple[str, str]:
     """Return an update's state in words, and its message unless that only repeats the state."""
     if update_reason(status).code == ReasonCode.UPDATE_PHASE:
         return status.message, ""
-    return f"update {_word(status.state)}", status.message
+    return f"update {enum_text(status.state)}", status.message
 
 
 def _steps_from_object(subject: Object, steps: list[HistoryStep]) -> Iterator[HistoryStep]:
-    """Yield the steps before the first one in `steps`, as far as the object's own fields show them."""
+    """Reconstruct the steps that precede `steps` from the object's own fields, as far as possible."""
     yield HistoryStep(0, subject.created_at, "created", subject.why if isinstance(subject, Task) else "")
     if steps or not isinstance(subject, Task):
         return
     if subject.stop_why:
-        yield HistoryStep(0, 0.0, f"desired state set to {_word(subject.desired_state)}", subject.stop_why)
-    yield HistoryStep(subject.version, subject.status.timestamp, _word(subject.state), _cause(subject))
+        yield HistoryStep(0, 0.0, f"desired state set to {enum_text(subject.desired_state)}", subject.stop_why)
+    yield HistoryStep(subject.version, subject.status.timestamp, enum_text(subject.state), _cause(subject))
 
 
-def _word(value: TaskState | object) -> str:
+def enum_text(value: object) -> str:
     return getattr(value, "name", "").lower().replace("_", " ")

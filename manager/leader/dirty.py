@@ -21,15 +21,15 @@ from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOper
 class DirtySet:
     services: set[str] = field(default_factory=set)
     nodes: set[str] = field(default_factory=set)
-    """Nodes that may have less than is reserved on them."""
+    """Nodes that may be overcommitted: their reservations may exceed their resources."""
     recheck_at: dict[str, float] = field(default_factory=dict)
     """By service: when to recheck it even if nothing is written."""
     steady: set[str] = field(default_factory=set)
-    """Services that were steady when they were last decided on: the progress of their tasks needs no decision."""
+    """Services that were steady at their last reconciliation. Progress of their tasks does not make them dirty."""
     _depends_on_all_nodes: set[str] = field(default_factory=set)
     """Services that a change of any node affects, whether or not the node has one of their tasks."""
     _held: defaultdict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
-    """Services that wait for another one before they start, by its name."""
+    """Services that wait for a dependency before they start, by the dependency's name."""
 
     def mark_all(self, snapshot: Snapshot) -> None:
         """Mark everything as dirty, for the initial pass."""
@@ -54,11 +54,11 @@ class DirtySet:
             elif isinstance(subject, Scale):
                 self.services.add(subject.id)
             elif isinstance(subject, VolumeOperation) and (subject.holds_tasks or subject.kind is OperationKind.MOVE):
-                self._mark_users((subject.source_node_id, subject.destination_node_id), commit.snapshot)
+                self._mark_services_on((subject.source_node_id, subject.destination_node_id), commit.snapshot)
             elif isinstance(subject, ManagedVolume) and subject.cluster and isinstance(event.old, ManagedVolume):
-                self._mark_users((event.old.node_id,), commit.snapshot)
+                self._mark_services_on((event.old.node_id,), commit.snapshot)
             elif isinstance(subject, ManagedVolume) and is_relocation(event.old, subject):
-                self._mark_users(subject.former_node_ids, commit.snapshot)
+                self._mark_services_on(subject.former_node_ids, commit.snapshot)
             if self._held and isinstance(subject, Task):
                 # A task's progress may matter to dependent services even if it does not to its own.
                 self._mark_dependents(commit.snapshot.service(subject.service_id))
@@ -66,7 +66,7 @@ class DirtySet:
             self.services |= self._depends_on_all_nodes.union(*self._held.values())
 
     def _affects_service(self, event: Event, commit: Commit) -> bool:
-        """Whether what happened to a task may change what is decided about its service."""
+        """Whether a task event may change the decisions about the task's service."""
         old, new = event.old, event.object
         if event.action != "update" or not (isinstance(old, Task) and isinstance(new, Task)):
             return True
@@ -80,8 +80,8 @@ class DirtySet:
             self._depends_on_all_nodes.add(service.id)
         else:
             self._depends_on_all_nodes.discard(service.id)
-        for each in service.spec.depends_on:
-            name = each.service.casefold()
+        for dependency in service.spec.depends_on:
+            name = dependency.service.casefold()
             if exists and service.hold is not None:
                 self._held[name].add(service.id)
             elif name in self._held:
@@ -98,7 +98,7 @@ class DirtySet:
             self.nodes.add(node.id)
         self.services |= {task.service_id for task in snapshot.tasks_of_node(node.id)}
 
-    def _mark_users(self, node_ids: Iterable[str], snapshot: Snapshot) -> None:
+    def _mark_services_on(self, node_ids: Iterable[str], snapshot: Snapshot) -> None:
         """Mark the services that have tasks or data on these nodes."""
         for node_id in filter(None, node_ids):
             self.services |= {task.service_id for task in snapshot.tasks_of_node(node_id)}
@@ -118,8 +118,8 @@ class DirtySet:
 
 
 def _is_same_for_placement(old: object, new: Node) -> bool:
-    return isinstance(old, Node) and _placement_fields(old) == _placement_fields(new)
+    return isinstance(old, Node) and placement_fields(old) == placement_fields(new)
 
 
-def _placement_fields(node: Node) -> tuple[object, ...]:
+def placement_fields(node: Node) -> tuple[object, ...]:
     return (node.spec, node.role, node.status.state, node.status.addr, node.description, blocking_types(node))

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from operator import attrgetter
 
+from pyswarm.manager.leader.dirty import placement_fields
 from pyswarm.manager.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.scheduler.filters import has_same_reasons, refusal
 from pyswarm.manager.scheduler.node_info import holds_resources
@@ -19,7 +20,6 @@ from pyswarm.manager.scheduler.volume_placement import follows_volumes
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
-from pyswarm.manager.tasks.conditions import blocking_types
 from pyswarm.proto.model.objects import Network, Node, Service, Task, TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, VolumeOperation
@@ -42,15 +42,13 @@ class PendingTasks:
         self._queues: defaultdict[object, TaskQueue] = defaultdict(dict)
         """Rejected tasks, by their placement requirements."""
         self._bound: defaultdict[str, TaskQueue] = defaultdict(dict)
-        """Those that were refused by the only node that they may run on."""
+        """Tasks that were rejected by the only node that they may run on, by node id."""
         self._reasons: dict[object, TaskStatus] = {}
         """Why the tasks of each queue wait."""
         self._affinity_queues: set[object] = set()
         """The queues whose tasks have affinities."""
         self._has_anti_affinity = False
-        """Whether any task has an anti-affinity. Then two services with the same requirements may get different
-        results.
-        """
+        """Whether any task has an anti-affinity. If so, services with equal requirements may get different results."""
         self._freed_nodes: set[str] = set()
         """Nodes where tasks have ended."""
         self._have_nodes_changed = False
@@ -64,12 +62,12 @@ class PendingTasks:
         has_woken = self.table.addresses.has_freed_addresses or self.table.writers.has_woken
         return not (self.fresh or may_have_capacity or may_meet_affinity or has_woken)
 
-    def take(self, most: int, snapshot: Snapshot) -> list[Task]:
+    def take(self, limit: int, snapshot: Snapshot) -> list[Task]:
         """Return up to `limit` tasks to schedule, those that have waited longest first."""
         self._retry_queues(snapshot)
         self.fresh.update(dict.fromkeys(self.table.addresses.dequeue_ready(snapshot)))
         self.fresh.update(self.table.writers.take_woken())
-        ids = list(islice(self.fresh, most))
+        ids = list(islice(self.fresh, limit))
         for id in ids:
             del self.fresh[id]
         waiting, booked = self._waiting, self.table.booked
@@ -80,13 +78,15 @@ class PendingTasks:
         booked = self.table.booked
         if not self._queues and all(task.id in booked for task in tasks):
             return
-        made = [change.object for change in changes if isinstance(change, Update) and isinstance(change.object, Task)]
-        placed = {task.id for task in made if task.status.state is TaskState.ASSIGNED}
+        updated = [
+            change.object for change in changes if isinstance(change, Update) and isinstance(change.object, Task)
+        ]
+        placed = {task.id for task in updated if task.status.state is TaskState.ASSIGNED}
         if self._has_anti_affinity is not bool(self.table.anti_affinities):
             self._has_anti_affinity = bool(self.table.anti_affinities)
-            self._try_all()
-        statuses = {task.id: task.status for task in made}
-        refused: list[tuple[object, str]] = []
+            self._retry_all()
+        statuses = {task.id: task.status for task in updated}
+        rejected: list[tuple[object, str]] = []
         for task in tasks:
             # A task that waits for an address has not used the node capacity that it was retried for.
             is_settled = task.id in placed or self.table.addresses.is_queued(task.id)
@@ -98,13 +98,13 @@ class PendingTasks:
             if is_settled:
                 self._release(key, 2)
                 continue
-            refused.append((key, task.id))
+            rejected.append((key, task.id))
             status = statuses.get(task.id, task.status)
             if not has_same_reasons(self._reasons.get(key, status), status):
-                # The others have waited for another reason so far.
+                # The rejection reason has changed, so retry the other tasks in the queue too.
                 self._release(key, len(self._queues[key]))
             self._reasons[key] = status
-        for key, id in refused:
+        for key, id in rejected:
             self._queues[key][id] = None
 
     def requeue(self, changes: Iterable[Change]) -> None:
@@ -116,44 +116,44 @@ class PendingTasks:
             if task.state is TaskState.ASSIGNED:
                 # The task may be gone by now, and others may have been rejected because of its booking.
                 self._freed_nodes.add(task.node_id)
-                self._try_bound(task.node_id)
+                self._retry_bound(task.node_id)
 
     def apply_commit(self, commit: Commit) -> None:
         self._apply(commit)
         if self._have_nodes_changed and self.table.impaired:
             # Whether a node with a condition takes tasks depends on how the other nodes are doing.
             for node_id in sorted(self._bound.keys() & self.table.impaired):
-                self._try_bound(node_id)
+                self._retry_bound(node_id)
 
     def _apply(self, commit: Commit) -> None:
         for event in commit.events:
-            is_gone = event.action == "delete"
+            is_deleted = event.action == "delete"
             subject, old = event.object, event.old
-            if isinstance(subject, Task) and not is_gone and self.table.confirm(subject):
+            if isinstance(subject, Task) and not is_deleted and self.table.confirm(subject):
                 # The common case: one of our decisions was written.
                 self._waiting.pop(subject.id, None)
                 self._may_affect_affinity = True  # another task may have an affinity for it
             elif isinstance(subject, Task):
                 before = old if isinstance(old, Task) else None
-                self._after_task(before, None if is_gone else subject, subject.id, commit.snapshot)
-            elif isinstance(subject, Node) and is_gone:
+                self._on_task_changed(before, None if is_deleted else subject, subject.id, commit.snapshot)
+            elif isinstance(subject, Node) and is_deleted:
                 self.table.node_removed(subject.id)
-                self._try_bound(subject.id)
+                self._retry_bound(subject.id)
                 self._have_nodes_changed = True
             elif isinstance(subject, Node) and not (isinstance(old, Node) and _is_same_for_placement(old, subject)):
                 self.table.node_changed(subject, commit.snapshot)
-                self._try_bound(subject.id)
+                self._retry_bound(subject.id)
                 self._have_nodes_changed = True
             elif not isinstance(subject, Node):
                 self.table.other_changed(event)
                 if isinstance(subject, Service) and isinstance(old, Service):
-                    self._after_service(old, subject)
+                    self._on_service_changed(old, subject)
                 elif isinstance(subject, Network) and isinstance(old, Network) and old.spec != subject.spec:
                     self.fresh.update(dict.fromkeys(self._waiting))  # it may no longer need nodes that can encrypt
                 elif isinstance(subject, ManagedVolume | VolumeOperation):
-                    self._try_tasks_with_data(commit.snapshot)
+                    self._retry_tasks_with_data(commit.snapshot)
 
-    def _try_tasks_with_data(self, snapshot: Snapshot) -> None:
+    def _retry_tasks_with_data(self, snapshot: Snapshot) -> None:
         """A move or a restore decides whether tasks with volumes may start, and where."""
         has_data: dict[str, bool] = {}
         for id, task in self._waiting.items():
@@ -163,14 +163,14 @@ class PendingTasks:
             if has_data[task.revision_id]:
                 self.fresh[id] = None
 
-    def _after_service(self, old: Service, new: Service) -> None:
+    def _on_service_changed(self, old: Service, new: Service) -> None:
         self._may_affect_affinity |= old.spec.labels != new.spec.labels
         if old.spec.volume_policy is not new.spec.volume_policy:
             self.fresh.update({id: None for id, task in self._waiting.items() if task.service_id == new.id})
 
-    def _after_task(self, old: Task | None, new: Task | None, id: str, snapshot: Snapshot) -> None:
+    def _on_task_changed(self, old: Task | None, new: Task | None, id: str, snapshot: Snapshot) -> None:
         self.table.task_changed(old, new, snapshot)
-        if new is None or not _waits(new):
+        if new is None or not _is_pending(new):
             self._waiting.pop(id, None)
         else:
             if id not in self._waiting or (old is not None and old.spec_version != new.spec_version):
@@ -178,9 +178,9 @@ class PendingTasks:
             self._waiting[id] = new
         if (new is None or not holds_resources(new)) and old is not None and holds_resources(old):
             self._freed_nodes.add(old.node_id)
-            self._try_bound(old.node_id)
+            self._retry_bound(old.node_id)
 
-    def _try_bound(self, node_id: str) -> None:
+    def _retry_bound(self, node_id: str) -> None:
         self.fresh.update(self._bound.pop(node_id, {}))
 
     def _queue_key(self, task: Task, snapshot: Snapshot) -> object:
@@ -222,7 +222,7 @@ class PendingTasks:
         freed = (infos[id] for id in self._freed_nodes if id in infos)
         return any(not refusal(info, revision, affinity_filter, is_tied=is_tied) for info in freed)
 
-    def _try_all(self) -> None:
+    def _retry_all(self) -> None:
         for queue in self._queues.values():
             self.fresh.update(queue)
         self._queues.clear()
@@ -252,26 +252,17 @@ def _by_age(snapshot: Snapshot) -> dict[str, Task]:
 
     Tasks of one Raft entry are adjacent in memory, which helps a new leader that has many to schedule.
     """
-    of_version: defaultdict[int, list[Task]] = defaultdict(list)
+    by_version: defaultdict[int, list[Task]] = defaultdict(list)
     for task in snapshot.tasks_unordered():
-        if _waits(task):
-            of_version[task.version].append(task)
-    return {task.id: task for version in sorted(of_version) for task in sorted(of_version[version], key=_ID_OF)}
+        if _is_pending(task):
+            by_version[task.version].append(task)
+    return {task.id: task for version in sorted(by_version) for task in sorted(by_version[version], key=_ID_OF)}
 
 
-def _waits(task: Task) -> bool:
+def _is_pending(task: Task) -> bool:
     return task.status.state is _PENDING and task.is_wanted
 
 
 def _is_same_for_placement(old: Node, new: Node) -> bool:
     """Whether a change of a node is irrelevant to the scheduler."""
-    if blocking_types(old) != blocking_types(new):
-        return False
-    return (old.spec, old.role, old.status.state, old.status.addr, old.description, old.number) == (
-        new.spec,
-        new.role,
-        new.status.state,
-        new.status.addr,
-        new.description,
-        new.number,
-    )
+    return old.number == new.number and placement_fields(old) == placement_fields(new)

@@ -3,13 +3,14 @@
 This runs beside the leader's other loops, so a manager that cannot be removed yet delays no decision on services. Nor
 does it delay other role changes: each is tried once before any is retried.
 
-The order matters (swarm mistake 50). Promotion: first the stored role, then the certificate (the node renews it when
+The order matters. Promotion: first the stored role, then the certificate (the node renews it when
 notified), then the node joins the Raft group by itself. Demotion: first out of the group, then the role, then the
 certificate. A leader that is to be demoted transfers leadership and leaves the rest to its successor.
 """
 
 import asyncio
 from collections.abc import Collection
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -27,25 +28,25 @@ from pyswarm.proto.model.states import Role
 log = get_logger(__name__)
 
 RETRY_SECONDS = 0.5
-"""Pause before role changes that could not be made are tried again."""
+"""Pause before failed role changes are retried."""
 
 
 def check_demotion(snapshot: Snapshot, node_id: str, reachable: Collection[str]) -> None:
     """Raise FailedPrecondition when the managers that stay could not form a quorum of reachable members.
 
-    `reachable` are raft ids. Only the members left after the removal count (swarm mistake 11).
+    `reachable` are raft ids. Only the members left after the removal count.
     """
     managers = [n for n in snapshot.managers() if n.spec.role is Role.MANAGER]
-    rest = [n for n in managers if n.id != node_id]
-    if not rest:
+    others = [n for n in managers if n.id != node_id]
+    if not others:
         raise FailedPrecondition(
             "can't demote the last manager of the cluster",
             remedy="Promote another node first: `pyswarm node promote NODE`.",
         )
-    alive = sum(1 for n in rest if n.manager_status is not None and n.manager_status.raft_id in reachable)
-    if alive < len(rest) // 2 + 1:
+    alive = sum(1 for n in others if n.manager_status is not None and n.manager_status.raft_id in reachable)
+    if alive < len(others) // 2 + 1:
         raise FailedPrecondition(
-            f"can't demote this manager: only {alive} of the {len(rest)} remaining managers are reachable: no quorum",
+            f"can't demote this manager: only {alive} of the {len(others)} remaining managers are reachable: no quorum",
             remedy="Bring the unreachable managers back, or demote those first.",
         )
 
@@ -79,12 +80,12 @@ class RoleChanges:
                 try:
                     while True:
                         is_done = await self._try_each()
-                        await _until_wanted(commits, seconds=None if is_done else RETRY_SECONDS)
+                        await _wait_for_role_change(commits, seconds=None if is_done else RETRY_SECONDS)
                 except Overrun:
                     log.info("missed node changes; rechecking the roles of all nodes")
 
     async def _try_each(self) -> bool:
-        """Try every change that is wanted once, one after the other; return whether all could be made."""
+        """Try each pending role change once, in sequence. Return whether all of them succeeded."""
         tried: set[str] = set()
         is_done = True
         # Searched again each time, because a requested change may have been reverted meanwhile.
@@ -98,16 +99,14 @@ class RoleChanges:
         return is_done
 
 
-async def _until_wanted(commits: Subscription, *, seconds: float | None) -> None:
-    """Return when a node is to change its role, and after `seconds` at the latest."""
-    try:
+async def _wait_for_role_change(commits: Subscription, *, seconds: float | None) -> None:
+    """Wait until a node needs a role change, for at most `seconds`."""
+    with suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             while True:
                 for commit in await commits.next_batch():
                     if any(isinstance(e.object, Node) and _needs_role_change(e.object) for e in commit.events):
                         return
-    except TimeoutError:
-        return
 
 
 async def change_role(node: Node, *, consensus: Consensus, writer: Writer) -> None:

@@ -1,7 +1,7 @@
 """Plan `network connect` and `network disconnect`: a container's attachment to an overlay network (pure).
 
-An attachment belongs to one container; the task that replaces it does not inherit it. Managers know nothing of a
-standalone container but its attachments, which its node requests at each start and releases afterwards.
+An attachment belongs to one container; the task that replaces it does not inherit it. Managers know a standalone
+container only by its attachments, which its node requests at each start and releases afterwards.
 """
 
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ from pyswarm.proto.model.states import TaskState
 
 
 def attachment_id(container_id: str, network_id: str) -> str:
-    """Return an id derived from both, so that the store accepts only one of two concurrent requests."""
+    """Return a deterministic id, so that the store accepts only one of two concurrent requests."""
     return f"{container_id}.{network_id}"
 
 
@@ -37,7 +37,7 @@ def connect(
     request = Attachment(
         "", node_id=task.node_id, container_id=task.id, name=name, address=address, aliases=tuple(aliases)
     )
-    return _attached(snapshot, network, request)
+    return _plan_attach(snapshot, network, request)
 
 
 def connect_standalone(snapshot: Snapshot, network: Network, node: Node, request: Attachment) -> Plan:
@@ -53,17 +53,15 @@ def connect_standalone(snapshot: Snapshot, network: Network, node: Node, request
     _check_node_support(node, network)
     existing = snapshot.find(Attachment, attachment_id(request.container_id, network.id))
     if existing is None:
-        return _attached(snapshot, network, replace(request, node_id=node.id))
+        return _plan_attach(snapshot, network, replace(request, node_id=node.id))
     if existing.node_id != node.id:
         raise AlreadyExists(
             f"another node has a container {request.container_id} on network {network.spec.name}",
             remedy="Remove the container, and create it again.",
         )
-    address = (
-        existing.address
-        if request.address in ("", existing.address)
-        else _requested_address(snapshot, network, request.address)
-    )
+    address = existing.address
+    if request.address not in ("", address):
+        address = _requested_address(snapshot, network, request.address)
     changed = replace(existing, name=request.name, aliases=tuple(dict.fromkeys(request.aliases)), address=address)
     return Plan((Update(changed),), why=f"{request.name} was connected to network {network.spec.name} again")
 
@@ -80,12 +78,11 @@ def disconnect_standalone(snapshot: Snapshot, network: Network, container_id: st
     return Plan((delete,), why=f"{attachment.name} was disconnected from network {network_name}")
 
 
-def _attached(snapshot: Snapshot, network: Network, request: Attachment) -> Plan:
-    address = (
-        _requested_address(snapshot, network, request.address)
-        if request.address
-        else address_for(snapshot, network, request.name)
-    )
+def _plan_attach(snapshot: Snapshot, network: Network, request: Attachment) -> Plan:
+    if request.address:
+        address = _requested_address(snapshot, network, request.address)
+    else:
+        address = address_for(snapshot, network, request.name)
     if not address:
         raise ResourceExhausted(str(no_address_reason(network)), remedy=NETWORK_FULL_REMEDY)
     id, aliases = attachment_id(request.container_id, network.id), tuple(dict.fromkeys(request.aliases))
@@ -116,20 +113,17 @@ def disconnect(snapshot: Snapshot, network: Network, task: Task) -> Plan:
 
 def _service_networks(snapshot: Snapshot, task: Task) -> list[str]:
     revision = snapshot.revision_of(task)
-    return [each.network_id for each in revision.task_template.networks] if revision is not None else []
+    return [network.network_id for network in revision.task_template.networks] if revision is not None else []
 
 
 def _check_connectable(snapshot: Snapshot, network: Network, task: Task, name: str) -> None:
-    network_name, service_networks, node = (
-        network.spec.name,
-        _service_networks(snapshot, task),
-        snapshot.node(task.node_id),
-    )
-    by_service = f"`pyswarm service update --network-add {network_name} {name.partition('.')[0]}`"
+    network_name, node = network.spec.name, snapshot.node(task.node_id)
+    service_networks = _service_networks(snapshot, task)
+    command = f"`pyswarm service update --network-add {network_name} {name.partition('.')[0]}`"
     if not network.spec.attachable:
         raise FailedPrecondition(
             f"network {network_name} is not manually attachable",
-            remedy=f"Put the whole service on it, {by_service}, or use a network that was made with --attachable.",
+            remedy=f"Put the whole service on it, {command}, or use a network that was made with --attachable.",
         )
     if node is None or not task.is_wanted or not TaskState.STARTING <= task.state <= TaskState.RUNNING:
         raise FailedPrecondition(
@@ -140,21 +134,20 @@ def _check_connectable(snapshot: Snapshot, network: Network, task: Task, name: s
             f"container {name} is on network {network_name} already",
             remedy="To give it another address or other aliases, disconnect it first.",
         )
-    if alone := next((id for id in service_networks if id in (HOST, NONE)), ""):
+    if exclusive := next((id for id in service_networks if id in (HOST, NONE)), ""):
         raise FailedPrecondition(
-            f"container {name} is on network {alone}, which cannot be combined with other networks",
-            remedy=f"Take its service off {alone} first.",
+            f"container {name} is on network {exclusive}, which cannot be combined with other networks",
+            remedy=f"Take its service off {exclusive} first.",
         )
     _check_node_support(node, network)
 
 
 def _check_node_support(node: Node, network: Network) -> None:
-    if why_not := why_unsupported(
-        node, NetworkRequirement.ENCRYPTION if network.spec.is_encrypted else NetworkRequirement.OVERLAY
-    ):
+    requirement = NetworkRequirement.ENCRYPTION if network.spec.is_encrypted else NetworkRequirement.OVERLAY
+    if reason := why_unsupported(node, requirement):
         host = node.description.hostname or node.id
         raise FailedPrecondition(
-            f"node {host} cannot carry network {network.spec.name}: {why_not}",
+            f"node {host} cannot carry network {network.spec.name}: {reason}",
             remedy="Install what the node lacks, or connect a container on another node.",
         )
 

@@ -2,8 +2,8 @@
 
 `keepers` are the nodes assigned to hold an image; `holders` are those of them that have confirmed it. An assigned node
 that is down gets a replacement at once, but stays assigned until enough others have the image, because it may have the
-only copy. One that is up but does not get the image in time also gets a replacement, and keeps trying: the first three
-that have it remain.
+only copy. A node that is up but does not fetch the image in time also gets a replacement, and keeps trying. The first
+three nodes that have the image remain assigned.
 """
 
 from collections.abc import Callable, Collection
@@ -31,7 +31,7 @@ UNTAGGED_RETENTION_SECONDS: Final = 600.0
 
 
 def name_of(text: str) -> str:
-    """Return a name with its tag as the cluster knows it. Raises InvalidReference."""
+    """Return the normalized NAME:TAG under which the cluster stores an image. Raises InvalidReference."""
     reference = parse_reference(text)
     if reference.digest:
         raise InvalidReference(
@@ -67,18 +67,18 @@ def push_image(
     parse_reference(id)
     if snapshot.node(node_id) is None:
         raise NotFound(f"no such node: {node_id}", remedy="Push the image on a manager of this cluster.")
-    before = snapshot.find(ClusterImage, id)
-    image = before or ClusterImage(id, name=name, digest=digest, size_bytes=size_bytes)
+    existing = snapshot.find(ClusterImage, id)
+    image = existing or ClusterImage(id, name=name, digest=digest, size_bytes=size_bytes)
     image = replace(
         image,
-        keepers=_with(image.keepers, node_id),
-        holders=_with(image.holders, node_id),
+        keepers=_with_id(image.keepers, node_id),
+        holders=_with_id(image.holders, node_id),
         pushed_at=now,
         former_since=0.0,
         architecture=architecture if can_store(snapshot, "ClusterImage.architecture") else "",
     )
-    image = _with_assigned_nodes(snapshot, image, _chooser(snapshot, serving))
-    changes: list[Change] = [Create(image) if before is None else Update(image)]
+    image = _with_assigned_nodes(snapshot, image, _node_chooser(snapshot, serving))
+    changes: list[Change] = [Create(image) if existing is None else Update(image)]
     others = [other for other in images_named(snapshot, name) if other.id != id and not other.former_since]
     changes += [Update(replace(other, former_since=now)) for other in others]
     return Plan(tuple(changes), why=f"{name} was pushed to the cluster")
@@ -92,12 +92,12 @@ def check_all_nodes_support(snapshot: Snapshot, architecture: str, older: Collec
     for node in filter(is_up, snapshot.nodes()):
         if node.description.runtime:
             continue
-        theirs = node.description.platform.architecture
+        node_arch = node.description.platform.architecture
         if node.id in older:
             raise FailedPrecondition(f"{node.description.hostname} runs an older version", remedy="Upgrade it.")
-        if theirs and architecture and oci_architecture(theirs) != architecture:
+        if node_arch and architecture and oci_architecture(node_arch) != architecture:
             raise FailedPrecondition(
-                f"it is made for {architecture}, and {node.description.hostname} is {theirs}",
+                f"it is made for {architecture}, and {node.description.hostname} is {node_arch}",
                 remedy="`pyswarm image push --cluster` pushes it anyway.",
             )
 
@@ -105,7 +105,11 @@ def check_all_nodes_support(snapshot: Snapshot, architecture: str, older: Collec
 def confirm_image(snapshot: Snapshot, digest: str, node_id: str, *, has_it: bool) -> Plan:
     """Record whether an assigned node has the image. A report from any other node changes nothing."""
     changes = [
-        Update(replace(image, holders=_with(image.holders, node_id) if has_it else _without(image.holders, {node_id})))
+        Update(
+            replace(
+                image, holders=_with_id(image.holders, node_id) if has_it else _without_ids(image.holders, {node_id})
+            )
+        )
         for image in snapshot.found_by(ClusterImage, "node", node_id)
         if image.digest == digest and (node_id in image.holders) != has_it
     ]
@@ -117,7 +121,7 @@ def remove_images(snapshot: Snapshot, text: str) -> Plan:
     images = images_named(snapshot, text)
     if not images:
         raise NotFound(f"the cluster stores no image {text}", remedy="`pyswarm image ls --cluster` lists them.")
-    used = _used(snapshot, with_rollbacks=False)
+    used = _images_in_use(snapshot, with_rollbacks=False)
     for image in images:
         if image.id in used:
             raise FailedPrecondition(
@@ -129,8 +133,8 @@ def remove_images(snapshot: Snapshot, text: str) -> Plan:
 def reconcile_images(snapshot: Snapshot, serving: Collection[str], *, now: float) -> Plan:
     """Assign holders to every image from the nodes in `serving`, and delete former images that no service needs."""
     images = list(snapshot.all(ClusterImage))
-    used = _used(snapshot, with_rollbacks=True) if any(image.former_since for image in images) else {}
-    choose = _chooser(snapshot, serving)
+    used = _images_in_use(snapshot, with_rollbacks=True) if any(image.former_since for image in images) else {}
+    choose = _node_chooser(snapshot, serving)
     changes: list[Change] = []
     recheck_times = []
     for image in images:
@@ -139,15 +143,13 @@ def reconcile_images(snapshot: Snapshot, serving: Collection[str], *, now: float
                 changes.append(Delete("image", image.id, image.version))
                 continue
             recheck_times.append(image.former_since + UNTAGGED_RETENTION_SECONDS)
-        updated, due = (
-            _with_assigned_nodes(snapshot, image, choose),
-            image.updated_at + FETCH_SECONDS + image.size_bytes / 1e6,
-        )
-        if updated == image and (lacking := _lacking(snapshot, image)):
+        updated = _with_assigned_nodes(snapshot, image, choose)
+        due = image.updated_at + FETCH_SECONDS + image.size_bytes / 1e6
+        if updated == image and (missing := _missing_replicas(snapshot, image)):
             if now < due:
                 recheck_times.append(due)
             else:
-                updated = replace(image, keepers=(*image.keepers, *choose(image.keepers, lacking)))
+                updated = replace(image, keepers=(*image.keepers, *choose(image.keepers, missing)))
         if updated != image:
             changes.append(Update(updated))
     return Plan(tuple(changes), min(recheck_times, default=None), "keeping three copies of each cluster image")
@@ -162,44 +164,42 @@ def _with_assigned_nodes(
 ) -> ClusterImage:
     assigned = [node_id for node_id in image.keepers if snapshot.node(node_id) is not None]
     up = [node_id for node_id in assigned if is_up(snapshot.node(node_id))]
-    safe = [node_id for node_id in up if node_id in image.holders]
-    if len(safe) >= IMAGE_REPLICAS:
-        assigned = safe[:IMAGE_REPLICAS]
+    up_holders = [node_id for node_id in up if node_id in image.holders]
+    if len(up_holders) >= IMAGE_REPLICAS:
+        assigned = up_holders[:IMAGE_REPLICAS]
     else:
         assigned = [node_id for node_id in assigned if node_id in up or node_id in image.holders]
         assigned += choose(assigned, IMAGE_REPLICAS - len(up)) if len(up) < IMAGE_REPLICAS else ()
-    return replace(image, keepers=tuple(assigned), holders=tuple(each for each in image.holders if each in assigned))
+    return replace(image, keepers=tuple(assigned), holders=tuple(id for id in image.holders if id in assigned))
 
 
-def _lacking(snapshot: Snapshot, image: ClusterImage) -> int:
+def _missing_replicas(snapshot: Snapshot, image: ClusterImage) -> int:
     """Return how many more assigned nodes could help: none while no node that has the image is up."""
-    safe = sum(is_up(snapshot.node(holder)) for holder in image.holders)
-    return max(0, min(IMAGE_REPLICAS - safe, ASSIGNED_NODES_MAX - len(image.keepers))) if safe else 0
+    up_holders = sum(is_up(snapshot.node(holder)) for holder in image.holders)
+    return max(0, min(IMAGE_REPLICAS - up_holders, ASSIGNED_NODES_MAX - len(image.keepers))) if up_holders else 0
 
 
-def _chooser(snapshot: Snapshot, serving: Collection[str]) -> Callable[[Collection[str], int], list[str]]:
-    """Return a function that picks `count` further nodes: those with the fewest images, round-robin, and
-    none drained.
-    """
+def _node_chooser(snapshot: Snapshot, serving: Collection[str]) -> Callable[[Collection[str], int], list[str]]:
+    """Return a function that picks `count` more undrained nodes, round-robin, starting with the fewest images."""
     ranked: list[str] | None = None
     cursor = 0
 
-    def choose(besides: Collection[str], count: int) -> list[str]:
+    def choose(excluded: Collection[str], count: int) -> list[str]:
         nonlocal ranked, cursor
         if ranked is None:
             nodes = [node for node in map(snapshot.node, serving) if node is not None and is_up(node)]
             nodes = [node for node in nodes if not node.description.runtime]
             ranked = [node.id for node in nodes if node.spec.availability is not Availability.DRAIN]
             ranked.sort(key=lambda id: (len(snapshot.ids_by(ClusterImage, "node", id)), id))
-        near = (ranked[(cursor + step) % len(ranked)] for step in range(min(len(ranked), len(besides) + count)))
-        chosen = [id for id in near if id not in besides][:count]
+        candidates = (ranked[(cursor + step) % len(ranked)] for step in range(min(len(ranked), len(excluded) + count)))
+        chosen = [id for id in candidates if id not in excluded][:count]
         cursor += len(chosen)
         return chosen
 
     return choose
 
 
-def _used(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str]:
+def _images_in_use(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str]:
     """Map each image that a service needs to the name of one such service."""
     used: dict[str, str] = {}
     for service in snapshot.services():
@@ -221,9 +221,9 @@ def _familiar(image: str) -> str:
         return image
 
 
-def _with(ids: tuple[str, ...], id: str) -> tuple[str, ...]:
+def _with_id(ids: tuple[str, ...], id: str) -> tuple[str, ...]:
     return ids if id in ids else (*ids, id)
 
 
-def _without(ids: tuple[str, ...], gone: Collection[str]) -> tuple[str, ...]:
-    return tuple(id for id in ids if id not in gone)
+def _without_ids(ids: tuple[str, ...], removed: Collection[str]) -> tuple[str, ...]:
+    return tuple(id for id in ids if id not in removed)

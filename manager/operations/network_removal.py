@@ -1,6 +1,6 @@
 """Plan the removal and pruning of networks, and the cleanup of stale attachments (pure).
 
-Only users that are meant to stay prevent a network's removal. Tasks that are stopping still need it, so until they have
+Only long-lived users prevent a network's removal. Tasks that are stopping still need the network, so until they have
 ended it is marked `is_going`: its name is free but its subnet is not. The leader then deletes it (leader/networks.py).
 """
 
@@ -36,7 +36,7 @@ class NetworkUse(NamedTuple):
 
 
 def remove_network(snapshot: Snapshot, network: Network) -> Plan:
-    """Raises FailedPrecondition, naming them, while services, live tasks or other networks use it."""
+    """Raises FailedPrecondition, naming the users, while services, live tasks or other networks use the network."""
     name = network.spec.name
     if network.id == PROXY_NETWORK_ID and has_routes(snapshot):
         raise FailedPrecondition(f"network {name} is managed by pyswarm for routes", remedy=MANAGED_REMEDY)
@@ -49,40 +49,42 @@ def remove_network(snapshot: Snapshot, network: Network) -> Plan:
 
 def is_used(snapshot: Snapshot, network: Network) -> bool:
     """Whether something keeps a network from being removed."""
-    return any(_staying(snapshot, network, Need.TASK))
+    return any(_live_dependents(snapshot, network, Need.TASK))
 
 
 def current_use(snapshot: Snapshot, network: Network) -> NetworkUse | None:
     """Describe what still uses a network. Tasks whose service has left it do not count."""
-    name, staying = network.spec.name, list(_staying(snapshot, network, Need.NOW))
-    holders = [dependent.holder for dependent, _ in staying]
-    if derived := [each.spec.name for each in holders if isinstance(each, Network)]:
+    name, dependents = network.spec.name, list(_live_dependents(snapshot, network, Need.NOW))
+    holders = [dependent.holder for dependent, _ in dependents]
+    if derived := [h.spec.name for h in holders if isinstance(h, Network)]:
         remedy = f"Remove that network first: `pyswarm network rm {shown(derived[0])}`."
         return NetworkUse(listed("network", derived), remedy)
-    if services := sorted({each.spec.name for each in holders if isinstance(each, Service)}):
+    if services := sorted({h.spec.name for h in holders if isinstance(h, Service)}):
         flag = "--force" if network.id == PROXY_NETWORK_ID else f"--network-rm {name}"
         remedy = f"Remove it from the service first: `pyswarm service update {flag} {shown(services[0])}`."
         return NetworkUse(listed("service", services), remedy)
-    if connected := [container_name(snapshot, task) for _, tasks in staying for task in tasks]:
+    if connected := [container_name(snapshot, task) for _, tasks in dependents for task in tasks]:
         remedy = f"Disconnect it first: `pyswarm network disconnect {name} {shown(connected[0])}`."
         return NetworkUse(listed("task", connected), remedy)
-    if standalone := [each.name for each in holders if isinstance(each, Attachment)]:
+    if standalone := [h.name for h in holders if isinstance(h, Attachment)]:
         remedy = f"Stop it first, or on its node: `pyswarm network disconnect {name} {shown(standalone[0])}`."
         return NetworkUse(listed("container", standalone), remedy, has_endpoints=True)
-    others = (f"{KIND_OF[type(each)].name} {shown(each.id)}" for each in holders)
+    others = (f"{KIND_OF[type(h)].name} {shown(h.id)}" for h in holders)
     return next((NetworkUse(user, f"Change or remove {user} first.") for user in others), None)
 
 
 def _use_by_earlier_tasks(snapshot: Snapshot, network: Network) -> NetworkUse | None:
-    names = [container_name(snapshot, task) for _, tasks in _staying(snapshot, network, Need.TASK) for task in tasks]
+    names = [
+        container_name(snapshot, task) for _, tasks in _live_dependents(snapshot, network, Need.TASK) for task in tasks
+    ]
     remedy = "Their service has left the network: try again when its update has replaced them."
     return NetworkUse(listed("task", names), remedy) if names else None
 
 
-def _staying(snapshot: Snapshot, network: Network, least: Need) -> Iterator[tuple[Dependent, list[Task]]]:
+def _live_dependents(snapshot: Snapshot, network: Network, need: Need) -> Iterator[tuple[Dependent, list[Task]]]:
     """Yield the dependents with their live tasks, but not those whose tasks are all about to be stopped."""
     dependents = Dependents(snapshot)
-    for dependent in dependents.of(network, least):
+    for dependent in dependents.of(network, need):
         tasks = dependents.tasks_of(dependent)
         live = [task for task in tasks if task.is_live and snapshot.service(task.service_id) is not None]
         if live or not tasks:
@@ -90,7 +92,7 @@ def _staying(snapshot: Snapshot, network: Network, least: Need) -> Iterator[tupl
 
 
 def prune_networks(snapshot: Snapshot, ids: Iterable[str]) -> tuple[Plan, tuple[str, ...]]:
-    """Remove those of these networks that nothing uses; return their names as well."""
+    """Return a plan that removes the unused networks among `ids`, and their names."""
     networks = (snapshot.find(Network, id) for id in dict.fromkeys(ids))
     unused = [
         network
@@ -106,7 +108,7 @@ def removed_network(snapshot: Snapshot, network: Network) -> tuple[Change, ...]:
     """Return the changes that remove a network: immediately, or once its tasks have ended."""
     if _last_task(snapshot, network) is not None:
         return (Update(replace(network, is_going=True)),)
-    return _deleted(snapshot, network)
+    return _deletions(snapshot, network)
 
 
 def plan_cleanup(snapshot: Snapshot) -> tuple[Plan, tuple[Task, ...]]:
@@ -128,10 +130,9 @@ def plan_cleanup(snapshot: Snapshot) -> tuple[Plan, tuple[Task, ...]]:
         if (last := _last_task(snapshot, network)) is not None:
             awaited.append(last)
         else:
-            changes.update(dict.fromkeys(_deleted(snapshot, network)))
-    return Plan(tuple(changes), why="cleaning up removed networks and stale attachments" if changes else ""), tuple(
-        awaited
-    )
+            changes.update(dict.fromkeys(_deletions(snapshot, network)))
+    why = "cleaning up removed networks and stale attachments" if changes else ""
+    return Plan(tuple(changes), why=why), tuple(awaited)
 
 
 def container_name(snapshot: Snapshot, task: Task) -> str:
@@ -147,13 +148,14 @@ def listed(kind: str, names: Sequence[str]) -> str:
 
 def _last_task(snapshot: Snapshot, network: Network) -> Task | None:
     """Return a task that still needs the network: the last one, since they are stopped in slot order."""
-    connected = (snapshot.task(each.container_id) for each in snapshot.found_by(Attachment, "network", network.id))
+    connected = (snapshot.task(item.container_id) for item in snapshot.found_by(Attachment, "network", network.id))
     tasks = [task for task in chain(connected, tasks_on(snapshot, network.id)) if task is not None]
     return next((task for task in reversed(tasks) if may_still_run(snapshot, task)), None)
 
 
-def _deleted(snapshot: Snapshot, network: Network) -> tuple[Change, ...]:
-    left = [
-        Delete("attachment", each.id, each.version) for each in snapshot.found_by(Attachment, "network", network.id)
-    ]
-    return (*left, Delete("network", network.id, network.version))
+def _deletions(snapshot: Snapshot, network: Network) -> tuple[Change, ...]:
+    attachments = snapshot.found_by(Attachment, "network", network.id)
+    return (
+        *(Delete("attachment", a.id, a.version) for a in attachments),
+        Delete("network", network.id, network.version),
+    )

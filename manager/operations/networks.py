@@ -44,24 +44,26 @@ def create_network(snapshot: Snapshot, spec: NetworkSpec, *, new_id: NewId) -> t
 
 
 def new_networks(snapshot: Snapshot, requested: Sequence[NetworkSpec], *, new_id: NewId) -> list[NetworkStep]:
-    """Return a step for each network; their names must be free. One being removed is restored if it has the same spec.
+    """Return a step for each network. A network that is being removed is restored if it has the same spec.
 
-    Raises NotUpgradedYet, NotFound for a missing configuration network, and what `SubnetAllocator` raises.
+    The names must be free. Raises NotUpgradedYet, NotFound for a missing config network, and allocation errors.
     """
     if not requested:
         return []
     check_networks_supported(snapshot)
     specs = [configured(snapshot, request) for request in requested]
-    going: dict[str, list[Network]] = {}
+    removed: dict[str, list[Network]] = {}
     for network in snapshot.found_by(Network, "going", YES):
-        going.setdefault(network.spec.name, []).append(network)
-    back = [next((n for n in going.get(spec.name, ()) if not differing_fields(n.spec, spec)), None) for spec in specs]
+        removed.setdefault(network.spec.name, []).append(network)
+    restored = [
+        next((n for n in removed.get(spec.name, ()) if not differing_fields(n.spec, spec)), None) for spec in specs
+    ]
     subnets = SubnetAllocator(snapshot)
     # Reserve all requested subnets first, so that an automatically chosen one cannot take them.
-    for spec, old in zip(specs, back, strict=True):
+    for spec, old in zip(specs, restored, strict=True):
         if old is None and not spec.config_only:
             subnets.reserve(spec)
-    return [_step(spec, old, subnets, new_id) for spec, old in zip(specs, back, strict=True)]
+    return [_step(spec, old, subnets, new_id) for spec, old in zip(specs, restored, strict=True)]
 
 
 def configured(snapshot: Snapshot, spec: NetworkSpec) -> NetworkSpec:
@@ -74,19 +76,19 @@ def configured(snapshot: Snapshot, spec: NetworkSpec) -> NetworkSpec:
             f"network {spec.name}: there is no configuration network {spec.config_from}",
             remedy=f"Create it first: `pyswarm network create --config-only {spec.config_from}`.",
         )
-    given = base.spec
-    if given.is_encrypted and spec.driver == BRIDGE:
+    config = base.spec
+    if config.is_encrypted and spec.driver == BRIDGE:
         raise InvalidArgument(
-            f"network {spec.name}: {given.name} asks for encryption, which a bridge network cannot have",
+            f"network {spec.name}: {config.name} asks for encryption, which a bridge network cannot have",
             remedy="Use overlay.",
         )
     return replace(
         spec,
-        config_from=given.name,
-        subnets=given.subnets,
-        options=given.options,
-        ipam_options=given.ipam_options,
-        ipv6=given.ipv6,
+        config_from=config.name,
+        subnets=config.subnets,
+        options=config.options,
+        ipam_options=config.ipam_options,
+        ipv6=config.ipv6,
     )
 
 
@@ -102,10 +104,8 @@ def _step(spec: NetworkSpec, old: Network | None, subnets: SubnetAllocator, new_
     network, warnings = Network(id=new_id(), spec=spec), _ignored_option_warnings(spec)
     if not spec.config_only:
         allocation = subnets.allocate(spec)
-        network, warnings = (
-            replace(network, subnets=allocation.subnets, vni=allocation.vni),
-            warnings + allocation.warnings,
-        )
+        network = replace(network, subnets=allocation.subnets, vni=allocation.vni)
+        warnings += allocation.warnings
     return NetworkStep(network, "created", (Create(network),), warnings)
 
 

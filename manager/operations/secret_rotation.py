@@ -47,21 +47,21 @@ class Rotation(Struct, frozen=True):
 
 def rotate_payload(snapshot: Snapshot, payload: Payload, data: bytes, *, new_id: NewId) -> tuple[Plan, Rotation]:
     """Create a new version with this content, move all users of older versions to it, and remove unused versions."""
-    family = versions_of(snapshot, payload)
-    newest = family[-1]
+    versions = versions_of(snapshot, payload)
+    newest = versions[-1]
     check_unmanaged(newest)
     if newest.spec.data == data:
         return Plan(), Rotation(newest)
     new_version = next_version(newest, data, new_id())
     changes = list(finish_routes(snapshot, (Create(new_version),)))
-    ahead = snapshot.with_changes(changes, version=snapshot.version + 1)
-    old = {p.id for p in family}
-    users = {service.id: service for id in old for service in snapshot.found_by(Service, "payload", id)}
+    pending = snapshot.with_changes(changes, version=snapshot.version + 1)
+    old_ids = {p.id for p in versions}
+    users = {service.id: service for id in old_ids for service in snapshot.found_by(Service, "payload", id)}
     for _, service in sorted(users.items()):
-        step = changed_service(ahead, service, _with_version(service.spec, old, new_version), rollback=False)
+        step = changed_service(pending, service, _with_version(service.spec, old_ids, new_version), rollback=False)
         changes += step
-        ahead = ahead.with_changes(step, version=snapshot.version + 1)
-    unused = unused_versions(ahead, family)
+        pending = pending.with_changes(step, version=snapshot.version + 1)
+    unused = unused_versions(pending, versions)
     changes += _deletes(unused)
     why = f"{kind_of_payload(new_version.spec)} {new_version.spec.name} is the newest version"
     removed = tuple(p.spec.name for p in unused)
@@ -81,7 +81,7 @@ def prune_payloads(snapshot: Snapshot, kind: str, *, everything: bool) -> tuple[
 
 
 def _is_newest(snapshot: Snapshot, payload: Payload, newest: dict[str, str]) -> bool:
-    """`newest` remembers the newest version's id of each base that was asked about."""
+    """`newest` caches the id of the newest version for each base name."""
     base = name_key(base_name(payload))
     if base not in newest:
         newest[base] = versions_of(snapshot, payload)[-1].id
@@ -104,8 +104,7 @@ def _deletes(payloads: Iterable[Payload]) -> tuple[Change, ...]:
 
 
 def next_version(newest: Payload, data: bytes, id: str) -> Payload:
-    base = newest.spec.labels.get(VERSION_OF_LABEL, newest.spec.name)
-    number = version_number(newest) + 1
+    base, number = base_name(newest), version_number(newest) + 1
     labels = {**newest.spec.labels, VERSION_OF_LABEL: base, VERSION_LABEL: str(number)}
     name = f"{base}.{number}"
     if isinstance(newest, Secret):
@@ -113,21 +112,21 @@ def next_version(newest: Payload, data: bytes, id: str) -> Payload:
     return Config(id=id, spec=replace(newest.spec, name=name, labels=labels, data=data))
 
 
-def _with_version(spec: ServiceSpec, old: set[str], new_version: Payload) -> ServiceSpec:
-    def moved(container: ContainerSpec) -> ContainerSpec:
-        secrets = tuple(_moved_secret(r, new_version) if r.secret_id in old else r for r in container.secrets)
-        configs = tuple(_moved_config(r, new_version) if r.config_id in old else r for r in container.configs)
+def _with_version(spec: ServiceSpec, old_ids: set[str], new_version: Payload) -> ServiceSpec:
+    def update(container: ContainerSpec) -> ContainerSpec:
+        secrets = tuple(_rotated_secret(r, new_version) if r.secret_id in old_ids else r for r in container.secrets)
+        configs = tuple(_rotated_config(r, new_version) if r.config_id in old_ids else r for r in container.configs)
         return replace(container, secrets=secrets, configs=configs)
 
-    return replace(spec, task_template=map_containers(spec.task_template, moved))
+    return replace(spec, task_template=map_containers(spec.task_template, update))
 
 
-def _moved_secret(reference: SecretReference, new_version: Payload) -> SecretReference:
+def _rotated_secret(reference: SecretReference, new_version: Payload) -> SecretReference:
     file = reference.file if reference.variable else _stable_target(reference.file, reference.secret_name)
     return replace(reference, secret_id=new_version.id, secret_name=new_version.spec.name, file=file)
 
 
-def _moved_config(reference: ConfigReference, new_version: Payload) -> ConfigReference:
+def _rotated_config(reference: ConfigReference, new_version: Payload) -> ConfigReference:
     file = _stable_target(reference.file, reference.config_name)
     return replace(reference, config_id=new_version.id, config_name=new_version.spec.name, file=file)
 
