@@ -1,8 +1,8 @@
-"""Hide the name of another stack's object at the place where a message inserts it.
+"""Mask the names of other stacks' objects where they are inserted into messages.
 
-A decider sees the whole cluster, and does not know who reads its errors and warnings. It passes every name that may
-belong to another stack through `shown`. The API says who reads (`Rights.masking_errors`). That must change only the
-text of a response: never decide by the result of `shown`, and never store or cache it.
+A decider sees the whole cluster and does not know who will read its errors and warnings, so it passes every name that
+may belong to another stack through `shown`. The API sets the reader (`Rights.masking_errors`). Masking must affect only
+the text of a response: never base a decision on the result of `shown`, and never store or cache it.
 """
 
 from collections.abc import Callable
@@ -20,8 +20,8 @@ name_filter: Final[ContextVar[Callable[[str], bool] | None]] = ContextVar("name_
 
 def shown(*names: str) -> str:
     """Return the names, separated by commas, with one `HIDDEN` for all that the reader may not see."""
-    is_shown = name_filter.get()
-    return ", ".join(names if is_shown is None else dict.fromkeys(each if is_shown(each) else HIDDEN for each in names))
+    is_visible = name_filter.get()
+    return ", ".join(names if is_visible is None else dict.fromkeys(n if is_visible(n) else HIDDEN for n in names))
 
 
 def shown_volume_error(error: str) -> str:

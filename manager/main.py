@@ -91,11 +91,11 @@ def run(work: Coroutine[Any, Any, None]) -> None:
     uvloop.run(work, loop_factory=GrpcUvloop)
 
 
-def _exit_on_thread_crash(died: threading.ExceptHookArgs) -> None:
+def _exit_on_thread_crash(crash: threading.ExceptHookArgs) -> None:
     """Exit immediately and let the supervisor restart the manager. Cleanup is skipped: it might wait for the thread."""
-    threading.__excepthook__(died)
-    name = died.thread.name if died.thread is not None else "?"
-    log.error("a manager thread crashed", thread=name, error=repr(died.exc_value))
+    threading.__excepthook__(crash)
+    name = crash.thread.name if crash.thread is not None else "?"
+    log.error("a manager thread crashed", thread=name, error=repr(crash.exc_value))
     sys.stderr.flush()
     os._exit(os.EX_SOFTWARE)
 
@@ -105,16 +105,16 @@ async def _run_until_signal(daemon: "ManagerDaemon") -> None:
     stop_requested = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop_requested.set)
-    work = asyncio.create_task(daemon.run(), name="manager")
-    wait = asyncio.create_task(stop_requested.wait(), name="signal")
-    await asyncio.wait({work, wait}, return_when=asyncio.FIRST_COMPLETED)
-    wait.cancel()
-    if not work.done():
+    daemon_task = asyncio.create_task(daemon.run(), name="manager")
+    signal_task = asyncio.create_task(stop_requested.wait(), name="signal")
+    await asyncio.wait({daemon_task, signal_task}, return_when=asyncio.FIRST_COMPLETED)
+    signal_task.cancel()
+    if not daemon_task.done():
         log.info("stopping")
         await daemon.hand_over()
-        work.cancel()
+        daemon_task.cancel()
     try:
-        await work
+        await daemon_task
     except asyncio.CancelledError:
         log.info("stopped")
 

@@ -23,7 +23,7 @@ class HostPathWarnings:
         self._snapshot = snapshot
 
     def of(self, spec: ServiceSpec) -> Iterator[str]:
-        """Yield a warning for each node that has data of the service, and would not take its next task."""
+        """Yield a warning for each node that has data of the service but would reject its next task."""
         if not movable_host_paths(spec):
             return
         deployed = self._snapshot.service_by_name(spec.name)
@@ -47,12 +47,12 @@ class HostPathWarnings:
         stops_first = spec.update_config.order is not UpdateOrder.START_FIRST
         old = self._snapshot.revision_of(last) if last is not None and holds_resources(last) and stops_first else None
         if last is None or old is None or last.node_id != node.id:
-            why_not = refusal(table.infos[node.id], revision, is_tied=True)
+            reason = refusal(table.infos[node.id], revision, is_tied=True)
         else:
             table.lift(last, old)
-            why_not = refusal(table.infos[node.id], revision, is_tied=True)
+            reason = refusal(table.infos[node.id], revision, is_tied=True)
             table.put_back(last, old)
-        return unready_state(node) if why_not == READY[0] else why_not and f"does not take it ({why_not})"
+        return unready_state(node) if reason == READY[0] else reason and f"does not take it ({reason})"
 
     @cached_property
     def _table(self) -> NodeTable:
@@ -62,12 +62,12 @@ class HostPathWarnings:
 
 
 def host_path_facts(snapshot: Snapshot, service: Service) -> list[str]:
-    """Name the replicas that have changed nodes, for as long as the task history shows it."""
+    """List the replicas that have moved to another node, for as long as the task history records the move."""
     locations = HostDataLocations(snapshot, service.id, service.spec)
     writes = locations.writes() if locations.paths else ()
-    left = {slot: data for slot, data in writes if data.node_id != locations.of_last_tasks[slot].node_id}
+    left_behind = {slot: data for slot, data in writes if data.node_id != locations.of_last_tasks[slot].node_id}
     return [
         f"slot {slot} has moved to node {name_of_node(snapshot, locations.of_last_tasks[slot].node_id)}; what it "
         f"wrote to host path {name_list(data.paths)} before is on node {name_of_node(snapshot, data.node_id)}"
-        for slot, data in sorted(left.items())[:TASKS_MAX]
+        for slot, data in sorted(left_behind.items())[:TASKS_MAX]
     ]

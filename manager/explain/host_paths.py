@@ -25,10 +25,10 @@ from pyswarm.proto.model.spec import LogDriver, Mount, ServiceSpec, TaskSpec, co
 from pyswarm.proto.model.states import Availability, MountType
 
 NODES_QUERIED_MAX = 100
-"""For one service. If a hundred nodes lack a path, the user wants to know, whatever the other thousands have."""
+"""The limit per service. If a hundred nodes lack a path, a warning is useful even if other nodes have it."""
 
 Answers = Mapping[str, Collection[str]]
-"""The paths that nodes lack, by their ids."""
+"""The missing paths, by node id."""
 
 
 class RequiredPath(Struct, frozen=True):
@@ -43,7 +43,7 @@ class RequiredPath(Struct, frozen=True):
 
 
 class PathCheck(Struct, frozen=True):
-    """What to check for one service. `covers_all_nodes`: `nodes` are all the nodes that it may run on."""
+    """What to check for one service. `covers_all_nodes` is true if `nodes` includes every node that it may run on."""
 
     service: str
     needs: tuple[RequiredPath, ...]
@@ -51,7 +51,7 @@ class PathCheck(Struct, frozen=True):
     covers_all_nodes: bool
 
     def is_met(self, answers: Answers) -> bool:
-        """Whether one node has all that the service needs."""
+        """Whether at least one node has every path that the service needs."""
         return any(not any(need.is_lacking(missing) for need in self.needs) for missing in self.answered(answers))
 
     def answered(self, answers: Answers) -> list[Collection[str]]:
@@ -70,7 +70,7 @@ def path_checks(specs: Iterable[ServiceSpec], nodes: Iterable[Node]) -> list[Pat
             continue
         key = placement.constraints, placement.platforms, task_privileges(spec.task_template)
         if key not in allowed:
-            allowed[key] = tuple(islice(_allowed(spec.task_template, active, index), NODES_QUERIED_MAX + 1))
+            allowed[key] = tuple(islice(_eligible_nodes(spec.task_template, active, index), NODES_QUERIED_MAX + 1))
         # Engine nodes are not asked.
         if queried := tuple(node for node in allowed[key] if not node.description.runtime)[:NODES_QUERIED_MAX]:
             checks.append(PathCheck(spec.name, needs, queried, len(queried) == len(allowed[key])))
@@ -88,35 +88,37 @@ def paths_by_node(checks: Iterable[PathCheck]) -> dict[str, set[str]]:
 
 
 def warnings_of(check: PathCheck, answers: Answers) -> list[str]:
-    """Return why the service's tasks would fail; nothing when a node has all that they need, or none has answered."""
+    """Return why the service's tasks would fail. The list is empty if some node has all paths, or none has answered."""
     answered = check.answered(answers)
     if not answered or check.is_met(answers):
         return []
     is_sure = check.covers_all_nodes and len(answered) == len(check.nodes)
-    begin = f"service {check.service} {'will' if is_sure else 'may'} fail to start"
-    where = _where([node for node in check.nodes if node.id in answers], is_sure=is_sure)
-    nowhere = [need for need in check.needs if all(need.is_lacking(missing) for missing in answered)]
-    if nowhere:
-        return [f"{begin}: {need.paths[0]}, {need.purpose}, is missing on {where}. {need.remedy}" for need in nowhere]
-    apart = [need.paths[0] for need in check.needs if any(need.is_lacking(missing) for missing in answered)]
-    return [f"{begin}: one of {', '.join(apart)} is missing on {where}. Make sure that one node has all of them."]
+    prefix = f"service {check.service} {'will' if is_sure else 'may'} fail to start"
+    where = _describe_nodes([node for node in check.nodes if node.id in answers], is_sure=is_sure)
+    absent = [need for need in check.needs if all(need.is_lacking(missing) for missing in answered)]
+    if absent:
+        return [f"{prefix}: {need.paths[0]}, {need.purpose}, is missing on {where}. {need.remedy}" for need in absent]
+    scattered = [need.paths[0] for need in check.needs if any(need.is_lacking(missing) for missing in answered)]
+    return [f"{prefix}: one of {', '.join(scattered)} is missing on {where}. Make sure that one node has all of them."]
 
 
 def required_paths(spec: ServiceSpec) -> tuple[RequiredPath, ...]:
     template = spec.task_template
     devices = (
-        RequiredPath((each.source,), "a device", "Attach the device, or correct the path.")
+        RequiredPath((device.source,), "a device", "Attach the device, or correct the path.")
         for container in containers_of(template)
-        for each in (container.confinement.devices if container.confinement else ())
+        for device in (container.confinement.devices if container.confinement else ())
     )
-    candidates = dict.fromkeys((*map(_of_mount, mounts_of(template)), *devices, _of_log(template.log_driver)))
+    candidates = dict.fromkeys(
+        (*map(_mount_path, mounts_of(template)), *devices, _log_driver_path(template.log_driver))
+    )
     return tuple(need for need in candidates if need is not None and not any(map(has_placeholder, need.paths)))
 
 
-def _of_mount(mount: Mount) -> RequiredPath | None:
-    make = "Create it there, or correct the path."
+def _mount_path(mount: Mount) -> RequiredPath | None:
+    remedy = "Create it there, or correct the path."
     if mount.type is MountType.BIND and not mount.create_source:
-        return RequiredPath((mount.source,), f"which is to be mounted on {mount.target}", make)
+        return RequiredPath((mount.source,), f"which is to be mounted on {mount.target}", remedy)
     if mount.type is not MountType.VOLUME or mount.volume is None or is_cluster_mount(mount):
         return None
     driver, options = mount.volume.driver, mount.volume.options
@@ -127,14 +129,14 @@ def _of_mount(mount: Mount) -> RequiredPath | None:
         )
     device = options.get("device", "")
     if binds(options) or device.startswith("/dev/"):
-        return RequiredPath((device,), f"the device of the volume on {mount.target}", make)
+        return RequiredPath((device,), f"the device of the volume on {mount.target}", remedy)
     return None
 
 
-def _of_log(wanted: LogDriver) -> RequiredPath | None:
-    if any(complete_log_driver_problems(wanted)):
+def _log_driver_path(driver: LogDriver) -> RequiredPath | None:
+    if any(complete_log_driver_problems(driver)):
         return None  # it depends on the default log settings of each node
-    settings = log_settings(wanted)
+    settings = log_settings(driver)
     paths: tuple[str, ...]
     if settings.address is not None:
         paths = (settings.address.path,) if settings.address.path and not settings.may_be_absent else ()
@@ -144,7 +146,7 @@ def _of_log(wanted: LogDriver) -> RequiredPath | None:
     return RequiredPath(paths, f"the socket of the log driver {settings.driver}", remedy) if paths else None
 
 
-def _allowed(template: TaskSpec, active: Mapping[str, Node], index: NodeIndex) -> Iterator[Node]:
+def _eligible_nodes(template: TaskSpec, active: Mapping[str, Node], index: NodeIndex) -> Iterator[Node]:
     """Yield the nodes that the scheduler may choose, regardless of their free capacity."""
     selected, revision = index.candidates(template.placement.constraints), Revision("", task_template=template)
     for node in active.values() if selected is None else map(active.__getitem__, selected):
@@ -153,9 +155,9 @@ def _allowed(template: TaskSpec, active: Mapping[str, Node], index: NodeIndex) -
             yield node
 
 
-def _where(nodes: Sequence[Node], *, is_sure: bool) -> str:
+def _describe_nodes(nodes: Sequence[Node], *, is_sure: bool) -> str:
     if len(nodes) == 1:
-        which = f"{node_name(nodes[0])}, the only node that"
-        return f"{which} it may run on" if is_sure else f"{which} has answered; the others are unknown"
-    which = f"each of the {len(nodes)} nodes that"
-    return f"{which} it may run on" if is_sure else f"{which} have answered; the others are unknown"
+        subject = f"{node_name(nodes[0])}, the only node that"
+        return f"{subject} it may run on" if is_sure else f"{subject} has answered; the others are unknown"
+    subject = f"each of the {len(nodes)} nodes that"
+    return f"{subject} it may run on" if is_sure else f"{subject} have answered; the others are unknown"

@@ -43,21 +43,21 @@ def networks_of_task(snapshot: Snapshot, task: Task) -> Findings:
     template, verb = revision.task_template, "was on" if task.state.is_terminal else "on"
     addresses = dict(zip(stored_ids(template.networks), task.addresses, strict=False))
     facts = [
-        f"{verb} network {each.network_name}{_at(snapshot, each.network_id, addresses.get(each.network_id, ''), 'at')}"
-        for each in template.networks
+        f"{verb} network {n.network_name}{_ip_text(snapshot, n.network_id, addresses.get(n.network_id, ''), 'at')}"
+        for n in template.networks
     ]
-    connected = [each for each in snapshot.found_by(Attachment, "node", task.node_id) if each.container_id == task.id]
-    for each in connected:
-        if (network := snapshot.find(Network, each.network_id)) is not None:
+    connected = [n for n in snapshot.found_by(Attachment, "node", task.node_id) if n.container_id == task.id]
+    for n in connected:
+        if (network := snapshot.find(Network, n.network_id)) is not None:
             facts.append(
-                f"connected by hand to network {network.spec.name}{_at(snapshot, network.id, each.address, 'at')}"
+                f"connected by hand to network {network.spec.name}{_ip_text(snapshot, network.id, n.address, 'at')}"
             )
-    is_concerned = not task.state.is_terminal and (task.addresses or connected or revision.ports)
-    node = snapshot.node(task.node_id) if is_concerned else None
+    uses_networks = not task.state.is_terminal and (task.addresses or connected or revision.ports)
+    node = snapshot.node(task.node_id) if uses_networks else None
     return (
         Findings(tuple(facts))
         + _unserved_ports(snapshot.service(task.service_id), (task,))
-        + _full(snapshot, template, (task,))
+        + _full_networks(snapshot, template, (task,))
         + _network_problems([node] if node is not None else [])
     )
 
@@ -65,11 +65,11 @@ def networks_of_task(snapshot: Snapshot, task: Task) -> Findings:
 def networks_of_service(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> Findings:
     """Return a service's networks and virtual IPs, which networks are full, and the network problems of its nodes."""
     template = service.spec.task_template
-    virtual = {each.network_id: each.address for each in service.virtual_addresses}
+    virtual_ips = {item.network_id: item.address for item in service.virtual_addresses}
     facts = [
-        f"on network {each.network_name}"
-        + _at(snapshot, each.network_id, virtual.get(each.network_id, ""), "with the virtual address")
-        for each in template.networks
+        f"on network {item.network_name}"
+        + _ip_text(snapshot, item.network_id, virtual_ips.get(item.network_id, ""), "with the virtual address")
+        for item in template.networks
     ]
     nodes: Iterable[Node | None] = ()
     if any(port.publish_mode is PublishMode.INGRESS for port in service.ports):
@@ -79,7 +79,7 @@ def networks_of_service(snapshot: Snapshot, service: Service, tasks: Sequence[Ta
     return (
         _unserved_ports(service, tasks)
         + Findings(tuple(facts))
-        + _full(snapshot, template, tasks)
+        + _full_networks(snapshot, template, tasks)
         + _network_problems(n for n in nodes if n is not None)
     )
 
@@ -92,7 +92,7 @@ def networks_of_node(node: Node) -> Findings:
 
 
 def _unserved_ports(service: Service | None, tasks: Sequence[Task]) -> Findings:
-    """Return why running tasks do not serve their ports; else why a new task was held, even if it was rolled back."""
+    """Return why running tasks do not serve their ports, or else why a new task was held back or rolled back."""
     if service is None:
         return Findings()
     if problem := port_problem(service, tasks):
@@ -102,32 +102,32 @@ def _unserved_ports(service: Service | None, tasks: Sequence[Task]) -> Findings:
             task.spec_version == service.spec_version - 1
         )
         if (task.is_live or was_rolled_back) and (problem := lost_port_problem(service, task)):
-            what = "was rolled back" if was_rolled_back else "gets no connections"
-            return Findings((f"task {task.id} {what}: {problem.cause}",), (problem.remedy,))
+            outcome = "was rolled back" if was_rolled_back else "gets no connections"
+            return Findings((f"task {task.id} {outcome}: {problem.cause}",), (problem.remedy,))
     return Findings()
 
 
-def _at(snapshot: Snapshot, network_id: str, address: str, word: str) -> str:
+def _ip_text(snapshot: Snapshot, network_id: str, address: str, prefix: str) -> str:
     if not address:
         return ""
     network = snapshot.find(Network, network_id)
     if network is None or len(network.subnets) < 2:
-        return f" {word} {address}"
-    twin = derive_ipv6(address, subnet=network.subnets[0].subnet, subnet6=network.subnets[1].subnet)
-    return f" {word} {address} and {twin}"
+        return f" {prefix} {address}"
+    ipv6 = derive_ipv6(address, subnet=network.subnets[0].subnet, subnet6=network.subnets[1].subnet)
+    return f" {prefix} {address} and {ipv6}"
 
 
-def _full(snapshot: Snapshot, template: TaskSpec, tasks: Sequence[Task]) -> Findings:
-    """Return who holds the addresses of the networks that these tasks wait for."""
+def _full_networks(snapshot: Snapshot, template: TaskSpec, tasks: Sequence[Task]) -> Findings:
+    """Describe what uses the addresses of the full networks that these tasks wait for."""
     names = {full_network(task) for task in tasks if task.is_live}
     findings = Findings()
     for network in networks_of(snapshot, template):
         if network.spec.name in names:
-            findings += _holders(snapshot, network)
+            findings += _address_holders(snapshot, network)
     return findings
 
 
-def _holders(snapshot: Snapshot, network: Network) -> Findings:
+def _address_holders(snapshot: Snapshot, network: Network) -> Findings:
     tasks_with_address = [task for task in tasks_on(snapshot, network.id) if addresses_held(task)]
     services = sum(bool(service.virtual_addresses) for service in snapshot.found_by(Service, "network", network.id))
     connected = len(snapshot.ids_by(Attachment, "network", network.id))
@@ -144,8 +144,8 @@ def _holders(snapshot: Snapshot, network: Network) -> Findings:
     return Findings(tuple(facts), tuple(remedies))
 
 
-def _counted(count: int, what: str) -> str:
-    return f"{count} {what}{'' if count == 1 else 's'}"
+def _counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def _network_problems(nodes: Iterable[Node]) -> Findings:

@@ -23,12 +23,12 @@ from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import StableSlots, TaskState
 
 ROUNDS_MAX = 600
-STEPS_OF_AN_UPDATE = 12
+UPDATE_STEPS = 12
 """An update of many tasks is simulated in larger steps than it will really take."""
 
 
 class TaskPlacement(Struct, frozen=True):
-    """A task that would start on `node`, or else `why_not`. `instead_of` is the current node of its slot."""
+    """A task that would start on `node`, or stay pending for `why_not`. `instead_of` is its slot's current node."""
 
     slot: int
     node: str
@@ -50,7 +50,7 @@ def forecast(
 ) -> list[ServicePreview]:
     """Predict what happens to the services if `changes` are written now."""
     end = _Simulation(snapshot, changes, frozenset(service_ids), now).settled()
-    return [_compared(snapshot, end, id) for id in sorted(service_ids)]
+    return [_compare(snapshot, end, id) for id in sorted(service_ids)]
 
 
 class _Simulation:
@@ -67,15 +67,15 @@ class _Simulation:
             self._raise_parallelism(id)
 
     def settled(self) -> Snapshot:
-        """Return the view once nothing changes any more."""
+        """Run the simulation until nothing changes, and return the final snapshot."""
         for _ in range(ROUNDS_MAX):
             wake_times = [wake_at for id in sorted(self._service_ids) if (wake_at := self._decide(id)) is not None]
             before = self.snapshot
             self._operate_on_volumes()
-            self._place()
+            self._schedule()
             self._apply(list(self._agent_changes()))
             if wake_times and self.snapshot is before:
-                later = [m for m in wake_times if m > self.now]
+                later = [at for at in wake_times if at > self.now]
                 if not later:
                     break
                 self.now = min(later)
@@ -104,7 +104,7 @@ class _Simulation:
 
             self._apply(simulated_operations(self.snapshot, now=self.now, new_id=lambda: next(self._ids)))
 
-    def _place(self) -> None:
+    def _schedule(self) -> None:
         waiting = [
             t for id in self._service_ids for t in self.snapshot.tasks_of_service(id) if t.state < TaskState.ASSIGNED
         ]
@@ -148,9 +148,9 @@ class _Simulation:
         service = self.snapshot.service(service_id)
         if service is None or service.spec.mode.is_job:
             return
-        least = len(self.snapshot.tasks_of_service(service_id)) // STEPS_OF_AN_UPDATE
-        if 0 < service.spec.update_config.parallelism < least:
-            config = replace(service.spec.update_config, parallelism=least)
+        minimum = len(self.snapshot.tasks_of_service(service_id)) // UPDATE_STEPS
+        if 0 < service.spec.update_config.parallelism < minimum:
+            config = replace(service.spec.update_config, parallelism=minimum)
             self._apply([Update(replace(service, spec=replace(service.spec, update_config=config)))])
 
 
@@ -162,32 +162,35 @@ def _reached_state(task: Task) -> TaskState:
     return TaskState.READY if task.desired_state is TaskState.READY else TaskState.RUNNING
 
 
-def _compared(before: Snapshot, after: Snapshot, service_id: str) -> ServicePreview:
+def _compare(before: Snapshot, after: Snapshot, service_id: str) -> ServicePreview:
     live = {t.id: t for t in before.tasks_of_service(service_id) if t.is_live}
-    there = {t.id for t in after.tasks_of_service(service_id) if t.is_live}
-    fresh = [t for t in after.tasks_of_service(service_id) if before.task(t.id) is None and t.is_wanted]
+    live_after = {t.id for t in after.tasks_of_service(service_id) if t.is_live}
+    created = [t for t in after.tasks_of_service(service_id) if before.task(t.id) is None and t.is_wanted]
     # An old task that stays pending throughout waits for the same reason.
-    waiting = [t for id, t in live.items() if id in there and t.state < TaskState.ASSIGNED]
-    at = {t.slot: t.node_id for t in live.values() if t.slot}
+    waiting = [t for id, t in live.items() if id in live_after and t.state < TaskState.ASSIGNED]
+    old_nodes = {t.slot: t.node_id for t in live.values() if t.slot}
     starts = [
         TaskPlacement(
-            t.slot, _name(after.node(t.node_id)), _name(before.node(at.get(t.slot, ""))), _why_not(after, t.id)
+            t.slot,
+            _name(after.node(t.node_id)),
+            _name(before.node(old_nodes.get(t.slot, ""))),
+            _pending_reason(after, t.id),
         )
-        for t in sorted([*fresh, *waiting], key=lambda t: (t.slot, t.node_id, t.id))
+        for t in sorted([*created, *waiting], key=lambda t: (t.slot, t.node_id, t.id))
     ]
     return ServicePreview(
         service_id=service_id,
-        kept=len(live.keys() & there) - len(waiting),
-        stopped=len(live.keys() - there),
+        kept=len(live.keys() & live_after) - len(waiting),
+        stopped=len(live.keys() - live_after),
         starts=tuple(starts),
     )
 
 
-def _why_not(after: Snapshot, task_id: str) -> str:
+def _pending_reason(after: Snapshot, task_id: str) -> str:
     task = after.task(task_id)
     if task is None or task.state >= TaskState.ASSIGNED:
         return ""
-    return task.status.err or "it waits for another to stop"
+    return task.status.err or "it waits for another task to stop"
 
 
 def _name(node: Node | None) -> str:
@@ -195,6 +198,6 @@ def _name(node: Node | None) -> str:
 
 
 def changed_specs(before: Snapshot, after: Snapshot, service_id: str) -> tuple[ServiceSpec, ServiceSpec] | None:
-    """Return a service's spec before and after, None unless it has both."""
+    """Return a service's spec before and after, or None if it is missing from either snapshot."""
     old, new = before.service(service_id), after.service(service_id)
     return None if old is None or new is None else (old.spec, new.spec)

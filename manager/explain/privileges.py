@@ -25,7 +25,7 @@ from pyswarm.proto.model.objects import Node, Revision
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.states import NodeState
 
-_NAMED_MAX = 5
+_NAMES_MAX = 5
 
 
 class SkippedKeys(Struct, frozen=True):
@@ -50,12 +50,12 @@ class NodePolicies:
         """Return where a valid service can run, if node policies restrict it beyond its constraints."""
         privileges = task_privileges(spec.task_template)
         groups = self._groups(spec.task_template) if privileges else []
-        closed = [group for group in groups if denied_privileges(privileges, group[0].description)]
-        if not closed:
+        denying = [group for group in groups if denied_privileges(privileges, group[0].description)]
+        if not denying:
             return []
-        nearest = min(closed, key=lambda group: len(denied_privileges(privileges, group[0].description)))
+        nearest = min(denying, key=lambda group: len(denied_privileges(privileges, group[0].description)))
         advice = _advice(privileges, nearest)
-        if len(closed) < len(groups):
+        if len(denying) < len(groups):
             where = _names([group for group in groups if not denied_privileges(privileges, group[0].description)])
             return [f"service {spec.name} can run only on {where}: {advice}"]
         elsewhere = [
@@ -67,37 +67,39 @@ class NodePolicies:
     def fit(self, spec: ServiceSpec, deployed: ContainerSpec | None, at: Collection[str] = ()) -> SkippedKeys:
         """Return which of the formerly ignored keys must still be skipped for the service to keep running as before.
 
-        What the service already has is never taken away: a node that has since forbidden it must not restart the
-        service without it. `at` are the nodes of its tasks. A service with mounts has to stay on them, as a global
-        service has to on all nodes. Companions lose nothing, because no earlier release ran them.
+        A key that the service already has is never skipped, even if a node has since forbidden it. `at` lists the nodes
+        of its tasks: a service with mounts must stay on those nodes, and a global service on all nodes. Nothing is
+        skipped for companions, because no earlier release ran them.
         """
         container = spec.task_template.container_spec
-        has = () if deployed is None else parts_of(deployed)
-        requested = {key: privileges_of(part) for key, part in parts_of(container).items() if key not in has}
+        deployed_keys = () if deployed is None else parts_of(deployed)
+        requested = {key: privileges_of(part) for key, part in parts_of(container).items() if key not in deployed_keys}
         if not requested:
             return SkippedKeys()
         groups = self._groups(spec.task_template)
         needed = task_privileges(replace(spec.task_template, container_spec=without(container, requested)))
-        able = [group for group in groups if not denied_privileges(needed, group[0].description)] or groups
-        if not able:
+        eligible = [group for group in groups if not denied_privileges(needed, group[0].description)] or groups
+        if not eligible:
             return SkippedKeys()
 
-        def lacking(group: list[Node]) -> tuple[str, ...]:
+        def denied_keys(group: list[Node]) -> tuple[str, ...]:
             return tuple(
                 key for key, privileges in requested.items() if denied_privileges(privileges, group[0].description)
             )
 
-        # While an agent of the first release takes tasks, it may have those of this service.
-        old = [g for g in able if g[0].description.allowance is None and g[0].status.state is NodeState.READY]
+        # A ready agent of the first release may be running this service's tasks.
+        old = [g for g in eligible if g[0].description.allowance is None and g[0].status.state is NodeState.READY]
         if spec.mode.is_per_node:
-            bound = [group for group in able if group[0].description.allowance is not None]
+            bound = [group for group in eligible if group[0].description.allowance is not None]
         else:
             bound = [[self._nodes[id]] for id in sorted(at) if id in self._nodes and mounts_of(spec.task_template)]
-        deciding = old or bound or [min(able, key=lambda group: len(lacking(group)))]
-        keys = tuple(key for key in requested if any(key in lacking(group) for group in deciding))
+        deciding = old or bound or [min(eligible, key=lambda group: len(denied_keys(group)))]
+        keys = tuple(key for key in requested if any(key in denied_keys(group) for group in deciding))
         if not keys:
             return SkippedKeys()
-        advice = _advice([privilege for key in keys for privilege in requested[key]], next(filter(lacking, deciding)))
+        advice = _advice(
+            [privilege for key in keys for privilege in requested[key]], next(filter(denied_keys, deciding))
+        )
         return SkippedKeys(keys, f"service {spec.name} runs without {', '.join(keys)}: {advice} Then deploy again.")
 
     def _groups(self, template: TaskSpec) -> list[list[Node]]:
@@ -126,6 +128,6 @@ def _advice(privileges: Sequence[Privilege], group: list[Node]) -> str:
 
 
 def _names(groups: Collection[list[Node]]) -> str:
-    names = [node_name(node) for group in groups for node in group[:_NAMED_MAX]][:_NAMED_MAX]
+    names = [node_name(node) for group in groups for node in group[:_NAMES_MAX]][:_NAMES_MAX]
     more = sum(map(len, groups)) - len(names)
     return ", ".join(sorted(names)) + (f" and {more} more" if more else "")

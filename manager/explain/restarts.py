@@ -1,6 +1,6 @@
 """Explain slots whose task has ended, for `why`: when the next task starts, or why none does (pure).
 
-The decisions are those of `orchestrator/restart.py`; this names the setting behind each.
+The decisions are those of `orchestrator/restart.py`; this module names the setting behind each decision.
 """
 
 from collections.abc import Sequence
@@ -36,20 +36,20 @@ def empty_slots(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> 
     if service.spec.mode.is_job:
         tasks = [task for task in tasks if task.job_iteration == service.job_status.iteration]
     slots = [slot for slot in slots_of(service, tasks).values() if not slot.live]
-    return {slot.key: why for slot in slots if (why := _why_empty(snapshot, service, slot)) is not None}
+    return {slot.key: empty for slot in slots if (empty := _explain_slot(snapshot, service, slot)) is not None}
 
 
 def restart_limit_fact(service: Service) -> list[str]:
     """Return the limit on restarts, for a service that has one."""
     policy = service.spec.task_template.restart_policy
-    return [f"each slot is restarted at most as often as {_limit(policy)} allows"] if policy.max_attempts else []
+    return [f"each slot is restarted at most as often as {_limit_text(policy)} allows"] if policy.max_attempts else []
 
 
 def utc_time(at: float) -> str:
     return datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def _why_empty(snapshot: Snapshot, service: Service, slot: Slot) -> EmptySlot | None:
+def _explain_slot(snapshot: Snapshot, service: Service, slot: Slot) -> EmptySlot | None:
     last, name = slot.newest, service.spec.name
     if service.spec.mode.is_job and any(task.state is TaskState.COMPLETE for task in slot.tasks):
         return None
@@ -61,7 +61,7 @@ def _why_empty(snapshot: Snapshot, service: Service, slot: Slot) -> EmptySlot | 
     policy = effective_restart_policy(service)
     decision = _decision(service, slot, policy)
     if decision is not None and decision.start_after is None:
-        return _given_up(name, policy, last, decision)
+        return _given_up_slot(name, policy, last, decision)
     if (unavailable := _unavailable_node(snapshot, slot)) is not None:
         return unavailable
     if decision is None or decision.start_after is None or not last.state.is_terminal:
@@ -76,24 +76,26 @@ def _decision(service: Service, slot: Slot, policy: RestartPolicy) -> RestartDec
         return restart_after_exit(slot, last, policy, now=last.status.timestamp)
     if was_withdrawn(last) or service.spec.mode.global_mode is not None:
         return None
-    why = f"task {last.id} was stopped: {last.stop_why}" if last.stop_why else f"task {last.id} was lost with its node"
-    return restart_after_node_loss(policy, now=last.status.timestamp, why=why)
+    reason = (
+        f"task {last.id} was stopped: {last.stop_why}" if last.stop_why else f"task {last.id} was lost with its node"
+    )
+    return restart_after_node_loss(policy, now=last.status.timestamp, why=reason)
 
 
-def _given_up(name: str, policy: RestartPolicy, last: Task, decision: RestartDecision) -> EmptySlot:
+def _given_up_slot(name: str, policy: RestartPolicy, last: Task, decision: RestartDecision) -> EmptySlot:
     start_again = f"Start again once the cause is fixed: `pyswarm service update --force {name}`"
     if policy.condition is RestartCondition.NONE:
         cause, change = "--restart-condition none", "--restart-condition any"
     elif policy.condition is RestartCondition.ON_FAILURE and last.state is TaskState.COMPLETE:
         cause, change = "--restart-condition on-failure, and it exited with status 0", "--restart-condition any"
     else:
-        cause, change = f"{_limit(policy)} is used up", "--restart-max-attempts 0"
+        cause, change = f"{_limit_text(policy)} is used up", "--restart-max-attempts 0"
     if last.state is TaskState.COMPLETE and policy.condition is not RestartCondition.ANY:
         start_again = f"Nothing, if it is meant to run once. Otherwise run `pyswarm service update --force {name}`"
     return EmptySlot(cause, decision.why, f"{start_again}; add `{change}` to always restart it.", is_given_up=True)
 
 
-def _limit(policy: RestartPolicy) -> str:
+def _limit_text(policy: RestartPolicy) -> str:
     window = f" within --restart-window {policy.window_seconds:g}s" if policy.window_seconds else ""
     return f"--restart-max-attempts {policy.max_attempts}{window}"
 

@@ -1,4 +1,4 @@
-"""Warn before a global service or job is written that no node can run it (pure).
+"""Warn if no node can run a global service or job that is about to be written (pure).
 
 Such a service gets no task, so unlike a replicated one it has no pending task that would give the reason.
 """
@@ -29,5 +29,5 @@ def unsupported_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> li
 def _with_network_ids(spec: ServiceSpec) -> ServiceSpec:
     """A built-in network's id is its name. Any other name will do as the id of an overlay, which may not exist yet."""
     template = spec.task_template
-    networks = tuple(replace(each, network_id=each.network_id or each.network_name) for each in template.networks)
+    networks = tuple(replace(net, network_id=net.network_id or net.network_name) for net in template.networks)
     return replace(spec, task_template=replace(template, networks=networks))

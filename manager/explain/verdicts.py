@@ -118,17 +118,20 @@ def verdicts_on(
     info: NodeInfo, revision: Revision, affinity_filter: RevisionAffinityFilter | None
 ) -> tuple[Verdict, ...]:
     verdicts = [
-        Verdict(_filter_name(reason, info, revision), "" if admits(info, revision) else _detail(reason, info, revision))
+        Verdict(
+            _filter_name(reason, info, revision),
+            "" if admits(info, revision) else _refusal_text(reason, info, revision),
+        )
         for reason, admits in ALL
         if reason != NETWORKS[0] or revision.task_template.networks
         if reason != PRIVILEGES[0] or task_privileges(revision.task_template)
         if reason != AGENT_VERSION[0] or required_features(revision) or info.node.description.runtime
     ]
-    is_apart = affinity_filter is not None and not affinity_filter.meets_affinities(info)
+    breaks_affinity = affinity_filter is not None and not affinity_filter.meets_affinities(info)
     if affinity_filter is not None and affinity_filter.exclusive is not None:
         verdicts.append(Verdict(EXCLUSIVE_MOUNT, affinity_filter.mount_refusal(info)))
     affinities = ", ".join(revision.task_template.placement.affinities) or "anti-affinity of other services"
-    return (*verdicts, Verdict(NAMES[AFFINITY], affinities if is_apart else ""))
+    return (*verdicts, Verdict(NAMES[AFFINITY], affinities if breaks_affinity else ""))
 
 
 def _filter_name(reason: str, info: NodeInfo, revision: Revision) -> str:
@@ -137,14 +140,14 @@ def _filter_name(reason: str, info: NodeInfo, revision: Revision) -> str:
     return NAMES[reason]
 
 
-def _detail(reason: str, info: NodeInfo, revision: Revision) -> str:
+def _refusal_text(reason: str, info: NodeInfo, revision: Revision) -> str:
     node, template = info.node, revision.task_template
     if reason == READY[0]:
         return node.status.state.name.lower() if is_lost(node) else _availability(node)
     if reason == RESOURCES[0]:
         return f"too little {', '.join(lacking(info, reservations_of(template)))}"
     if reason == CONSTRAINTS[0]:
-        return ", ".join(_unmet(node, revision))
+        return ", ".join(_unmet_constraints(node, revision))
     if reason == PLATFORM[0]:
         return f"is {node.description.platform.os}/{node.description.platform.architecture}"
     if reason == NETWORKS[0]:
@@ -161,7 +164,7 @@ def _detail(reason: str, info: NodeInfo, revision: Revision) -> str:
     return f"has {template.placement.max_replicas} already"
 
 
-def _unmet(node: Node, revision: Revision) -> list[str]:
+def _unmet_constraints(node: Node, revision: Revision) -> list[str]:
     constraints = revision.task_template.placement.constraints
     return [text for text in constraints if not matches(node, parse_constraint(text))]
 
@@ -198,7 +201,7 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node) -> str:
     if verdict.filter == NAMES[PRIVILEGES[0]]:
         return remedy_for(task_privileges(revision.task_template), node.description, name)
     if verdict.filter == NAMES[CONDITIONS[0]]:
-        return next(condition_remedy(node, each) for each in node.status.conditions if each.type == verdict.refusal)
+        return next(condition_remedy(node, item) for item in node.status.conditions if item.type == verdict.refusal)
     if verdict.filter == NAMES[AGENT_VERSION[0]]:
         return f"Upgrade node {name} and restart its pyswarmd: its agent {verdict.refusal}."
     if verdict.filter == EXCLUSIVE_MOUNT:

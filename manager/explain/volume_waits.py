@@ -54,14 +54,14 @@ def volume_node_groups(
 
 
 def data_remedies(snapshot: Snapshot, revision: Revision, volume_nodes: Sequence[VolumeNode]) -> tuple[str, ...]:
-    """Return how the tasks get to their data, and how they start without it."""
+    """Return the ways to let the tasks reach their data, and the way to start them without it."""
     service = revision.service_name
-    lost = [each for each in volume_nodes if is_lost(snapshot.node(each.node_id))]
-    present = [each for each in volume_nodes if each not in lost]
-    advice = [step for each in lost for step in volume_recovery_steps(snapshot, each)]
+    lost = [node for node in volume_nodes if is_lost(snapshot.node(node.node_id))]
+    present = [node for node in volume_nodes if node not in lost]
+    advice = [step for node in lost for step in volume_recovery_steps(snapshot, node)]
     for group in volume_node_groups(snapshot, revision, present):
         advice += remedies(snapshot, revision, (group,))
-    advice += [f"Move its volumes to another node, and it follows them: `{move_command(each)}`." for each in present]
+    advice += [f"Move its volumes to another node, and it follows them: `{move_command(node)}`." for node in present]
     advice.append(
         "If it can do without the data that is there, it starts elsewhere with empty volumes: "
         f"`pyswarm service update --volume-policy empty {service}`."
@@ -80,4 +80,4 @@ def volume_recovery_steps(snapshot: Snapshot, volume_node: VolumeNode) -> tuple[
 def lost_volume_remedies(snapshot: Snapshot, tasks: Iterable[Task]) -> tuple[str, ...]:
     """Return what can be done about the volumes that the nodes of `tasks` no longer have."""
     lost = (VolumeNode(task.node_id, volume=name) for task in tasks for name in lost_volumes(task))
-    return tuple(dict.fromkeys(s for each in islice(lost, TASKS_MAX) for s in volume_recovery_steps(snapshot, each)))
+    return tuple(dict.fromkeys(s for node in islice(lost, TASKS_MAX) for s in volume_recovery_steps(snapshot, node)))

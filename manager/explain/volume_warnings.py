@@ -1,4 +1,4 @@
-"""Warn before a service is created or updated that tasks could write one volume together, or miss its data (pure).
+"""Warn if the tasks of a new or updated service could write a volume concurrently or start without its data (pure).
 
 `service create`, `service update`, `stack deploy`, `stack plan` and Docker's API all get these texts through
 `ListUnmetNeeds`. The scheduler's own functions predict where a task would go.
@@ -70,7 +70,7 @@ def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[st
 
 
 def _overlap_warnings(spec: ServiceSpec, claim: Claim) -> Iterator[str]:
-    """Yield how tasks of one service could write the storage at the same time."""
+    """Yield a warning for each way in which tasks of one service could write the storage concurrently."""
     placeholders = fields_used(claim.key)
     if placeholders & {".Task.ID", ".Task.Name"}:
         return
@@ -135,29 +135,33 @@ class _Writers:
         for claim in _claims(spec):
             if claim.label in warned or {".Task.ID", ".Task.Name", ".Service.ID"} & fields_used(claim.key):
                 continue
-            others = [(name, held) for name, held in self._of(claim.key) if name != spec.name and claim.overlaps(held)]
+            others = [
+                (name, other)
+                for name, other in self._writers_of(claim.key)
+                if name != spec.name and claim.overlaps(other)
+            ]
             if not others:
                 continue
             warned.add(claim.label)
             names = {name for name, _ in others}
-            begin = f"service {spec.name}: {claim.label} is also written by service {name_list(names)}"
+            prefix = f"service {spec.name}: {claim.label} is also written by service {name_list(names)}"
             where = "" if claim.scope is Scope.CLUSTER else " on one node"
             if claim == cluster_claim(claim.key.removeprefix("volume ")):
-                yield f"{begin}. One task at a time uses it, so a job waits for as long as the other task runs."
-            elif claim.is_exclusive or any(held.is_exclusive for _, held in others):
+                yield f"{prefix}. One task at a time uses it, so a job waits for as long as the other task runs."
+            elif claim.is_exclusive or any(other.is_exclusive for _, other in others):
                 yield (
-                    f"{begin}, and is exclusive: a task waits for as long as another one writes it{where}. "
+                    f"{prefix}, and is exclusive: a task waits for as long as another one writes it{where}. "
                     "Mount it read-only in the service that only reads it."
                 )
             else:
                 yield (
-                    f"{begin}. Their tasks{where} write it at the same time, {_RISK}. "
+                    f"{prefix}. Their tasks{where} write it at the same time, {_RISK}. "
                     f"Mount it read-only in the service that only reads it, or {_ADD_EXCLUSIVE}."
                 )
 
-    def _of(self, key: str) -> list[tuple[str, Claim]]:
+    def _writers_of(self, key: str) -> list[tuple[str, Claim]]:
         if key not in self._cache:
-            stored = (each.spec for each in self._snapshot.found_by(Service, "volume", key))
+            stored = (service.spec for service in self._snapshot.found_by(Service, "volume", key))
             specs = (*self._planned[key], *(spec for spec in stored if spec.name not in self._names))
             active = islice(filter(_concurrent_tasks, specs), _WRITERS_MAX)
             self._cache[key] = [(spec.name, claim) for spec in active for claim in _claims(spec) if claim.key == key]
@@ -165,15 +169,15 @@ class _Writers:
 
 
 def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[str]:
-    """Yield where tasks would find an empty volume, or wait for the node that has its data."""
+    """Yield a warning if tasks would find an empty volume, or would wait for the node that has its data."""
     snapshot, service = locations.snapshot, f"service {spec.name}"
-    known = {
+    data_nodes = {
         volume: location.node_names
         for volume in local_volumes(spec.task_template, spec.name, 1)
         if (location := locations.of(volume)) is not None and location.evidence > Evidence.READER
     }
     if not follows_other_services(spec):
-        yield from _replica_warnings(snapshot, spec, known)
+        yield from _replica_warnings(snapshot, spec, data_nodes)
         return
     destination = _destination(locations, spec)
     if destination.split:
@@ -184,7 +188,7 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
         )
         return
     node_ids = {volume_node.node_id for volume_node in destination.volume_nodes}
-    for volume, names in known.items():
+    for volume, names in data_nodes.items():
         if node_ids.isdisjoint(names):
             yield (
                 f"{service}: the data of volume {volume} is on node {name_list(names.values())}, but its task will run "
@@ -200,25 +204,24 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
     if destination.is_required and obstacles and all(obstacles):
         volume_node, (state, remedy) = destination.volume_nodes[0], obstacles[0] or ("", "")
         volumes = name_list(
-            [v for v, names in known.items() if volume_node.node_id in names] or volumes_of(spec.task_template)
+            [v for v, names in data_nodes.items() if volume_node.node_id in names] or volumes_of(spec.task_template)
         )
         outcome = "start elsewhere with an empty volume" if _may_start_empty(spec) else "wait for that node"
-        way_out = "" if _may_start_empty(spec) else " With --volume-policy empty it starts without the data."
+        hint = "" if _may_start_empty(spec) else " With --volume-policy empty it starts without the data."
         yield (
             f"{service}: the data of volume {volumes} is on node {volume_node.name or volume_node.node_id}, which "
-            f"{state}. "
-            f"Its task will {outcome}. {remedy}{way_out}"
+            f"{state}. Its task will {outcome}. {remedy}{hint}"
         )
 
 
-def _replica_warnings(snapshot: Snapshot, spec: ServiceSpec, known: dict[str, dict[str, str]]) -> Iterator[str]:
-    """When a service with several replicas gets a new volume, they are spread regardless of where its data is."""
+def _replica_warnings(snapshot: Snapshot, spec: ServiceSpec, data_nodes: dict[str, dict[str, str]]) -> Iterator[str]:
+    """Warn that the replicas of a service that gets a new volume are spread regardless of where its data is."""
     deployed = snapshot.service_by_name(spec.name)
     in_use = {} if deployed is None else local_volumes(deployed.spec.task_template, spec.name, 1)
     constraints = spec.task_template.placement.constraints
-    of_slot_two = local_volumes(spec.task_template, spec.name, 2)
-    for volume, names in known.items():
-        if volume not in of_slot_two or (volume in in_use and not spec.mode.is_job):
+    slot_two_volumes = local_volumes(spec.task_template, spec.name, 2)
+    for volume, names in data_nodes.items():
+        if volume not in slot_two_volumes or (volume in in_use and not spec.mode.is_job):
             continue
         if any(node.id not in names and satisfies(node, constraints) for node in snapshot.nodes()):
             yield (

@@ -1,3 +1,1 @@
-"""The leader's control loops (I/O). They start once this manager is elected and caught up, and are
-cancelled on loss.
-"""
+"""The leader's control loops (I/O). They run from when this manager is elected and caught up until it is deposed."""

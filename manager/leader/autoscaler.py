@@ -39,17 +39,17 @@ class Autoscaler:
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
-            await self._until_needed()
+            await self._wait_for_scales()
             started_at = self._clock.monotonic()
             try:
                 await self._decide_all()
             except (NotLeader, Unavailable) as error:
-                # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
+                # Either quorum is temporarily missing, or leadership is lost and this loop will soon be cancelled.
                 log.warning("failed to write an autoscaled replica count; retrying", reason=error.message)
             elapsed = self._clock.monotonic() - started_at
             await asyncio.sleep(max(PERIOD_SECONDS - elapsed, PERIOD_SECONDS / 2))
 
-    async def _until_needed(self) -> None:
+    async def _wait_for_scales(self) -> None:
         while True:
             snapshot, commits = self._store.view_and_watch(["scale"])
             with commits, suppress(Overrun):

@@ -51,12 +51,12 @@ async def back_up_cluster(store: Store, writer: Writer, clock: Clock) -> None:
 
 
 async def _follow(store: Store, writer: Writer, clock: Clock) -> None:
-    """Return when the last target is removed."""
+    """Make backups as they become due. Returns when the last target is removed."""
     from pyswarm.manager.leader.cluster_backup_writer import back_up_to
     from pyswarm.manager.operations.backup_targets import backup_delay_seconds, cluster_backup_due_at
 
     snapshot, commits = store.view_and_watch(_KINDS)
-    # On the monotonic clock, by target.
+    # When a backup is requested for each target, on the monotonic clock.
     requested = {target.id: clock.monotonic() + TAKEOVER_DELAY_SECONDS for target in snapshot.all(BackupTarget)}
 
     def seconds_until_due(target: BackupTarget) -> float:
@@ -79,5 +79,5 @@ async def _follow(store: Store, writer: Writer, clock: Clock) -> None:
                     batch = await commits.next_batch()
                 due = clock.monotonic() + backup_delay_seconds(event for commit in batch for event in commit.events)
                 requested = {
-                    each.id: min(requested.get(each.id, math.inf), due) for each in store.view.all(BackupTarget)
+                    item.id: min(requested.get(item.id, math.inf), due) for item in store.view.all(BackupTarget)
                 }

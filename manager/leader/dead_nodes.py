@@ -21,15 +21,15 @@ POLL_SECONDS = 5.0
 
 async def remove_dead_nodes(store: Store, writer: Writer, consensus: Consensus, clock: Clock) -> None:
     """Run until cancelled."""
-    began, jumps = clock.monotonic(), JumpDetector(clock)
+    started_at, jumps = clock.monotonic(), JumpDetector(clock)
     while True:
         await asyncio.sleep(POLL_SECONDS)
         for node_id in [node.id for node in store.view.nodes() if is_lost(node)]:
             if jumps.has_jumped():
-                began = clock.monotonic()  # stored timestamps no longer show how long a node has been down
+                started_at = clock.monotonic()  # stored timestamps no longer show how long a node has been down
             # Counted back from now: a clock that is set forward must not make this leader seem older than it is.
             now = clock.now()
-            since = now - (clock.monotonic() - began)
+            since = now - (clock.monotonic() - started_at)
             voters = {member.node_id for member in consensus.members()}
             decide = partial(remove_if_dead, node_id=node_id, voters=voters, heard_since=since, now=now)
             if not decide(store.view).changes:

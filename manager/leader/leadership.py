@@ -24,31 +24,31 @@ async def during_leadership(
 ) -> None:
     """Run `lead(term, after_outage)` from when this manager leads and is ready until it loses leadership.
 
-    Ends with `changes`. `after_outage` is true if this process knows of no earlier leader, in which case no node had a
-    manager to report to.
+    Returns when `changes` ends. `after_outage` is true if this process knows of no earlier leader, in which case no
+    node had a manager to report to.
 
-    `lead` is cancelled and has ended before the next term's begins. It never returns by itself.
+    `lead` never returns by itself. It is cancelled and awaited before it is started for the next term.
 
     Raises an ExceptionGroup of what `lead` raised, even while being cancelled. A leader whose loops have died would
     freeze the cluster, so the caller has to exit.
     """
     async with asyncio.TaskGroup() as group:
-        leading: asyncio.Task[None] | None = None
+        lead_task: asyncio.Task[None] | None = None
         term, after_outage = 0, True
         try:
             async for leadership in changes:
                 should_lead = leadership.is_leader and leadership.is_ready
-                if leading is not None and (not should_lead or leadership.term != term):
-                    await _end(leading)
-                    leading = None
-                if should_lead and leading is None:
+                if lead_task is not None and (not should_lead or leadership.term != term):
+                    await _cancel_and_wait(lead_task)
+                    lead_task = None
+                if should_lead and lead_task is None:
                     term = leadership.term
-                    leading = group.create_task(lead(term, after_outage), name=f"lead-term-{term}")
+                    lead_task = group.create_task(lead(term, after_outage), name=f"lead-term-{term}")
                 if should_lead or (leadership.leader is not None and not leadership.is_leader):
                     after_outage = False
         finally:
-            if leading is not None:
-                leading.cancel()
+            if lead_task is not None:
+                lead_task.cancel()
 
 
 async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: Writer) -> None:
@@ -57,7 +57,7 @@ async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: W
         decide = partial(
             sync_manager_addresses, addresses={member.raft_id: member.api_addr for member in current_members}
         )
-        # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
+        # Either quorum is temporarily missing, or leadership is lost and this loop will soon be cancelled.
         await retry(
             partial(writer.update, decide),
             on=(NotLeader, Unavailable, Conflict),
@@ -66,7 +66,7 @@ async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: W
         )
 
 
-async def _end(leading: "asyncio.Task[None]") -> None:
-    leading.cancel()
+async def _cancel_and_wait(lead_task: "asyncio.Task[None]") -> None:
+    lead_task.cancel()
     # Do not await the task directly: if it fails now, the task group raises the error.
-    await asyncio.wait({leading})
+    await asyncio.wait({lead_task})

@@ -52,18 +52,18 @@ EVENTS_PER_YIELD = 200
 """Events processed before yielding to the event loop. Thousands may have arrived during a long decision."""
 
 TASKS_PER_YIELD = 500
-"""Tasks of reconciled services before yielding to the event loop: a few milliseconds."""
+"""Tasks processed by reconciliation before yielding to the event loop: a few milliseconds."""
 
 TASKS_PER_SERVICE = 5
 """The fixed cost of a decision, counted in tasks: thousands of services may have none or one."""
 
 PAUSE_SECONDS_MAX = 0.5
-"""After a round of decisions the loop rests as long as they took, up to this limit. Changes that arrive meanwhile are
+"""After a round of decisions the loop pauses as long as they took, up to this limit. Changes that arrive meanwhile are
 decided together, and decisions use at most half of the event loop.
 """
 
 SPENT_SECONDS_MAX = 0.1
-"""The most that one decision adds to the rest. A longer one ran in a thread, and postpones only its own service."""
+"""The most that one decision adds to the pause. A longer decision ran in a thread and postpones only its service."""
 
 POSTPONE_FACTOR = 2.0
 POSTPONE_SECONDS_MAX = 2.0
@@ -85,7 +85,7 @@ class LeaderLoop:
         self._entropy = entropy
         self._offload = offload
         self._spent_seconds = 0.0
-        """What this round's decisions have taken so far."""
+        """The time that this round's decisions have taken so far."""
         self._tasks_since_yield = 0
         self._postponed_until: dict[str, float] = {}
         """By service, on the monotonic clock."""
@@ -98,7 +98,7 @@ class LeaderLoop:
             except Overrun:
                 log.warning("fell behind the store; resyncing everything")
             except (NotLeader, Unavailable) as error:
-                # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
+                # Either quorum is temporarily missing, or leadership is lost and this loop will soon be cancelled.
                 log.warning("failed to write orchestration changes; retrying", reason=error.message)
                 await asyncio.sleep(RETRY_SECONDS)
 
@@ -133,43 +133,43 @@ class LeaderLoop:
             if (seconds_left := self._postponed_until.get(service_id, -math.inf) - self._clock.monotonic()) > 0:
                 dirty.recheck_at[service_id] = self._clock.now() + seconds_left
                 continue
-            others = partial(self._decide_small, dirty, commits, service_id)
-            await self._decide_service(service_id, dirty, others)
+            between_parts = partial(self._decide_small, dirty, commits, service_id)
+            await self._decide_service(service_id, dirty, between_parts)
         nodes, dirty.nodes = sorted(dirty.nodes), set()
         for number, node_id in enumerate(nodes):
             await self._decide_node(node_id, dirty)
             if number % NODES_PER_YIELD == NODES_PER_YIELD - 1:
                 await asyncio.sleep(0)  # a new leader checks all nodes, and other work must run meanwhile
 
-    async def _decide_small(self, dirty: DirtySet, commits: Subscription, large: str) -> None:
-        """Decide about small services between the parts of a large one's decision: there may be hundreds."""
+    async def _decide_small(self, dirty: DirtySet, commits: Subscription, large_id: str) -> None:
+        """Reconcile small services between the parts of a large service's plan, which may have hundreds of parts."""
         await _consume_commits(commits, dirty, wait_seconds=0)
         dirty.mark_due(self._clock.now())
         snapshot = self._store.view
-        small = [id for id in dirty.services if id != large and _estimated_tasks(snapshot, id) <= TASKS_PER_YIELD]
+        small = [id for id in dirty.services if id != large_id and _estimated_tasks(snapshot, id) <= TASKS_PER_YIELD]
         dirty.services.difference_update(small)
         for service_id in sorted(small):
             await self._decide_service(service_id, dirty)
 
     async def _decide_service(
-        self, service_id: str, dirty: DirtySet, others: Callable[[], Awaitable[None]] | None = None
+        self, service_id: str, dirty: DirtySet, between_parts: Callable[[], Awaitable[None]] | None = None
     ) -> None:
-        """Decide about a service and write that; `others` is called between the parts."""
+        """Reconcile a service and write the plan. `between_parts` is called between the writes of the plan's parts."""
         if self._tasks_since_yield >= TASKS_PER_YIELD:
             self._tasks_since_yield = 0
             await asyncio.sleep(0)  # heartbeats and API requests must not wait for all services
-        snapshot, began = self._store.view, self._clock.monotonic()
+        snapshot, started_at = self._store.view, self._clock.monotonic()
         self._tasks_since_yield += snapshot.count_of_service(service_id) + TASKS_PER_SERVICE
         decide = partial(self._plan_service, snapshot, service_id, dirty)
         plan = await self._offload(decide, tasks=_estimated_tasks(snapshot, service_id))
-        self._count_decision(service_id, began)
-        if await self._write_revalidated(plan, service_id, snapshot, others) < len(plan.changes):
+        self._count_decision(service_id, started_at)
+        if await self._write_revalidated(plan, service_id, snapshot, between_parts) < len(plan.changes):
             # The store changed while we decided. Its event may not mark the service as dirty, so do that here.
             dirty.services.add(service_id)
 
-    def _count_decision(self, service_id: str, began: float) -> None:
+    def _count_decision(self, service_id: str, started_at: float) -> None:
         ended = self._clock.monotonic()
-        seconds = ended - began
+        seconds = ended - started_at
         self._spent_seconds += min(seconds, SPENT_SECONDS_MAX)
         if seconds > SPENT_SECONDS_MAX:
             self._postponed_until[service_id] = ended + min(POSTPONE_FACTOR * seconds, POSTPONE_SECONDS_MAX)
@@ -177,20 +177,20 @@ class LeaderLoop:
             self._postponed_until.pop(service_id, None)
 
     async def _write_revalidated(
-        self, plan: Plan, service_id: str, snapshot: Snapshot, others: Callable[[], Awaitable[None]] | None
+        self, plan: Plan, service_id: str, snapshot: Snapshot, between_parts: Callable[[], Awaitable[None]] | None
     ) -> int:
         """Write what is still valid of a service's plan, made on `snapshot`; return the number of changes written."""
         own_writes: set[tuple[str, int]] = set()
         written = 0
         revalidator = Revalidator(service_id, snapshot)
-        left = self._still_valid(plan.changes, revalidator, own_writes)
-        while left:
+        rest = self._still_valid(plan.changes, revalidator, own_writes)
+        while rest:
             # A rolled-back service and its revision come first, and must be written together.
-            part = first_part(left, service_id, snapshot)
+            part = first_part(rest, service_id, snapshot)
             valid = self._still_valid(part, revalidator, own_writes)
             if len(valid) < len(part):
-                # If nothing of a part is valid, the rest may not be either, as when the service has changed.
-                left = (*valid, *left[len(part) :]) if valid else self._still_valid(left, revalidator, own_writes)
+                # If no change in a part is valid, the later parts may be stale too, e.g. if the service changed.
+                rest = (*valid, *rest[len(part) :]) if valid else self._still_valid(rest, revalidator, own_writes)
                 continue
             try:
                 version = await self._writer.write(valid)
@@ -201,9 +201,9 @@ class LeaderLoop:
             else:
                 own_writes.update((change.object.id, version) for change in part if isinstance(change, Create | Update))
                 written += len(part)
-                left = left[len(part) :]
-                if left and others is not None:
-                    await others()
+                rest = rest[len(part) :]
+                if rest and between_parts is not None:
+                    await between_parts()
         if written and plan.why:
             log.info("decided", subject=service_id, changes=written, why=plan.why[:300])
         return written
@@ -246,10 +246,10 @@ class LeaderLoop:
         return replace(plan, changes=by_slot(plan.changes, service_id, snapshot))
 
     async def _decide_node(self, node_id: str, dirty: DirtySet) -> None:
-        snapshot, began = self._store.view, self._clock.monotonic()
+        snapshot, started_at = self._store.view, self._clock.monotonic()
         node = snapshot.node(node_id)
         plan = Plan() if node is None else evict_overcommitted(snapshot, node, now=self._clock.now())
-        self._spent_seconds += self._clock.monotonic() - began
+        self._spent_seconds += self._clock.monotonic() - started_at
         for part in parts(plan.changes):
             try:
                 await self._writer.write(part)
@@ -279,17 +279,17 @@ async def _consume_commits(commits: Subscription, dirty: DirtySet, *, wait_secon
 
 def _estimated_tasks(snapshot: Snapshot, service_id: str) -> int:
     """Estimate how many tasks a decision on a service examines or creates. A new service has none yet."""
-    there, service = snapshot.count_of_service(service_id), snapshot.service(service_id)
+    existing, service = snapshot.count_of_service(service_id), snapshot.service(service_id)
     if service is None:
-        return there
-    mode, wanted = service.spec.mode, 0
+        return existing
+    mode, desired = service.spec.mode, 0
     if mode.is_per_node:
-        wanted = snapshot.count("node")
+        desired = snapshot.count("node")
     elif mode.replicated is not None:
-        wanted = desired_replicas(snapshot, service)
+        desired = desired_replicas(snapshot, service)
     elif mode.replicated_job is not None:
-        wanted = mode.replicated_job.max_concurrent or mode.replicated_job.total_completions
-    return max(there, wanted)
+        desired = mode.replicated_job.max_concurrent or mode.replicated_job.total_completions
+    return max(existing, desired)
 
 
 async def lead(
@@ -308,7 +308,7 @@ async def lead(
     Long decisions are run through `offload`. No task is placed before `may_place` has returned.
     """
     loop = LeaderLoop(store=store, writer=writer, clock=clock, entropy=entropy, offload=offload)
-    placing = SchedulerLoop(store=store, writer=writer, clock=clock, offload=offload)
+    scheduler = SchedulerLoop(store=store, writer=writer, clock=clock, offload=offload)
     roles = RoleChanges(store=store, writer=writer, consensus=consensus)
     async with asyncio.TaskGroup() as group:
         group.create_task(loop.run(), name="leader-loop")
@@ -319,7 +319,7 @@ async def lead(
             group.create_task(_until_cancelled(run), name="leader-part")
         if may_place is not None:
             await may_place()
-        group.create_task(placing.run(), name="placing")
+        group.create_task(scheduler.run(), name="placing")
 
 
 async def _until_cancelled(run: Callable[[], Awaitable[None]]) -> None:

@@ -18,8 +18,7 @@ log = get_logger(__name__)
 RETRY_SECONDS = 0.5
 
 PAUSE_SECONDS = 0.1
-"""The interval between passes. Each scans the tasks of the networks being removed, which may be thousands.
-"""
+"""The interval between passes. Each scans the tasks of the networks being removed, which may be thousands."""
 
 
 async def clean_up_networks(store: Store, writer: Writer) -> None:
@@ -30,7 +29,7 @@ async def clean_up_networks(store: Store, writer: Writer) -> None:
         except (Overrun, VersionTooOld):
             log.debug("fell behind the store; rechecking networks")
         except (NotLeader, Unavailable) as error:
-            # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
+            # Either quorum is temporarily missing, or leadership is lost and this loop will soon be cancelled.
             log.warning("failed to delete removed networks or stale attachments; retrying", reason=error.message)
             await asyncio.sleep(RETRY_SECONDS)
 
@@ -45,7 +44,7 @@ async def _round(store: Store, writer: Writer) -> None:
         return
     selectors = [Selector("task", "id", task.id) for task in awaited]
     selectors += [Selector("node", "id", task.node_id) for task in awaited if task.node_id]
-    nodes = {each.node_id for each in snapshot.all(Attachment) if is_standalone_id(each.container_id)}
+    nodes = {item.node_id for item in snapshot.all(Attachment) if is_standalone_id(item.container_id)}
     selectors += [Selector("node", "id", node_id) for node_id in sorted(nodes)]
     with store.watch_after(snapshot.version, ("network", "attachment"), selectors=selectors) as commits:
         await commits.next_batch()

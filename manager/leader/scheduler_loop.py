@@ -52,7 +52,7 @@ class SchedulerLoop:
             except Overrun:
                 log.warning("the scheduler fell behind the store; resyncing everything")
             except (NotLeader, Unavailable) as error:
-                # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
+                # Either quorum is temporarily missing, or leadership is lost and this loop will soon be cancelled.
                 log.warning("failed to write task placements; retrying", reason=error.message)
                 await asyncio.sleep(RETRY_SECONDS)
 
@@ -61,28 +61,28 @@ class SchedulerLoop:
             {"task", "node", "service", "network", "attachment", "volume", "operation"}
         )
         with commits:
-            work = await self._offload(partial(PendingTasks, snapshot), tasks=snapshot.count("task"))
+            pending = await self._offload(partial(PendingTasks, snapshot), tasks=snapshot.count("task"))
             while True:
-                has_written = False if work.is_done else await self._round(work)
-                if not work.is_done and not has_written:
+                has_written = False if pending.is_done else await self._round(pending)
+                if not pending.is_done and not has_written:
                     continue  # otherwise our own write comes back as an event, which ends the wait
                 events = 0
                 for commit in await commits.next_batch():
-                    work.apply_commit(commit)
+                    pending.apply_commit(commit)
                     events += len(commit.events)
                     if events >= EVENTS_PER_YIELD:
                         events = 0
                         await asyncio.sleep(0)
 
-    async def _round(self, work: PendingTasks) -> bool:
-        """Decide on some tasks and write; return whether anything was written."""
+    async def _round(self, pending: PendingTasks) -> bool:
+        """Schedule a batch of tasks and write the placements. Return whether anything was written."""
         changes: list[Change] = []
-        while not work.is_done and len(changes) < TASKS_PER_ROUND:
+        while not pending.is_done and len(changes) < TASKS_PER_ROUND:
             snapshot = self._store.view
-            tasks = work.take(TASKS_PER_DECISION, snapshot)
-            decide = partial(schedule, snapshot, tasks, now=self._clock.now(), table=work.table)
+            tasks = pending.take(TASKS_PER_DECISION, snapshot)
+            decide = partial(schedule, snapshot, tasks, now=self._clock.now(), table=pending.table)
             decided = (await self._offload(decide, tasks=len(tasks))).changes
-            work.decided(tasks, decided, snapshot)
+            pending.decided(tasks, decided, snapshot)
             changes += decided
             await asyncio.sleep(0)
         # A refused task may be woken, and decided again, before anything is written. The last decision counts.
@@ -92,12 +92,12 @@ class SchedulerLoop:
         try:
             outcome = await self._writer.write_batch(changes, are_stamped=True)
         except SwarmError:
-            work.requeue(changes)
+            pending.requeue(changes)
             raise
         for part in outcome.overtaken:
             # A task changed while we decided, and its event will arrive shortly.
             log.debug("placement overtaken", kind=part.conflict.kind, id=part.conflict.id)
-            work.requeue(part.changes)
+            pending.requeue(part.changes)
         if changes:
             log.info("placed", changes=len(changes))
         return bool(changes)

@@ -25,7 +25,7 @@ from pyswarm.manager.volumes.target_contents import CLUSTER_STATE, TargetVolume
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.volumes import ManagedVolume
 
-_NAMED_MAX: Final = 10
+_NAMES_MAX: Final = 10
 
 
 class StoredBackup(NamedTuple):
@@ -41,7 +41,7 @@ class _VolumeRecord(msgspec.Struct):
 
 
 class TargetReader:
-    """Every method raises a SwarmError with a remedy. What the caller may not see does not exist."""
+    """Every error is a SwarmError with a remedy. Objects that the caller may not see are treated as missing."""
 
     def __init__(
         self, snapshot: Snapshot, rights: Rights, *, target: str, reference: str = "", backup_id: str = ""
@@ -50,7 +50,7 @@ class TargetReader:
         self._snapshot, self._rights = snapshot, rights
         self._reference, self._backup_id = reference, backup_id
         named = snapshot.found_by(ManagedVolume, "volume", reference)
-        records = [each for each in named if is_visible(rights, snapshot, TargetVolume(each.name, each.id))]
+        records = [rec for rec in named if is_visible(rights, snapshot, TargetVolume(rec.name, rec.id))]
         self._recorded: TargetVolume | None = None
         if source := contents.recorded_source(snapshot, records, target=target, backup_id=backup_id):
             self.target, self._recorded = source
@@ -65,7 +65,7 @@ class TargetReader:
         ]
 
     async def backups(self) -> list[StoredBackup]:
-        """Return those of all volumes that the reference matches."""
+        """Return the backups of all volumes that the reference matches."""
         return [backup for volume in await self._matching_volumes() for backup in await self._backups_of(volume)]
 
     async def one_volume(self) -> TargetVolume:
@@ -75,13 +75,13 @@ class TargetReader:
         volumes = candidates = await self._matching_volumes()
         if len(volumes) > 1 and self._backup_id:
             backups = [backup for volume in volumes for backup in await self._backups_of(volume)]
-            candidates = sorted({each.volume for each in backups if each.snapshot.id.startswith(self._backup_id)})
+            candidates = sorted({item.volume for item in backups if item.snapshot.id.startswith(self._backup_id)})
         if len(candidates) == 1:
             return candidates[0]
-        # The latest backup of all could be that of a volume that was created empty after the wanted one was removed.
+        # Do not pick the latest backup: it could be of an empty volume created after the original was removed.
         raise InvalidArgument(
             f"backup target {self.target.id} has {len(volumes)} volumes {self._reference}: "
-            + ", ".join(map(self._label, volumes[:_NAMED_MAX])),
+            + ", ".join(map(self._label, volumes[:_NAMES_MAX])),
             remedy=f"Specify one of those, or give an ID from `pyswarm volume target browse {self.target.id} "
             f"{self._reference}`.",
         )
@@ -93,7 +93,7 @@ class TargetReader:
         return StoredBackup(volume, (await self._restic(volume).find_backup(backup_id))[0])
 
     async def files(self, backup: StoredBackup, path: str) -> AsyncGenerator[list[ResticNode], None]:
-        """Yield the node at a path from `snapshot_path`, alone, and then batches of a directory's entries."""
+        """Yield a batch with only the node at `path` (from `snapshot_path`), then batches of its directory entries."""
         is_found = False
         async with aclosing(self._restic(backup.volume).list_files(backup.snapshot.id, path)) as batches:
             async for nodes in batches:
@@ -152,7 +152,7 @@ class TargetReader:
             await restic.protect(backup.snapshot)
 
     async def confirm_protection(self, backup: StoredBackup, *, is_protected: bool) -> StoredBackup:
-        """Return the backup as the target has it now. Raises unless it has that protection."""
+        """Reread the backup from the target and return it. Raises unless its protection is `is_protected`."""
         if (expected := backup._replace(is_protected=is_protected)) not in await self._backups_of(backup.volume):
             raise FailedPrecondition(
                 f"backup {backup.snapshot.short_id} of {backup.volume.name} expired or was changed meanwhile",
@@ -164,8 +164,8 @@ class TargetReader:
         if self._reference == CLUSTER_STATE.name and self._rights.is_admin:
             return [CLUSTER_STATE]
         volumes = await self.volumes()
-        matching = [each for each in volumes if each.name == self._reference]
-        if matching := matching or [each for each in volumes if each.reference == self._reference]:
+        matching = [volume for volume in volumes if volume.name == self._reference]
+        if matching := matching or [volume for volume in volumes if volume.reference == self._reference]:
             return matching
         raise NotFound(
             f"backup target {self.target.id} has no backups of a volume {self._reference[:255]!r}",
@@ -180,7 +180,7 @@ class TargetReader:
                 raise
             return []  # the directory is from a first backup that failed, and must not hide the others of its name
         protected = protected_ids(snapshots)
-        return [StoredBackup(volume, each, each.id in protected) for each in snapshots if each.is_complete]
+        return [StoredBackup(volume, item, item.id in protected) for item in snapshots if item.is_complete]
 
     def _restic(self, volume: TargetVolume) -> Restic:
         password = repository_password(self.target.key, volume.repository)

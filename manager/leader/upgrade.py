@@ -30,15 +30,15 @@ async def raise_format(
     """
     while (cluster := store.view.cluster) is None or cluster.format < formats.FORMAT:
         try:
-            answers = await asyncio.gather(*(ping(member.api_addr) for member in consensus.members()))
-            common = min(formats.FORMAT, *(answer.format for answer in answers))
-            await writer.update(partial(_raised, to=common))
+            responses = await asyncio.gather(*(ping(member.api_addr) for member in consensus.members()))
+            common = min(formats.FORMAT, *(response.format for response in responses))
+            await writer.update(partial(_plan_format_raise, to=common))
         except SwarmError as error:
             log.info("failed to query the supported format of all managers; retrying", reason=error.message)
         await asyncio.sleep(POLL_SECONDS)
 
 
-def _raised(snapshot: Snapshot, to: int) -> Plan:
+def _plan_format_raise(snapshot: Snapshot, to: int) -> Plan:
     cluster = snapshot.cluster
     if cluster is None or cluster.format >= to:
         return Plan()

@@ -27,7 +27,7 @@ async def keep_volume_owners(store: Store, writer: Writer, offload: Offload) -> 
         except Overrun:
             log.debug("fell behind the store; rechecking the owners of volumes")
         except (NotLeader, Unavailable) as error:
-            # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
+            # Either quorum is temporarily missing, or leadership is lost and this loop will soon be cancelled.
             log.warning("failed to record the owners of volumes; retrying", reason=error.message)
             await asyncio.sleep(RETRY_SECONDS)
 
@@ -57,6 +57,6 @@ def _raises_format(event: Event) -> bool:
 
 def _with_changed_spec(event: Event) -> Iterator[Service]:
     """Yield the old and the new service, each only if it has mounts."""
-    versions = [each for each in (event.old, event.object) if isinstance(each, Service)]
+    versions = [service for service in (event.old, event.object) if isinstance(service, Service)]
     if event.action != "update" or len(versions) < 2 or versions[0].spec != versions[1].spec:
-        yield from (each for each in versions if mounts_of(each.spec.task_template))
+        yield from (service for service in versions if mounts_of(service.spec.task_template))

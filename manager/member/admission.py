@@ -62,13 +62,13 @@ class Admission:
         )
         return tuple(member_of(m) for m in response.members)
 
-    async def join(self, member: Member, shown: Source) -> None:
+    async def join(self, member: Member, certificate_source: Source) -> None:
         """Ask the leader to make this manager a voter. Until then, serve only the leader's dial-back ping."""
         config = self._config
         ping = PingServicer(config.node_id)
         gate = AuthInterceptor(ListenerKind.MUTUAL, cluster_id=config.cluster_id)
         server = build_server(gate, [lambda s: raft_pb2_grpc.add_RaftMembershipServicer_to_server(ping, s)])
-        add_secure_port(server, config.api_listen, server_credentials(shown))
+        add_secure_port(server, config.api_listen, server_credentials(certificate_source))
         await server.start()
         try:
             request = raft_pb2.RaftJoinRequest(member=message_of(member))

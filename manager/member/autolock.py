@@ -45,11 +45,7 @@ class Autolock:
         self._send_lock = asyncio.Lock()
 
     async def run(self) -> None:
-        """Watch the cluster object until cancelled.
-
-        Raises:
-            OSError: the key file cannot be written; the file on disk is unchanged.
-        """
+        """Watch the cluster object until cancelled. Raises OSError if the key file cannot be rewritten."""
         await self.resend_keys()
         while True:
             snapshot, commits = self._store.view_and_watch({"cluster"})

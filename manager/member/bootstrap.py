@@ -74,9 +74,9 @@ def bootstrap(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: 
 
 def _root_ca(options: dict[str, Any], now: float, entropy: Entropy) -> RootCA:
     """Return the operator's CA or else a new one, with join tokens and a ticket key."""
-    if (given := decode_ca(options)) is not None:
-        external_cas = validate_external_cas(given.external_cas)
-        root = import_ca(given.certificate_pem.encode(), given.key_pem.encode() or None, external_cas, now=now)
+    if (supplied := decode_ca(options)) is not None:
+        external_cas = validate_external_cas(supplied.external_cas)
+        root = import_ca(supplied.certificate_pem.encode(), supplied.key_pem.encode() or None, external_cas, now=now)
     else:
         key = new_key()
         certificate = self_signed_root(key, now=now, serial=x509.random_serial_number())
@@ -129,7 +129,7 @@ def _cluster_spec(options: dict[str, Any]) -> ClusterSpec:
 
 def _string_map(options: dict[str, Any], name: str) -> dict[str, str]:
     value = options.get(name) or {}
-    if not isinstance(value, dict) or not all(isinstance(each, str) for each in value.values()):
+    if not isinstance(value, dict) or not all(isinstance(item, str) for item in value.values()):
         raise InvalidArgument(f"{name} is not a map of strings: {value!r}")
     return value
 
@@ -144,7 +144,7 @@ def _number(options: dict[str, Any], name: str, default: float) -> float:
 
 
 def main() -> None:
-    """Entry point: JSON options on standard input, JSON answer on standard output."""
+    """Entry point: reads JSON options from standard input and writes a JSON result to standard output."""
     one_shot.run(
         lambda paths, options: bootstrap(paths, options, SYSTEM_CLOCK, SYSTEM_ENTROPY),
         description="create a new cluster's root CA and first node",

@@ -46,12 +46,12 @@ class ManagerCertificate:
         self._clock = clock
         self._entropy = entropy
         self._renew_now = asyncio.Event()
-        self._changing = asyncio.Lock()
+        self._update_lock = asyncio.Lock()
         """Held during a renewal and a change of the bundle, so that neither undoes the other."""
 
     def certificates(self) -> Certificates:
         current = self._keys.certificates
-        assert current is not None, "a key file without them adopts the node's when it is opened"
+        assert current is not None, "a key file without certificates adopts the node's when it is opened"
         return current
 
     def renew_soon(self) -> None:
@@ -77,15 +77,15 @@ class ManagerCertificate:
         log.info("this manager's certificate is renewed")
 
     async def _rotate(self, *, lay_open: bool) -> None:
-        async with self._changing:
+        async with self._update_lock:
             current = self.certificates()
-            fresh = await request_certificates(self._request, bundle=current.root)
-            check_not_older(fresh.certificate, current=current.certificate, bundle=current.root)
-            await self._save(partial(self._keys.save_certificates, fresh, lay_open=lay_open))
+            renewed = await request_certificates(self._request, bundle=current.root)
+            check_not_older(renewed.certificate, current=current.certificate, bundle=current.root)
+            await self._save(partial(self._keys.save_certificates, renewed, lay_open=lay_open))
 
     async def install_bundle(self, bundle: bytes) -> None:
         """Replace the trusted roots, durably. Raises SwarmError, leaving the current ones in place."""
-        async with self._changing:
+        async with self._update_lock:
             await self._save(partial(self._keys.save_bundle, bundle))
 
     async def _save(self, write: Callable[[], None]) -> None:
@@ -93,8 +93,7 @@ class ManagerCertificate:
             await asyncio.to_thread(write)
         except OSError as error:
             raise ResourceExhausted(
-                f"failed to write this manager's new certificate: {error}",
-                remedy=DISK_FULL_REMEDY,
+                f"failed to write this manager's new certificate: {error}", remedy=DISK_FULL_REMEDY
             ) from error
 
 

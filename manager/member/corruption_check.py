@@ -41,8 +41,7 @@ class CorruptionChecker:
         self._members = members
         self._store = store
         self._fetch_checkpoints = fetch_checkpoints
-        self._compared = 0
-        """The newest version that has been compared."""
+        self._compared_version = 0
 
     async def run(self) -> None:
         """Compare after each new checkpoint, until cancelled. Raises Internal when this manager must stop."""
@@ -51,17 +50,16 @@ class CorruptionChecker:
     async def compare(self) -> None:
         """Compare with the other managers if there is a new checkpoint. An absent manager compares when it returns.
 
-        Raises:
-            Internal: a majority agrees on a state that differs from this manager's.
+        Raises Internal if a majority agrees on a state that differs from this manager's.
         """
         local = await checkpoints_of(self._store)
-        if not local or local[-1].version == self._compared:
+        if not local or local[-1].version == self._compared_version:
             return
-        self._compared = local[-1].version
+        self._compared_version = local[-1].version
         members = self._members()
         others = [member for member in members if member.node_id != self._own_node_id]
-        answers = await asyncio.gather(*(self._checkpoints_of(member) for member in others))
-        by_node = {member.node_id: answer for member, answer in zip(others, answers, strict=True)}
+        remote = await asyncio.gather(*(self._checkpoints_of(member) for member in others))
+        by_node = {member.node_id: checkpoints for member, checkpoints in zip(others, remote, strict=True)}
         disagreement = find_disagreement(local, by_node, managers=len(members))
         if disagreement is None:
             return

@@ -21,7 +21,7 @@ def certify_first_manager(paths: NodePaths, cluster: Cluster, *, node_id: str, c
 
     Raises SwarmError, before anything is written, if the CA does not sign both.
     """
-    # In a thread of its own, so that it makes no difference whether the caller runs an event loop.
+    # Use a separate thread, so that this works whether or not the caller runs an event loop.
     with ThreadPoolExecutor(1) as pool:
         worker, manager = pool.submit(asyncio.run, _sign_both(cluster, node_id, clock)).result()
     root_pem, certificate_pem, key_pem = (pem.decode() for pem in worker)

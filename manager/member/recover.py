@@ -128,7 +128,7 @@ def _this_manager(paths: NodePaths) -> NodeRecord:
 
 
 def main() -> None:
-    """Entry point: JSON options on standard input, JSON answer on standard output."""
+    """Entry point: reads JSON options from standard input and writes a JSON result to standard output."""
 
     def work(paths: NodePaths, options: dict[str, Any]) -> dict[str, Any]:
         hold_state(paths)

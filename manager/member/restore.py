@@ -57,7 +57,7 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
         raise FailedPrecondition(
             "this machine is already part of a cluster", remedy="Leave the cluster first: `pyswarm leave`."
         )
-    store, version = _read(Path(options["file"]), parse_key(str(options["key"])))
+    store, version = _load_backup(Path(options["file"]), parse_key(str(options["key"])))
     index = version + REVISION_BUMP
     cluster = store.view.cluster
     if cluster is None:
@@ -104,23 +104,23 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
 
 def _with_external_cas(cluster: Cluster, options: dict[str, Any]) -> Cluster:
     """Apply `restore --external-ca`: the CA's servers may have moved since the backup."""
-    if (given := decode_ca(options)) is None:
+    if (supplied := decode_ca(options)) is None:
         return cluster
     if not cluster.root_ca.external_cas:
         raise InvalidArgument(
             "--external-ca was given, but the cluster in this backup signs with its own key", remedy="Remove the flag."
         )
-    return replace(cluster, root_ca=replace(cluster.root_ca, external_cas=validate_external_cas(given.external_cas)))
+    return replace(cluster, root_ca=replace(cluster.root_ca, external_cas=validate_external_cas(supplied.external_cas)))
 
 
 def _kek_of(store: Store) -> Kek:
     """Return the key encryption key of the restored cluster object, at its current version."""
     cluster = store.view.cluster
-    assert cluster is not None, "it was looked for when the backup was read"
+    assert cluster is not None, "checked when the backup was read"
     return Kek(cluster.unlock_key, cluster.version)
 
 
-def _read(file: Path, key: bytes) -> tuple[Store, int]:
+def _load_backup(file: Path, key: bytes) -> tuple[Store, int]:
     store = Store()
     with BackupReader(file, key) as backup:
         version = backup.metadata.version
@@ -132,7 +132,7 @@ def _read(file: Path, key: bytes) -> tuple[Store, int]:
 
 
 def main() -> None:
-    """Entry point: JSON options on standard input, JSON answer on standard output."""
+    """Entry point: reads JSON options from standard input and writes a JSON result to standard output."""
 
     def work(paths: NodePaths, options: dict[str, Any]) -> dict[str, Any]:
         hold_state(paths)

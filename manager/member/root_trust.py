@@ -38,7 +38,7 @@ class ManagerTrust:
         dispatcher: Callable[[], Dispatcher | None],
         open_api: Callable[[str], grpc.aio.Channel],
     ) -> None:
-        """`dispatcher` returns this manager's own while it leads."""
+        """`dispatcher` returns this manager's dispatcher while it leads, and None otherwise."""
         self._certificate = certificate
         self._engine = engine
         self._store = store
@@ -49,26 +49,26 @@ class ManagerTrust:
         self._follower = TrustFollower(certificate, sync=self._sync, reconnect=self._reconnect, entropy=SYSTEM_ENTROPY)
 
     async def run(self) -> None:
-        """Follow until cancelled."""
+        """Follow the trust bundle until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._follower.run(), name="trust-follower")
             while True:
                 snapshot, commits = self._store.view_and_watch({"cluster"})
                 with commits:
                     try:
-                        self._notice(snapshot)
+                        self._check_bundle(snapshot)
                         async for commit in commits:
-                            self._notice(commit.snapshot)
+                            self._check_bundle(commit.snapshot)
                     except Overrun:
                         log.info("rereading the cluster object: the watch missed changes")
 
-    def _notice(self, snapshot: Snapshot) -> None:
+    def _check_bundle(self, snapshot: Snapshot) -> None:
         if snapshot.cluster is None:
             return
         root_ca = snapshot.cluster.root_ca
         self._follower.notice(root_ca.bundle_pem, is_report_due=is_report_due(snapshot, self._node_id, Role.MANAGER))
         if root_ca.rotation is None:
-            # Not earlier: agents move their sessions off these connections one by one, and now all of them have.
+            # Only once the rotation is over have all agents moved their sessions off these connections.
             for forwarder in self._forwarders:
                 forwarder.end_superseded_calls()
 

@@ -14,11 +14,7 @@ from pyswarm.proto.paths import NodePaths
 
 
 def hold_state(paths: NodePaths) -> None:
-    """Lock this manager's state until the process exits.
-
-    Raises:
-        FailedPrecondition: another process holds the lock.
-    """
+    """Lock this manager's state until the process exits. Raises FailedPrecondition if another process has the lock."""
     if not lock_file.try_lock(paths.state / "manager-state.lock"):
         raise FailedPrecondition(
             f"another process is using the manager's state in {paths.manager}",

@@ -1,4 +1,4 @@
-"""Keep a manager's counters: requests, leader changes and, while it leads, the outcomes of tasks.
+"""Maintain a manager's counters: requests, leader changes and, while it leads, the outcomes of tasks.
 
 Raft keeps its own histograms (manager/raft/step.py).
 """

@@ -1,4 +1,4 @@
-"""Compute the cluster's, nodes' and services' figures from a snapshot, in small steps (pure).
+"""Compute the cluster, node and service metrics from a snapshot, in small steps (pure).
 
 The caller yields to the event loop between steps, so that 150,000 tasks do not delay heartbeats.
 """
@@ -23,7 +23,7 @@ TASKS_PER_STEP: Final = 2_000
 """About a millisecond."""
 
 STOPPING: Final = "stopping"
-"""A task that was told to stop and has not reported its end. On a lost node, it stays stored as running."""
+"""The label of a task that must stop but has not reported its end. On a lost node, its state remains running."""
 
 NODE_STATES: Final[Mapping[NodeState, str]] = {
     state: state.name.lower() for state in NodeState if state is not NodeState.UNSET
@@ -34,25 +34,25 @@ _TASK_KEY: Final = attrgetter("service_id", "status.state", "desired_state")
 
 
 def fill_figures(
-    figures: pb.ClusterMetrics,
+    metrics: pb.ClusterMetrics,
     snapshot: Snapshot,
     *,
     rights: Rights,
     outcomes: Outcomes,
     certificate_expiry: Callable[[str], float | None],
 ) -> Steps[None]:
-    """Add the rows and counts to `figures`, yielding after each step. `certificate_expiry` takes a node's id."""
+    """Add the rows and counts to `metrics`, yielding after each step. `certificate_expiry` takes a node's id."""
     nodes_by_state = Counter(dict.fromkeys(NODE_STATES.values(), 0))
     for node in snapshot.nodes():
         nodes_by_state[NODE_STATES.get(node.status.state, "unknown")] += 1
-        figures.nodes.add(
+        metrics.nodes.add(
             id=node.id,
             hostname=node.description.hostname,
             is_ready=node.status.state is NodeState.READY,
             certificate_expires_at=certificate_expiry(node.id),
         )
         yield
-    figures.nodes_by_state.update(nodes_by_state)
+    metrics.nodes_by_state.update(nodes_by_state)
 
     tally: Counter[tuple[str, TaskState, TaskState]] = Counter()
     remaining = iter(snapshot.tasks_unordered())
@@ -69,9 +69,9 @@ def fill_figures(
     for service in snapshot.services():
         if rights.shows(service):
             tasks_by_state.update(by_service[service.id])
-            figures.services.append(_service_row(snapshot, service, by_service[service.id], outcomes))
+            metrics.services.append(_service_row(snapshot, service, by_service[service.id], outcomes))
         yield
-    figures.tasks_by_state.update(tasks_by_state)
+    metrics.tasks_by_state.update(tasks_by_state)
 
 
 def _service_row(

@@ -1,6 +1,6 @@
 """Count each service's failed tasks from the store's events, and remember when its job last succeeded (pure).
 
-The stored tasks cannot give these figures: the reaper deletes old ones, and a counter must not go down.
+The stored tasks cannot provide these counts: the reaper deletes old ones, and a counter must not go down.
 """
 
 from collections import Counter
@@ -13,11 +13,11 @@ from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import JobState, TaskState
 
 _FAILURES: Final = frozenset(state for state in TaskState if state.is_failure)
-"""Faster than the property; every task that changes is checked."""
+"""A set lookup is faster than `is_failure`, and every task that changes is checked."""
 
 
 class Outcomes:
-    """All figures are by service id."""
+    """All counters are keyed by service id."""
 
     def __init__(self) -> None:
         self.failures: Counter[str] = Counter()
@@ -42,8 +42,8 @@ class Outcomes:
 
     def _note_service(self, service: Service, event: Event) -> None:
         if event.action == "delete":
-            for figures in (self.failures, self.oom_kills, self._succeeded_at):
-                figures.pop(service.id, None)
+            for by_service in (self.failures, self.oom_kills, self._succeeded_at):
+                by_service.pop(service.id, None)
         elif isinstance(event.old, Service) and (ended_at := self.succeeded_at(event.old)) is not None:
             self._succeeded_at[service.id] = ended_at  # a new run overwrites the status of the previous one
 
@@ -54,7 +54,7 @@ class Outcomes:
 
 
 def _was_active(event: Event) -> bool:
-    """Whether the task had not ended before this event. An ended one is still updated, and finally deleted."""
+    """Whether the task had not ended before this event. Ended tasks still get update and delete events."""
     if event.action == "update":
         return isinstance(event.old, Task) and not event.old.state.is_terminal
     return event.action == "create"

@@ -1,4 +1,4 @@
-"""The Metrics service: the managers' counters, served with or without a quorum, and the leader's figures."""
+"""The Metrics service: the managers' counters, served with or without a quorum, and cluster-wide metrics."""
 
 import asyncio
 from collections.abc import Callable
@@ -37,15 +37,15 @@ class MetricsServicer(metrics_pb2_grpc.MetricsServicer):
         open_channel: Callable[[str], grpc.aio.Channel],
         relay_bytes: Callable[[], int],
     ) -> None:
-        """`dispatcher` returns this manager's own while it leads. `open_channel` takes another manager's address."""
+        """`dispatcher` returns None unless this manager leads. `open_channel` takes another manager's address."""
         self._counters = counters
         self._engine = engine
         self._clock = clock
         self._dispatcher = dispatcher
         self._open_channel = open_channel
         self._relay_bytes = relay_bytes
-        self._computing = asyncio.Lock()
-        """Several scrapes take turns, so that together they get one time slice in each iteration of the event loop."""
+        self._scrape_lock = asyncio.Lock()
+        """Serializes scrapes, so that together they use only one time slice per iteration of the event loop."""
 
     def add_to_server(self, server: Any) -> None:
         metrics_pb2_grpc.add_MetricsServicer_to_server(self, server)
@@ -61,26 +61,26 @@ class MetricsServicer(metrics_pb2_grpc.MetricsServicer):
         return pb.ListManagerMetricsResponse(managers=[self._own_metrics(), *filter(None, others)])
 
     async def GetClusterMetrics(self, _request: pb.GetClusterMetricsRequest, _context: Any) -> pb.ClusterMetrics:
-        async with self._computing:
+        async with self._scrape_lock:
             # A leader that is cut off would report a healthy cluster.
             await self._engine.read_barrier()
             if (dispatcher := self._dispatcher()) is None:
                 raise NotLeader
             snapshot = dispatcher.store.view
             cluster = require_cluster(snapshot)
-            figures = pb.ClusterMetrics(
+            metrics = pb.ClusterMetrics(
                 root_ca_expires_at=expiry_of(cluster.root_ca.certificate_pem.encode()),
                 certificate_lifetime_seconds=cluster.spec.node_cert_expiry_seconds,
             )
             steps = fill_figures(
-                figures,
+                metrics,
                 snapshot,
                 rights=caller_rights(),
                 outcomes=self._counters.outcomes,
                 certificate_expiry=dispatcher.nodes.clocks.certificate_expiry,
             )
             await run_sliced(steps, self._clock, slice_seconds=TIME_SLICE_SECONDS)
-            return figures
+            return metrics
 
     def _own_metrics(self) -> pb.ManagerMetrics:
         return self._counters.report(self._engine, relay_bytes=self._relay_bytes())

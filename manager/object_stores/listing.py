@@ -57,7 +57,7 @@ def _list_store(url: str, credentials: Mapping[str, str]) -> list[str]:
             region = response.region
             continue
         if response.status != HTTPStatus.OK or (page := list_page(response.body)) is None:
-            raise _refusal(url, response)
+            raise _listing_error(url, response)
         names += page.names
         if not (marker := page.marker):
             return names
@@ -79,7 +79,7 @@ def _get(url: str, request: ListRequest) -> _Response:
             body, region = response.read(_PAGE_BYTES_MAX), response.headers.get("x-amz-bucket-region", "")
             return _Response(response.status, body, region if is_plain_word(region) else error_field(body, "Region"))
     except (OSError, HTTPException, ValueError) as error:
-        # The text of the last two can quote the URL, and with it a SAS token.
+        # The text of an HTTPException or ValueError can quote the URL, which may contain a SAS token.
         cause = error if isinstance(error, OSError) else type(error).__name__
         raise StoreUnreachable(
             f"the backup target {url} does not respond: {cause}",
@@ -87,14 +87,14 @@ def _get(url: str, request: ListRequest) -> _Response:
         ) from None
 
 
-def _refusal(url: str, response: _Response) -> SwarmError:
-    answer = f"HTTP {response.status} {error_field(response.body, 'Code')}".strip()
+def _listing_error(url: str, response: _Response) -> SwarmError:
+    status = f"HTTP {response.status} {error_field(response.body, 'Code')}".strip()
     if response.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
         return PermissionDenied(
-            f"listing {url} was denied access: {answer}",
+            f"listing {url} was denied access: {status}",
             remedy="Check the target's credentials and permissions: they must allow list. Check the leader's clock.",
         )
     return FailedPrecondition(
-        f"the backup target {url} did not list its volumes: {answer}",
+        f"the backup target {url} did not list its volumes: {status}",
         remedy="Check the URL. If an S3 store needs a region, set AWS_DEFAULT_REGION in the target's credentials.",
     )

@@ -37,7 +37,7 @@ class ListPage(NamedTuple):
 def list_request(
     location: str, credentials: Mapping[str, str], *, marker: str = "", region: str = "", now: float
 ) -> ListRequest:
-    """Return the request for the directories directly below `location`. `region` is one that S3 has asked for."""
+    """Return a request that lists the subdirectories of `location`. `region` is set if S3 has redirected to one."""
     if location.startswith("azure:"):
         return _azure_request(location, credentials, marker, now)
     return _s3_request(location, credentials, marker, region, now)
@@ -91,7 +91,7 @@ def _prefix(path: str) -> str:
 
 def list_page(body: bytes) -> ListPage | None:
     """Read S3's `ListBucketResult` or Azure's `EnumerationResults`. Return None for anything else."""
-    root = _document(body)
+    root = _xml_root(body)
     if root is None or not root.tag.endswith(("ListBucketResult", "EnumerationResults")):
         return None
     prefixes = [*root.iterfind("{*}CommonPrefixes/{*}Prefix"), *root.iterfind("{*}Blobs/{*}BlobPrefix/{*}Name")]
@@ -101,7 +101,7 @@ def list_page(body: bytes) -> ListPage | None:
 
 def error_field(body: bytes, name: str) -> str:
     """Return the `Code` or `Region` of an error; "" unless it is a plain word. Other fields can echo credentials."""
-    root = _document(body)
+    root = _xml_root(body)
     text = "" if root is None else root.findtext(f"{{*}}{name}") or ""
     return text if is_plain_word(text) else ""
 
@@ -110,7 +110,7 @@ def is_plain_word(text: str) -> bool:
     return len(text) <= 64 and text.isascii() and text.replace("-", "").isalnum()
 
 
-def _document(body: bytes) -> ElementTree.Element | None:
+def _xml_root(body: bytes) -> ElementTree.Element | None:
     try:
         return ElementTree.fromstring(body)
     except (ElementTree.ParseError, LookupError, ValueError):  # the last two are for unusable encodings

@@ -20,8 +20,7 @@ from pyswarm.proto.model.volumes import BackupStatus, BackupTarget, ManagedVolum
 INTERVAL_SECONDS: Final = 24 * 3600.0
 RETRY_SECONDS: Final = 300.0
 VOLUME_DELAY_SECONDS: Final = 5.0
-"""The delay from a volume record's change to the backup. A restored cluster finds only recorded volumes.
-"""
+"""The delay from a volume record's change to the backup. A restored cluster finds only recorded volumes."""
 CHANGE_DELAY_SECONDS: Final = 300.0
 """The delay from any other material change to the backup, which then includes all changes made meanwhile."""
 
@@ -59,8 +58,8 @@ def remove_target(snapshot: Snapshot, name: str) -> Plan:
             remedy=f"Turn those backups off first: `pyswarm volume update --backup off {volumes[0]}`, or remove the "
             "label pyswarm.backup from the stack file.",
         )
-    operations = [each for each in snapshot.all(VolumeOperation) if each.target == name and not each.is_finished]
-    if volumes := sorted({volume.name for each in operations for volume in each.volumes}):
+    operations = [op for op in snapshot.all(VolumeOperation) if op.target == name and not op.is_finished]
+    if volumes := sorted({volume.name for op in operations for volume in op.volumes}):
         raise FailedPrecondition(
             f"backup target {name} is in use by an operation on {listed('volume', volumes)}",
             remedy=f"Wait for it to end, or cancel it: `pyswarm volume cancel {volumes[0]}`.",
@@ -75,7 +74,7 @@ def resume_target(snapshot: Snapshot, name: str) -> Plan:
 
 
 def pause_targets(snapshot: Snapshot, *, source_name: str = "", source_url: str = "") -> Plan:
-    """Pause a restored cluster's targets. The one that it was restored from gets the URL at which it was found."""
+    """Pause a restored cluster's targets, and set the URL of the restore's source target to `source_url`."""
     changes = []
     for target in snapshot.all(BackupTarget):
         url = source_url.rstrip("/") if target.id == source_name else target.url

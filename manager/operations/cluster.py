@@ -17,7 +17,7 @@ from pyswarm.proto.model.spec import ClusterSpec
 def update_cluster(
     cluster: Cluster, version: int, spec: ClusterSpec, *, fresh_key: bytes, rotate_unlock_key: bool, now: float
 ) -> Plan:
-    """Return the change to `spec`; see `updated_cluster`."""
+    """Return a plan that stores the result of `updated_cluster`."""
     changed = updated_cluster(cluster, version, spec, fresh_key=fresh_key, rotate_unlock_key=rotate_unlock_key, now=now)
     return Plan((Update(changed),), why="the operator changed the cluster's settings")
 
@@ -58,14 +58,14 @@ def updated_cluster(
 
 def _with_immutable_fields(stored: ClusterSpec, spec: ClusterSpec) -> ClusterSpec:
     """Return `spec` with the immutable fields as they are stored: clients that do not know them leave them empty."""
-    for what, requested, present in (
+    for setting, requested, current in (
         ("address pools", spec.default_address_pools, stored.default_address_pools or DEFAULT_ADDRESS_POOLS),
         ("mask length of subnets", spec.subnet_size, stored.subnet_size or DEFAULT_SUBNET_SIZE),
         ("data path port", spec.data_path_port, stored.data_path_port or DEFAULT_DATA_PATH_PORT),
     ):
-        if requested and requested != present:
+        if requested and requested != current:
             raise InvalidArgument(
-                f"the {what} cannot change after `pyswarm init`",
+                f"the {setting} cannot change after `pyswarm init`",
                 remedy="Remove that setting. A network can have any subnet: `pyswarm network create --subnet …`.",
             )
     return replace(

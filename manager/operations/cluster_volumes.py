@@ -58,8 +58,8 @@ def with_cluster_volumes(snapshot: Snapshot, changes: Sequence[Change]) -> tuple
 def cluster_volume_steps(snapshot: Snapshot, changes: Sequence[Change]) -> list[VolumeStep]:
     """Return what the services in `changes` do to cluster volumes. Raises FailedPrecondition and InvalidArgument."""
     written = (change.object for change in changes if isinstance(change, Create | Update))
-    services = [each for each in written if isinstance(each, Service) and mounts_of(each.spec.task_template)]
-    if not any(snapshot.count("volume") or has_cluster_mount(each.spec.task_template) for each in services):
+    services = [obj for obj in written if isinstance(obj, Service) and mounts_of(obj.spec.task_template)]
+    if not any(snapshot.count("volume") or has_cluster_mount(obj.spec.task_template) for obj in services):
         return []
     return _Deployment(snapshot, snapshot.with_changes(changes, version=snapshot.version + 1)).steps(services)
 
@@ -116,9 +116,9 @@ class _Deployment:
             for name, mount in cluster_mounts(service.spec.task_template, service.spec.name, slot).items()
         ]
         # A mount of type `cluster` may name a volume that another service of the same stack creates.
-        for service, slot, name, mount in sorted(mounts, key=lambda each: is_existing_cluster_mount(each[3])):
-            volume = self._volumes.get(name) or self._record(service, name, mount)
-            self._volumes[name] = self._configured(volume, service, slot, mount)
+        for service, slot, name, mount in sorted(mounts, key=lambda entry: is_existing_cluster_mount(entry[3])):
+            volume = self._volumes.get(name) or self._find_or_create(service, name, mount)
+            self._volumes[name] = self._apply_mount_options(volume, service, slot, mount)
         steps = list(filter(None, map(self._step, self._volumes.values())))
         changed = {step.volume.name for step in steps}
         for name in self._volumes:
@@ -129,7 +129,7 @@ class _Deployment:
         has_new = not all(map(is_created, self._volumes.values()))
         return [*steps, *self._check_other_drivers(services, has_new=has_new)]
 
-    def _record(self, service: Service, name: str, mount: Mount) -> ManagedVolume:
+    def _find_or_create(self, service: Service, name: str, mount: Mount) -> ManagedVolume:
         volume = find_cluster_volume(self._before, name)
         if volume is None and is_existing_cluster_mount(mount):
             raise FailedPrecondition(
@@ -166,39 +166,39 @@ class _Deployment:
     def _with_local_data(self, volume: ManagedVolume, service: Service) -> ManagedVolume:
         """Record the node whose `local` volume of the same name is to be converted, if there is one."""
         name, location = volume.name, self._locations.of(volume.name)
-        begin = f"volume {name} cannot be converted to the driver `cluster`"
+        prefix = f"volume {name} cannot be converted to the driver `cluster`"
         old = self._before.service(service.id)
-        for each, mount in named_mounts(self._before, old) if old is not None and location is not None else ():
+        for source, mount in named_mounts(self._before, old) if old is not None and location is not None else ():
             has_options = mount.volume is not None and mount.volume.options
-            if each == name and not is_cluster_mount(mount) and (has_options or not is_node_local_volume(mount)):
+            if source == name and not is_cluster_mount(mount) and (has_options or not is_node_local_volume(mount)):
                 raise FailedPrecondition(
-                    f"{begin}: it has another driver, or options",
+                    f"{prefix}: it has another driver, or options",
                     remedy="Give the cluster volume another name, and copy the data with a job that mounts both.",
                 )
-        nodes = {each.node_id: each.node_name for each in self._before.found_by(ManagedVolume, "volume", name)}
+        nodes = {record.node_id: record.node_name for record in self._before.found_by(ManagedVolume, "volume", name)}
         nodes.pop("", None)
         nodes |= location.node_names if location is not None else {}
         if not nodes:
             return volume
         if len(nodes) > 1:
             raise FailedPrecondition(
-                f"{begin}: nodes {name_list(nodes.values())} each have data under that name",
+                f"{prefix}: nodes {name_list(nodes.values())} each have data under that name",
                 remedy="Give the cluster volume another name, and copy the data with a job that mounts both.",
             )
         ((node_id, node_name),) = nodes.items()
-        node, begin = self._before.node(node_id), f"{begin}: its data is on node {node_name}"
+        node, prefix = self._before.node(node_id), f"{prefix}: its data is on node {node_name}"
         if node is None:
             recovery = recovery_remedy(self._before, record_for(self._before, name, node_id, node_name))
             remedy = f"{recovery} Convert it afterwards, or use another name to start empty."
-            raise FailedPrecondition(f"{begin}, which was removed", remedy=remedy)
+            raise FailedPrecondition(f"{prefix}, which was removed", remedy=remedy)
         if CLUSTER_VOLUMES not in node.description.features:
-            raise FailedPrecondition(f"{begin}, which cannot have cluster volumes", remedy=INSTALL_REMEDY)
+            raise FailedPrecondition(f"{prefix}, which cannot have cluster volumes", remedy=INSTALL_REMEDY)
         if not satisfies(node, service.spec.task_template.placement.constraints):
             remedy = "Convert it first, and change the constraints in a second step."
-            raise FailedPrecondition(f"{begin}, which the service's constraints exclude", remedy=remedy)
+            raise FailedPrecondition(f"{prefix}, which the service's constraints exclude", remedy=remedy)
         return replace(volume, node_id=node_id, node_name=node_name)
 
-    def _configured(self, volume: ManagedVolume, service: Service, slot: int, mount: Mount) -> ManagedVolume:
+    def _apply_mount_options(self, volume: ManagedVolume, service: Service, slot: int, mount: Mount) -> ManagedVolume:
         """Apply what has changed in the mount, so that scaling or a new image does not undo a `volume update`."""
         if mount.volume is None or is_existing_cluster_mount(mount):
             return volume
@@ -207,7 +207,7 @@ class _Deployment:
             if (user.service.id, user.slot) == (service.id, slot):
                 former = cluster_mounts(user.service.spec.task_template, service.spec.name, slot)[volume.name]
         check_options_storable(self._before, declared_options(mount))
-        options = _merged(cluster.options, declared_options(former), declared_options(mount))
+        options = _three_way_merge(cluster.options, declared_options(former), declared_options(mount))
         raise_if_any(f"cluster volume {volume.name}", cluster_option_problems(options))
         target = cluster_options(options).backup.target
         if target and target != cluster.options.get("backup") and self._before.get("target", target) is None:
@@ -215,7 +215,7 @@ class _Deployment:
                 f"service {service.spec.name}: the backup target {target} of volume {volume.name} does not exist",
                 remedy="Create it with `pyswarm volume target create`, or name one of `pyswarm volume target ls`.",
             )
-        labels = _merged(cluster.labels, former.volume.labels if former.volume else {}, mount.volume.labels)
+        labels = _three_way_merge(cluster.labels, former.volume.labels if former.volume else {}, mount.volume.labels)
         return with_cluster(volume, options=options, labels=labels)
 
     def _step(self, volume: ManagedVolume) -> VolumeStep | None:
@@ -227,8 +227,8 @@ class _Deployment:
         return None if stored == volume else VolumeStep(volume, action, Update(volume))
 
     def _check_one_user(self, name: str) -> None:
-        """Jobs may share a volume with others: they take turns."""
-        services = [each.spec.name for each in self._users.services([name]) if each.spec.replicas_max]
+        """Reject a volume that several services mount. Jobs are exempt, because they take turns."""
+        services = [user.spec.name for user in self._users.services([name]) if user.spec.replicas_max]
         if len(services) > 1:
             raise FailedPrecondition(
                 f"one task at a time can use cluster volume {name}, but it would be mounted by services "
@@ -242,20 +242,20 @@ class _Deployment:
             other = self._volumes.get(other_name) or find_cluster_volume(self._before, other_name)
             if other is None:
                 continue
-            begin = f"cluster volumes {name} and {shown(other_name)} are mounted together"
+            prefix = f"cluster volumes {name} and {shown(other_name)} are mounted together"
             if keys := differing_set_options(cluster_of(volume).options, cluster_of(other).options):
                 raise FailedPrecondition(
-                    f"{begin}, but differ in {', '.join(keys)}",
+                    f"{prefix}, but differ in {', '.join(keys)}",
                     remedy="Give them the same standby, backup and snapshot options: they are copied at one instant.",
                 )
             if volume.node_id and other.node_id not in ("", volume.node_id):
                 raise FailedPrecondition(
-                    f"{begin}, but are on nodes {volume.node_name} and {other.node_name}",
+                    f"{prefix}, but are on nodes {volume.node_name} and {other.node_name}",
                     remedy=f"Run `pyswarm volume move {shown(other_name)} --to {volume.node_name}` first.",
                 )
 
     def _check_other_drivers(self, written: Sequence[Service], *, has_new: bool) -> list[VolumeStep]:
-        """Refuse mounts of other drivers with a cluster volume's name, unless they take back a pending conversion."""
+        """Reject mounts that use a cluster volume's name with another driver, unless they cancel its conversion."""
         written_ids = {service.id for service in written}
         withdrawn: dict[str, VolumeStep] = {}
         for service in self._after.services() if has_new else written:
@@ -274,6 +274,8 @@ class _Deployment:
         return list(withdrawn.values())
 
 
-def _merged(current: Mapping[str, str], former: Mapping[str, str], declared: Mapping[str, str]) -> dict[str, str]:
-    kept = {key: value for key, value in current.items() if key in declared or key not in former}
-    return kept | {key: value for key, value in declared.items() if former.get(key) != value}
+def _three_way_merge(
+    current: Mapping[str, str], former: Mapping[str, str], declared: Mapping[str, str]
+) -> dict[str, str]:
+    retained = {key: value for key, value in current.items() if key in declared or key not in former}
+    return retained | {key: value for key, value in declared.items() if former.get(key) != value}

@@ -47,7 +47,7 @@ def _with_own_networks(snapshot: Snapshot, spec: ServiceSpec, *, is_rollback: bo
     check_networks_supported(snapshot)
     references: dict[str, NetworkReference] = {}
     for requested in template.networks:
-        reference = _resolved(snapshot, spec.name, requested, is_rollback=is_rollback)
+        reference = _resolve(snapshot, spec.name, requested, is_rollback=is_rollback)
         if references.setdefault(reference.network_name, reference) is not reference:
             raise InvalidArgument(
                 f"service {spec.name}: it is on network {reference.network_name} twice",
@@ -61,22 +61,21 @@ def _with_own_networks(snapshot: Snapshot, spec: ServiceSpec, *, is_rollback: bo
 def restore_removed_networks(
     snapshot: Snapshot, service: Service, spec: ServiceSpec
 ) -> tuple[Snapshot, tuple[Change, ...]]:
-    """Undo the removal of an earlier spec's networks that the service's tasks have not left yet. Return the snapshot
-    with these changes, and the changes.
+    """Restore removed networks of an earlier spec that tasks still use. Return the new snapshot and the changes.
 
-    A deploy prunes a network before it is known whether the update away from it succeeds.
+    A deploy prunes a network before it is known whether the update that stops using it will succeed.
     """
     template = without_proxy_network(spec).task_template
-    going = [n for n in networks_of(snapshot, template) if n.is_going and not snapshot.named(Network, n.spec.name)]
-    if not going:
+    removed = [n for n in networks_of(snapshot, template) if n.is_going and not snapshot.named(Network, n.spec.name)]
+    if not removed:
         return snapshot, ()
     live = {task.revision_id for task in snapshot.tasks_of_service(service.id) if task.is_live}
-    needed = [network for network in going if not live.isdisjoint(snapshot.ids_by(Revision, "network", network.id))]
-    back = tuple(Update(replace(network, is_going=False)) for network in needed)
-    return snapshot.with_changes(back, version=snapshot.version + 1), back
+    needed = [network for network in removed if not live.isdisjoint(snapshot.ids_by(Revision, "network", network.id))]
+    changes = tuple(Update(replace(network, is_going=False)) for network in needed)
+    return snapshot.with_changes(changes, version=snapshot.version + 1), changes
 
 
-def _resolved(snapshot: Snapshot, service: str, requested: NetworkReference, *, is_rollback: bool) -> NetworkReference:
+def _resolve(snapshot: Snapshot, service: str, requested: NetworkReference, *, is_rollback: bool) -> NetworkReference:
     name = requested.network_name or requested.network_id
     if name in BUILT_IN:
         return replace(requested, network_id=name, network_name=name)
@@ -109,5 +108,5 @@ def find_network(snapshot: Snapshot, id: str, name: str) -> Network | None:
     for network in (snapshot.find(Network, id), snapshot.named(Network, name), snapshot.find(Network, name)):
         if network is not None and not network.is_going:
             return network
-    alike = [n for n in present_networks(snapshot) if n.id.startswith(name)] if len(name) >= SHORT_ID_LENGTH else []
-    return alike[0] if len(alike) == 1 else None
+    matches = [n for n in present_networks(snapshot) if n.id.startswith(name)] if len(name) >= SHORT_ID_LENGTH else []
+    return matches[0] if len(matches) == 1 else None

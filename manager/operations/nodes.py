@@ -1,6 +1,6 @@
 """Plan the removal of nodes, and changes of the managers' addresses (pure).
 
-The node, its tasks and its certificate are handled in one plan (swarm mistake 49).
+The node, its tasks and its certificate are handled in one plan.
 """
 
 from collections.abc import Mapping
@@ -39,10 +39,10 @@ def remove_node(snapshot: Snapshot, node_id: str, *, force: bool, now: float) ->
         )
     if not force and (volumes := cluster_volumes_on(snapshot, node.id)):
         drain = f"Move its volumes away first: `pyswarm node update --availability drain --wait {node.id}`."
-        way_out = _recovery_of(snapshot, volumes[0]) if is_lost(node) else drain
+        remedy = _recovery_of(snapshot, volumes[0]) if is_lost(node) else drain
         raise FailedPrecondition(
             f"node {name} can't be removed: it has cluster volume {name_list(volumes)}",
-            remedy=f"{way_out} With --force, its volumes are lost unless the machine joins again.",
+            remedy=f"{remedy} With --force, its volumes are lost unless the machine joins again.",
         )
     if not force and not is_lost(node):
         raise FailedPrecondition(
@@ -59,7 +59,7 @@ def _recovery_of(snapshot: Snapshot, name: str) -> str:
     from pyswarm.manager.volumes.data_sources import recovery_remedy  # most clusters have no cluster volume
 
     volume = find_cluster_volume(snapshot, name)
-    assert volume is not None, "the name is of a record"
+    assert volume is not None, "the name comes from a stored volume"
     return recovery_remedy(snapshot, volume)
 
 
@@ -87,7 +87,7 @@ def check_may_manage(node: Node) -> None:
 def keep_only_manager(snapshot: Snapshot, node_id: str, status: ManagerStatus, *, now: float) -> Plan:
     """Make a node the cluster's only manager, and remove the others permanently.
 
-    Their certificates are rejected from now on, so one that does come back takes part in nothing until it has left and
+    Their certificates are rejected from now on, so a manager that comes back is shut out until it has left and
     joined again. Raises NotFound when the node is not part of the cluster.
     """
     node = snapshot.node(node_id)
@@ -138,9 +138,9 @@ def _orphaned_tasks(snapshot: Snapshot, node_id: str, now: float) -> list[Change
 def _without_nodes(cluster: Cluster, nodes: list[Node], now: float) -> Cluster:
     """Return the cluster with the nodes' certificates refused until they expire, or permanently for a manager."""
     expired_at = max(now + cluster.spec.node_cert_expiry_seconds, cluster.older_certificates_until)
-    kept = {id: end for id, end in cluster.blacklist.items() if end > now}
-    refused = {n.id: FOREVER if _was_manager(n) else expired_at + BLACKLIST_GRACE_SECONDS for n in nodes}
-    return replace(cluster, blacklist=kept | refused)
+    unexpired = {id: end for id, end in cluster.blacklist.items() if end > now}
+    added = {n.id: FOREVER if _was_manager(n) else expired_at + BLACKLIST_GRACE_SECONDS for n in nodes}
+    return replace(cluster, blacklist=unexpired | added)
 
 
 def _was_manager(node: Node) -> bool:

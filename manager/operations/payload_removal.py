@@ -24,19 +24,19 @@ def remove_payload(snapshot: Snapshot, payload: Payload) -> Plan:
     """Raises FailedPrecondition while anything uses it, such as a service, a route or a backup target."""
     check_unmanaged(payload)
     if holders := [dependent.holder for dependent in Dependents(snapshot).of(payload, Need.NOW)]:
-        raise _in_use(payload, holders)
+        raise _in_use_error(payload, holders)
     delete = Delete(KIND_OF[type(payload)].name, payload.id, payload.version)
     return Plan((delete,), why=f"{delete.kind} {payload.spec.name} was removed")
 
 
 def unused_versions(snapshot: Snapshot, candidates: Sequence[Payload]) -> list[Payload]:
     dependents = Dependents(snapshot)
-    return [each for each in candidates if not is_managed(each.spec) and not any(dependents.of(each, Need.ROLLBACK))]
+    return [p for p in candidates if not is_managed(p.spec) and not any(dependents.of(p, Need.ROLLBACK))]
 
 
-def _in_use(payload: Payload, holders: Sequence[Object]) -> FailedPrecondition:
+def _in_use_error(payload: Payload, holders: Sequence[Object]) -> FailedPrecondition:
     kind, name = kind_of_payload(payload.spec), payload.spec.name
-    services = {each.spec.name: each.spec.task_template for each in holders if isinstance(each, Service)}
+    services = {h.spec.name: h.spec.task_template for h in holders if isinstance(h, Service)}
     if users := sorted(user for user, template in services.items() if payload.id in payload_ids_of(template)):
         first = shown(users[0])
         remedy = f"Remove it from the service first: `pyswarm service update --{kind}-rm {name} {first}`."

@@ -36,7 +36,7 @@ def _select(logins: tuple[StoredLogin, ...], image: str) -> list[StoredLogin]:
 
     A rollback may return to another repository, and some registries issue a token for each one.
     """
-    if not logins or (reference := _parsed(image)) is None:
+    if not logins or (reference := _reference_or_none(image)) is None:
         return []
     candidates = [stored for stored in logins if stored.registry == reference.registry]
     exact = [stored for stored in candidates if stored.repository == reference.repository]
@@ -44,7 +44,7 @@ def _select(logins: tuple[StoredLogin, ...], image: str) -> list[StoredLogin]:
 
 
 @lru_cache(maxsize=1024)
-def _parsed(image: str) -> ImageReference | None:
+def _reference_or_none(image: str) -> ImageReference | None:
     try:
         return parse_reference(image)
     except InvalidReference:
@@ -74,15 +74,15 @@ def with_service_logins(
     return replace(plan, changes=tuple(changes))
 
 
-def _with_logins(snapshot: Snapshot, service: Service, given: Mapping[str, Login], now: float) -> Service:
-    if not given and not service.logins:
+def _with_logins(snapshot: Snapshot, service: Service, supplied: Mapping[str, Login], now: float) -> Service:
+    if not supplied and not service.logins:
         return service
-    logins, references = service.logins, filter(None, map(_parsed, images_of(service.spec.task_template)))
-    repositories = dict.fromkeys((each.registry, each.repository) for each in references if each.registry in given)
-    new = [StoredLogin(registry, repository, given[registry], now) for registry, repository in repositories]
+    logins, references = service.logins, filter(None, map(_reference_or_none, images_of(service.spec.task_template)))
+    repositories = dict.fromkeys((ref.registry, ref.repository) for ref in references if ref.registry in supplied)
+    new = [StoredLogin(registry, repository, supplied[registry], now) for registry, repository in repositories]
     if [replace(stored, stored_at=now) for stored in logins[: len(new)]] != new:
         logins = (*new, *logins)
-    needed = {stored for each in _images_of(snapshot, service) for stored in _select(logins, each)}
+    needed = {stored for ref in _images_of(snapshot, service) for stored in _select(logins, ref)}
     return replace(service, logins=tuple([stored for stored in dict.fromkeys(logins) if stored in needed]))
 
 
@@ -100,7 +100,7 @@ def _images_of(snapshot: Snapshot, service: Service) -> set[str]:
 def set_cluster_login(snapshot: Snapshot, cluster: Cluster, registry: str, login: Login, *, now: float) -> Plan:
     """Raises NotUpgradedYet, and ResourceExhausted if the cluster has too many logins."""
     check_can_store_logins(snapshot)
-    others = _except(cluster.logins, registry)
+    others = _without_registry(cluster.logins, registry)
     if len(others) >= CLUSTER_LOGINS_MAX:
         raise ResourceExhausted(
             f"cannot store a login for {registry}: the cluster already has {CLUSTER_LOGINS_MAX}",
@@ -112,7 +112,7 @@ def set_cluster_login(snapshot: Snapshot, cluster: Cluster, registry: str, login
 
 def remove_cluster_login(cluster: Cluster, registry: str) -> Plan:
     """Raises NotFound."""
-    others = _except(cluster.logins, registry)
+    others = _without_registry(cluster.logins, registry)
     if others == cluster.logins:
         raise NotFound(
             f"the cluster is not logged in to {registry}", remedy="`pyswarm login --cluster --list` lists its logins."
@@ -120,7 +120,7 @@ def remove_cluster_login(cluster: Cluster, registry: str) -> Plan:
     return Plan((Update(replace(cluster, logins=others)),), why=f"the cluster logged out from {registry}")
 
 
-def _except(logins: tuple[StoredLogin, ...], registry: str) -> tuple[StoredLogin, ...]:
+def _without_registry(logins: tuple[StoredLogin, ...], registry: str) -> tuple[StoredLogin, ...]:
     return tuple([stored for stored in logins if stored.registry != registry])
 
 

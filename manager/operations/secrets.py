@@ -79,7 +79,7 @@ def create_payload(snapshot: Snapshot, spec: SecretSpec | ConfigSpec, *, new_id:
 
 
 def relabel_payload(payload: Payload, version: int, labels: dict[str, str], *, same_data: bytes = b"") -> Plan:
-    """Raises OutOfSequence if the object is no longer at `version`, and InvalidArgument unless `same_data`."""
+    """Raises OutOfSequence if the object is not at `version`, and InvalidArgument if `same_data` is set but differs."""
     kind, name = kind_of_payload(payload.spec), payload.spec.name
     if version and payload.version != version:
         raise OutOfSequence(f"{kind} {name} is at version {payload.version}, not {version}")
@@ -138,7 +138,7 @@ def _resolved_secret(snapshot: Snapshot, service: str, reference: SecretReferenc
     by_name = newest_secret(snapshot, reference.secret_name) if not reference.secret_id else None
     secret = snapshot.secret(reference.secret_id) if reference.secret_id else by_name
     if secret is None:
-        raise _unknown(service, "secret", reference.secret_name or reference.secret_id)
+        raise _not_found(service, "secret", reference.secret_name or reference.secret_id)
     is_file_by_name = by_name is not None and not reference.variable
     file = _stable_target(reference.file, reference.secret_name, secret) if is_file_by_name else reference.file
     return replace(reference, secret_id=secret.id, secret_name=secret.spec.name, file=file)
@@ -148,7 +148,7 @@ def _resolved_config(snapshot: Snapshot, service: str, reference: ConfigReferenc
     by_name = newest_config(snapshot, reference.config_name) if not reference.config_id else None
     config = snapshot.config(reference.config_id) if reference.config_id else by_name
     if config is None:
-        raise _unknown(service, "config", reference.config_name or reference.config_id)
+        raise _not_found(service, "config", reference.config_name or reference.config_id)
     file = _stable_target(reference.file, reference.config_name, config) if by_name is not None else reference.file
     return replace(reference, config_id=config.id, config_name=config.spec.name, file=file)
 
@@ -158,7 +158,7 @@ def _stable_target(file: FileTarget, name: str, payload: Payload) -> FileTarget:
     return file if file.name or payload.spec.name.casefold() == name.casefold() else replace(file, name=name)
 
 
-def _unknown(service: str, kind: str, name: str) -> NotFound:
+def _not_found(service: str, kind: str, name: str) -> NotFound:
     return NotFound(
         f"service {service} uses {kind} {name}, which does not exist",
         remedy=f"Create it first: `pyswarm {kind} create {name} FILE`.",
@@ -177,7 +177,7 @@ def _refuse_shared_paths(service: str, paths: Sequence[str], targets: Sequence[s
 
 
 def _refuse_mounts_in_place(service: str, directories: Collection[str], targets: Sequence[str]) -> None:
-    """The directory of a file that is replaced in place is a mount itself."""
+    """Reject a target that is the directory of a file replaced in place, because that directory is itself a mount."""
     for target in targets:
         if (path := target.rstrip("/")) in directories:
             raise InvalidArgument(
