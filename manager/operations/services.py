@@ -1,8 +1,7 @@
-"""Plan the control API's writes of services: create, update, roll back, pause and remove (pure). Stacks are in
-stacks.py.
+"""Plan the control API's writes of services: create, update, roll back, pause and remove (pure).
 
 Specs arrive validated (common/validation/specs.py). What depends on the rest of the cluster is checked here: names,
-ports, networks and versions.
+ports, networks and versions. Stacks are handled in stacks.py.
 """
 
 from msgspec import Struct
@@ -57,8 +56,8 @@ def create_service(snapshot: Snapshot, spec: ServiceSpec, *, new_id: NewId, as_s
             remedy=f"Choose another name, or change it with `pyswarm service update {existing.spec.name}`.",
             reason=Reason.NAME_TAKEN,
         )
-    ahead, network = prepare_proxy_network(snapshot, (spec,))
-    service = replace(new_service(ahead, spec, new_id), as_sent=_storable(snapshot, as_sent))
+    pending, network = prepare_proxy_network(snapshot, (spec,))
+    service = replace(new_service(pending, spec, new_id), as_sent=_storable(snapshot, as_sent))
     created = finish_routes(snapshot, (*created_service(snapshot, service), *network))
     changes = with_preconditions(snapshot, with_cluster_volumes(snapshot, created))
     return Plan(changes, why=f"service {spec.name} was created")
@@ -77,7 +76,7 @@ def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service
         spec_version=1,
         ports=allocate_ports(snapshot, spec, None),
         job_status=job_status,
-        cron=_cron(spec),
+        cron=_initial_cron_status(spec),
         hold=Hold() if spec.depends_on else None,
         virtual_addresses=allocate_virtual_ips(snapshot, spec, None),
     )
@@ -97,13 +96,12 @@ def update_service(
     as_sent: AsSent | None = None,
     has_login: bool = False,
 ) -> Plan:
-    """Raises OutOfSequence if the service is no longer at `version`, and InvalidArgument for a change of an immutable
-    field.
+    """Raises OutOfSequence if the service is not at `version`, and InvalidArgument if an immutable field changes.
 
-    Docker's clients, which pass `as_sent`, update all services on each deploy, so an unchanged one keeps its previous
-    spec. So does one that is updated only to replace its registry login (`has_login`).
+    Docker's clients, which pass `as_sent`, update all services on each deploy, so an unchanged service keeps its
+    previous spec. The same goes for an update that only replaces the registry login (`has_login`).
     """
-    service = _existing(snapshot, service_id)
+    service = _require_service(snapshot, service_id)
     if version and service.version != version:
         raise OutOfSequence(f"service {service.spec.name} is at version {service.version}, not {version}")
     if rollback:
@@ -118,23 +116,21 @@ def update_service(
     is_on_proxy_network = PROXY_NETWORK in service.spec.task_template.networks
     if is_on_proxy_network or rollback:
         spec = without_proxy_network(spec)
-    ahead, restored = restore_removed_networks(snapshot, service, spec) if rollback else (snapshot, ())
-    spec = with_networks(ahead, with_references(snapshot, spec), is_rollback=rollback)
+    pending, restored = restore_removed_networks(snapshot, service, spec) if rollback else (snapshot, ())
+    spec = with_networks(pending, with_references(snapshot, spec), is_rollback=rollback)
     if is_on_proxy_network and has_routes_after(snapshot, (spec,)):
         spec = with_proxy_network_kept(service, spec)
     check_immutable_fields(service, spec)
     if (as_sent is not None or has_login) and spec == service.spec and not rollback:
         return Plan((), why=f"service {spec.name} is unchanged")
-    ahead, network = prepare_proxy_network(snapshot, (spec,))
-    changed = changed_service(ahead, service, spec, rollback=rollback, as_sent=_storable(snapshot, as_sent))
+    pending, network = prepare_proxy_network(snapshot, (spec,))
+    changed = changed_service(pending, service, spec, rollback=rollback, as_sent=_storable(snapshot, as_sent))
     changes = with_cluster_volumes(snapshot, finish_routes(snapshot, (*changed, *restored, *network)))
     return Plan(with_preconditions(snapshot, changes), why=f"service {spec.name} was updated")
 
 
 def _storable(snapshot: Snapshot, as_sent: AsSent | None) -> AsSent | None:
-    """Return `as_sent` if it can be stored. Without it a service is shown with its defaults, which is no reason to
-    reject it.
-    """
+    """Return `as_sent` if it can be stored, else None. Without it, the service is merely shown with its defaults."""
     if as_sent is None or len(as_sent.kept) + len(as_sent.spec_hash) > AS_SENT_BYTES_MAX:
         return None
     return as_sent if can_store(snapshot, "Service.as_sent") else None
@@ -163,7 +159,7 @@ def _check_backup_targets(snapshot: Snapshot, spec: ServiceSpec, old: Service | 
     for mount in labelled_mounts(spec.task_template):
         target = policy_of(mount).target
         old_mounts = labelled_mounts(old.spec.task_template) if old is not None else ()
-        if snapshot.get("target", target) is None and all(policy_of(each).target != target for each in old_mounts):
+        if snapshot.get("target", target) is None and all(policy_of(m).target != target for m in old_mounts):
             raise FailedPrecondition(
                 f"service {spec.name}: the backup target {target} of volume {mount.source} does not exist",
                 remedy="Create it with `pyswarm volume target create`, or name one of `pyswarm volume target ls`.",
@@ -180,7 +176,7 @@ def depends_on_others(spec: ServiceSpec) -> bool:
     return bool(endpoint.ports or endpoint.routes or template.networks or payload_ids_of(template))
 
 
-def _cron(spec: ServiceSpec) -> CronStatus:
+def _initial_cron_status(spec: ServiceSpec) -> CronStatus:
     """Return the initial cron status. The schedule starts when it is first reconciled."""
     return CronStatus(forced=spec.task_template.force_update)
 
@@ -188,9 +184,9 @@ def _cron(spec: ServiceSpec) -> CronStatus:
 def hold_update(snapshot: Snapshot, service_id: str, version: int, *, resume: bool, now: float) -> Plan:
     """Pause an update or rollback in progress, or resume a paused one. Earlier failures no longer count after a resume.
 
-    Raises FailedPrecondition when there is nothing to pause or resume, OutOfSequence as `update_service`.
+    Raises FailedPrecondition when there is nothing to pause or resume, and OutOfSequence like `update_service`.
     """
-    service = _existing(snapshot, service_id)
+    service = _require_service(snapshot, service_id)
     if version and service.version != version:
         raise OutOfSequence(f"service {service.spec.name} is at version {service.version}, not {version}")
     state = service.update_status.state
@@ -236,8 +232,8 @@ def changed_service(
     ports = allocate_ports(snapshot, spec, service)
     affects_tasks = spec.task_template != service.spec.task_template or ports != service.ports
     is_job = spec.mode.is_job
-    is_other = replace(spec, depends_on=()) != replace(service.spec, depends_on=())
-    runs_again = is_job and spec.schedule is None and is_other
+    has_changed = replace(spec, depends_on=()) != replace(service.spec, depends_on=())
+    runs_again = is_job and spec.schedule is None and has_changed
     keeps_schedule = spec.schedule == service.spec.schedule
     state = UpdateState.ROLLBACK_STARTED if rollback else UpdateState.UNSET
     changed = replace(
@@ -266,7 +262,7 @@ def _runs_forced(service: Service) -> int:
 
 
 IN_PROGRESS = (UpdateState.UNSET, UpdateState.UPDATING, UpdateState.PAUSED)
-"""An update in one of these states has not yet proven its tasks. UNSET is one that is about to begin."""
+"""States in which an update's new tasks are not yet known to work. UNSET means that it is about to begin."""
 
 
 def _rollback_spec(service: Service, spec: ServiceSpec) -> ServiceSpec:
@@ -275,13 +271,13 @@ def _rollback_spec(service: Service, spec: ServiceSpec) -> ServiceSpec:
     While an update is in progress, that is still what ran before the update, at the new scale. Otherwise a service that
     is scaled meanwhile would be rolled back to the very version that fails.
     """
-    before, now = service.previous_spec, service.spec
-    if before is None or service.update_status.state not in IN_PROGRESS:
-        return now
-    endpoint = replace(before.endpoint_spec, routes=now.endpoint_spec.routes)  # routes alone start no update
-    if (before.task_template, endpoint) == (now.task_template, now.endpoint_spec):
-        return now
-    return replace(spec, task_template=before.task_template, endpoint_spec=before.endpoint_spec)
+    previous, current = service.previous_spec, service.spec
+    if previous is None or service.update_status.state not in IN_PROGRESS:
+        return current
+    endpoint = replace(previous.endpoint_spec, routes=current.endpoint_spec.routes)  # routes alone start no update
+    if (previous.task_template, endpoint) == (current.task_template, current.endpoint_spec):
+        return current
+    return replace(spec, task_template=previous.task_template, endpoint_spec=previous.endpoint_spec)
 
 
 def remove_service(snapshot: Snapshot, service_id: str) -> Plan:
@@ -289,7 +285,7 @@ def remove_service(snapshot: Snapshot, service_id: str) -> Plan:
 
     The tasks are not part of the plan: they may not fit one write, and every status report would conflict with it.
     """
-    service = _existing(snapshot, service_id)
+    service = _require_service(snapshot, service_id)
     check_unmanaged(service)
     changes = (*removed_service(service), *prune_volume_locations(snapshot, (service,)))
     return Plan(changes, why=f"service {service.spec.name} was removed")
@@ -300,7 +296,7 @@ def removed_service(service: Service) -> tuple[Change, ...]:
     return (Delete("service", service.id, service.version), *scales)
 
 
-def _existing(snapshot: Snapshot, service_id: str) -> Service:
+def _require_service(snapshot: Snapshot, service_id: str) -> Service:
     service = snapshot.service(service_id)
     if service is None:
         raise NotFound(f"no such service: {service_id}", remedy="`pyswarm service ls` lists them.")
@@ -329,21 +325,21 @@ def service_counts(snapshot: Snapshot, service: Service) -> ReplicaCounts:
     if service.spec.schedule is not None and not service.job_status.is_active:
         return ReplicaCounts(running, 0, completed)
     if mode.replicated_job is not None:
-        left = mode.replicated_job.total_completions - completed
-        return ReplicaCounts(running, min(left, mode.replicated_job.max_concurrent or left), completed)
+        remaining = mode.replicated_job.total_completions - completed
+        return ReplicaCounts(running, min(remaining, mode.replicated_job.max_concurrent or remaining), completed)
     return ReplicaCounts(running, live, completed)
 
 
 def _nodes_to_run_on(snapshot: Snapshot, service: Service) -> list[Node]:
-    """Return the nodes that a global service is to run on, whether or not it has its tasks there yet."""
+    """Return the nodes that a global service should run on, whether or not they have its tasks yet."""
     constraints = service.spec.task_template.placement.constraints
-    held = {task.node_id for task in snapshot.tasks_of_service(service.id) if task.is_live}
+    occupied = {task.node_id for task in snapshot.tasks_of_service(service.id) if task.is_live}
     supports = NodeSupport(snapshot, service)
     # A paused node keeps its tasks, but gets no new ones.
     return [
         node
         for node in snapshot.nodes()
-        if is_eligible(node, constraints) and (node.id in held or (_takes_tasks(node) and supports(node)))
+        if is_eligible(node, constraints) and (node.id in occupied or (_takes_tasks(node) and supports(node)))
     ]
 
 

@@ -22,7 +22,7 @@ from pyswarm.proto.model.spec import ServiceSpec
 
 
 def networks_of_stack(snapshot: Snapshot, stack: str) -> list[Network]:
-    """Return the networks that a stack created, by name."""
+    """Return the networks that a stack created, sorted by name."""
     networks = [network for network in present_networks(snapshot) if network.spec.labels.get(STACK_LABEL) == stack]
     return sorted(networks, key=lambda network: network.spec.name)
 
@@ -37,19 +37,21 @@ def apply_networks(
         if differing_fields(specs.setdefault(name_key(spec.name), spec), spec):
             raise InvalidArgument(f"stack {stack} has two networks called {spec.name}", remedy="Rename one of them.")
     existing = {key: network for key in specs if (network := snapshot.named(Network, key)) is not None}
-    made = iter(new_networks(snapshot, [spec for key, spec in specs.items() if key not in existing], new_id=new_id))
-    return [_unchanged(snapshot, existing[key], spec) if key in existing else next(made) for key, spec in specs.items()]
+    created = iter(new_networks(snapshot, [spec for key, spec in specs.items() if key not in existing], new_id=new_id))
+    return [
+        _unchanged(snapshot, existing[key], spec) if key in existing else next(created) for key, spec in specs.items()
+    ]
 
 
 def check_keeps_networks(snapshot: Snapshot, stack: str, requested: Sequence[ServiceSpec]) -> None:
     """Raise FailedPrecondition for a service that would lose its networks because an older client sends none."""
-    present = (snapshot.service_by_name(request.name) for request in requested if not request.task_template.networks)
-    if losing := [
-        s.spec.name for s in present if s and s.stack == stack and as_requested(s.spec).task_template.networks
+    deployed = (snapshot.service_by_name(request.name) for request in requested if not request.task_template.networks)
+    if detached := [
+        s.spec.name for s in deployed if s and s.stack == stack and as_requested(s.spec).task_template.networks
     ]:
         raise FailedPrecondition(
             (
-                f"this deploy would take {listed('service', losing)} off all networks, and the client did not "
+                f"this deploy would take {listed('service', detached)} off all networks, and the client did not "
                 "request that explicitly"
             ),
             remedy="Upgrade the CLI: a version without network support cannot deploy a stack that has networks.",
@@ -67,15 +69,15 @@ def drop_networks(snapshot: Snapshot, networks: Iterable[Network]) -> list[Netwo
 
 
 def _unchanged(snapshot: Snapshot, network: Network, request: NetworkSpec) -> NetworkStep:
-    present, desired = (_without_stack(spec) for spec in (network.spec, configured(snapshot, request)))
-    if not (fields := differing_fields(present, desired)):
+    current, desired = (_without_stack(spec) for spec in (network.spec, configured(snapshot, request)))
+    if not (fields := differing_fields(current, desired)):
         return NetworkStep(network, "unchanged")
     warning = (
         f"network {network.spec.name} exists, and stays as it is, although the stack file differs in: "
         f"{', '.join(fields)}. To apply the change, give it another name, or remove it with its services and "
         "deploy again."
     )
-    if desired.is_encrypted and not present.is_encrypted:
+    if desired.is_encrypted and not current.is_encrypted:
         warning += " Until then it is not encrypted."
     return NetworkStep(network, "unchanged", warnings=(warning,))
 

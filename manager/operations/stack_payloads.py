@@ -1,6 +1,6 @@
 """Plan the writes of a stack's secrets and configs during a deploy, a rollback or a removal (pure).
 
-Their data is immutable. A deploy with other content is refused, unless it asks to keep the stored content or to create
+Their data is immutable. A deploy with new content is rejected, unless it asks to keep the stored content or to create
 a new version (secret_rotation.py). The stack records the versions that it replaced, so that a rollback restores them.
 """
 
@@ -45,7 +45,7 @@ def apply_payloads(
 ) -> list[PayloadStep]:
     """Return a step for each of a stack's secrets and configs that is new or differs from the stored one.
 
-    Raises InvalidArgument for those with other content that the policy does not cover, or that another stack owns.
+    Raises InvalidArgument if content has changed and the policy does not allow it, or another stack owns the object.
     """
     steps: list[PayloadStep] = []
     refused: list[SecretSpec | ConfigSpec] = []
@@ -55,7 +55,7 @@ def apply_payloads(
             created = new_payload(spec, new_id())
             steps.append(PayloadStep(created, "created", (Create(created),)))
             continue
-        relabelled = with_labels(stored, {**spec.labels, **_lasting_labels(stored)})
+        relabelled = with_labels(stored, {**spec.labels, **_persistent_labels(stored)})
         relabel = (Update(relabelled),) if relabelled != stored else ()
         is_same_kind = stored.spec.template_driver == spec.template_driver
         is_own = is_same_kind and stored.spec.labels.get(STACK_LABEL) == spec.labels.get(STACK_LABEL)
@@ -68,14 +68,14 @@ def apply_payloads(
         else:
             refused.append(spec)
     if refused:
-        raise _immutable(refused)
+        raise _immutable_error(refused)
     return steps
 
 
 def restore_payloads(snapshot: Snapshot, replaced_ids: Iterable[str], *, new_id: NewId) -> Iterator[PayloadStep]:
     """Yield new versions with the content of those that a deploy replaced.
 
-    One that was rotated again since is left alone: its old content may have leaked.
+    A version that has been rotated again since is skipped: its old content may have leaked.
     """
     for id in replaced_ids:
         old = snapshot.secret(id) or snapshot.config(id)
@@ -85,10 +85,9 @@ def restore_payloads(snapshot: Snapshot, replaced_ids: Iterable[str], *, new_id:
 
 def prune_replaced(snapshot: Snapshot, steps: Sequence[PayloadStep]) -> list[Change]:
     """Remove the old versions that nothing needs once the steps and the rest of their deploy are in `snapshot`."""
-    old = [each for step in steps if step.replaced is not None for each in versions_of(snapshot, step.payload)[:-1]]
+    old = [p for step in steps if step.replaced is not None for p in versions_of(snapshot, step.payload)[:-1]]
     return [
-        Delete("secret" if isinstance(each, Secret) else "config", each.id, each.version)
-        for each in unused_versions(snapshot, old)
+        Delete("secret" if isinstance(p, Secret) else "config", p.id, p.version) for p in unused_versions(snapshot, old)
     ]
 
 
@@ -103,13 +102,13 @@ def _rotation(newest: Payload, data: bytes, new_id: NewId) -> PayloadStep:
     return PayloadStep(created, "updated", (Create(created),), replaced=newest)
 
 
-def _lasting_labels(payload: Payload) -> dict[str, str]:
+def _persistent_labels(payload: Payload) -> dict[str, str]:
     """Return the labels that a deploy does not remove. Volumes stay when a deploy leaves out their workload."""
-    lasting = (VERSION_OF_LABEL, VERSION_LABEL, KEEP_WITH_VOLUMES_LABEL)
-    return {key: value for key, value in payload.spec.labels.items() if key in lasting}
+    persistent = (VERSION_OF_LABEL, VERSION_LABEL, KEEP_WITH_VOLUMES_LABEL)
+    return {key: value for key, value in payload.spec.labels.items() if key in persistent}
 
 
-def _immutable(specs: Sequence[SecretSpec | ConfigSpec]) -> InvalidArgument:
+def _immutable_error(specs: Sequence[SecretSpec | ConfigSpec]) -> InvalidArgument:
     kinds = [kind_of_payload(spec) for spec in specs]
     return InvalidArgument(
         "\n".join(

@@ -104,15 +104,17 @@ def apply_stack(
     specs = [_with_stable_platforms(snapshot, spec) for spec in specs]
     if not leaves_networks:
         check_keeps_networks(snapshot, name, specs)
-    wanted = {spec.name.casefold() for spec in specs}
-    gone = [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() not in wanted] if prune else []
+    desired = {spec.name.casefold() for spec in specs}
+    to_remove = (
+        [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() not in desired] if prune else []
+    )
     steps = apply_payloads(snapshot, payloads, policy, new_id=new_id)
-    changes, outcome, ahead = _applied(snapshot, name, specs, steps, networks, gone=gone, new_id=new_id)
+    changes, outcome, view = _plan_deploy(snapshot, name, specs, steps, networks, to_remove=to_remove, new_id=new_id)
     if prune:
-        named = _names_of(networks)
-        unnamed = [n for n in networks_of_stack(ahead, name) if n.spec.name.casefold() not in named]
-        _add(drop_networks(ahead, unnamed), changes, outcome)
-    changes += _finish(ahead, name, tuple(specs), tuple(networks), steps)
+        network_names = _names_of(networks)
+        obsolete = [n for n in networks_of_stack(view, name) if n.spec.name.casefold() not in network_names]
+        _add_network_steps(drop_networks(view, obsolete), changes, outcome)
+    changes += _finish(view, name, tuple(specs), tuple(networks), steps)
     return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was deployed"), tuple(outcome)
 
 
@@ -129,24 +131,26 @@ def rollback_stack(snapshot: Snapshot, name: str, *, new_id: NewId) -> StackDeci
             f"stack {name} was deployed only once: there is no earlier version to roll back to",
             remedy="To change the stack, correct its file and deploy it again.",
         )
-    kept = {spec.name.casefold() for spec in stack.previous}
-    new = {spec.name.casefold() for spec in stack.services} - kept
-    gone = [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() in new]
+    previous_names = {spec.name.casefold() for spec in stack.previous}
+    added_names = {spec.name.casefold() for spec in stack.services} - previous_names
+    to_remove = [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() in added_names]
     specs = [
         with_count_kept(snapshot, service, spec) if (service := snapshot.service_by_name(spec.name)) else spec
         for spec in stack.previous
     ]
     steps = list(restore_payloads(snapshot, stack.replaced_payloads, new_id=new_id))
-    changes, outcome, ahead = _applied(snapshot, name, specs, steps, stack.previous_networks, gone=gone, new_id=new_id)
+    changes, outcome, view = _plan_deploy(
+        snapshot, name, specs, steps, stack.previous_networks, to_remove=to_remove, new_id=new_id
+    )
     added = _names_of(stack.networks) - _names_of(stack.previous_networks)
-    unnamed = [n for n in networks_of_stack(ahead, name) if n.spec.name.casefold() in added]
-    _add(drop_networks(ahead, unnamed), changes, outcome)
-    changes += _finish(ahead, name, stack.previous, stack.previous_networks, steps)
+    obsolete = [n for n in networks_of_stack(view, name) if n.spec.name.casefold() in added]
+    _add_network_steps(drop_networks(view, obsolete), changes, outcome)
+    changes += _finish(view, name, stack.previous, stack.previous_networks, steps)
     return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was rolled back"), tuple(outcome)
 
 
 def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
-    """Secrets that belong with the stack's volumes stay, unless they are all that is left of it.
+    """Remove a stack. Secrets tied to its volumes stay, unless they are all that is left of the stack.
 
     Raises NotFound when nothing belongs to the stack.
     """
@@ -159,14 +163,14 @@ def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
     changes = [change for service in services for change in removed_service(service)]
     changes += prune_volume_locations(snapshot, services)
     outcome = [StackChange(s.id, s.spec.name, "removed") for s in services]
-    left = snapshot.with_changes(changes, version=snapshot.version + 1)
+    after = snapshot.with_changes(changes, version=snapshot.version + 1)
     for payload in payloads:
         if (services or stack is not None) and outlives_stack(snapshot, payload):
             outcome.append(StackChange(payload.id, payload.spec.name, "kept", "secret"))
             continue
-        changes += remove_payload(left, payload).changes
+        changes += remove_payload(after, payload).changes
         outcome.append(StackChange(payload.id, payload.spec.name, "removed", kind_of_payload(payload.spec)))
-    _add(drop_networks(left, networks), changes, outcome)
+    _add_network_steps(drop_networks(after, networks), changes, outcome)
     if stack is not None:
         changes.append(Delete("stack", stack.id, stack.version))
     return Plan(tuple(changes), why=f"stack {name} was removed"), tuple(outcome)
@@ -175,67 +179,67 @@ def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
 def _with_stable_platforms(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
     """Keep the platforms of a service whose images stay, whichever client deploys it.
 
-    One without platforms gets them only if they matter in this cluster, and never at the cost of a node that runs one
-    of its tasks under emulation: that task's replacement could not start there.
+    A service without platforms gets them only if they matter in this cluster, and never if they exclude a node that
+    runs one of its tasks under emulation: that task's replacement could not start there.
     """
     service = snapshot.service_by_name(spec.name)
     if service is None or not has_same_images(spec, service.spec):
         return spec
-    if (kept := kept_platforms(spec, service.spec)) is not None:
-        return with_platforms(spec, kept)
+    if (deployed := kept_platforms(spec, service.spec)) is not None:
+        return with_platforms(spec, deployed)
     placement = spec.task_template.placement
     if not placement.platforms:
         return spec
     unrestricted = replace(placement, platforms=())
     platforms = {node.description.platform for node in snapshot.nodes()}
-    affected = {each for each in platforms if admits_platform(placement, each) != admits_platform(unrestricted, each)}
+    affected = {p for p in platforms if admits_platform(placement, p) != admits_platform(unrestricted, p)}
     tasks = snapshot.tasks_of_service(service.id) if affected else ()
     nodes = (snapshot.node(task.node_id) for task in tasks if task.is_live and task.state is TaskState.RUNNING)
     is_emulated = any(node is not None and node.description.platform in affected for node in nodes)
     return spec if affected and not is_emulated else with_platforms(spec, ())
 
 
-def _applied(
+def _plan_deploy(
     snapshot: Snapshot,
     name: str,
     specs: Sequence[ServiceSpec],
     payloads: Sequence[PayloadStep],
     networks: Sequence[NetworkSpec],
     *,
-    gone: Collection[Service],
+    to_remove: Collection[Service],
     new_id: NewId,
 ) -> tuple[list[Change], list[StackChange], Snapshot]:
     """Return the changes, the outcome to show to the user, and the resulting snapshot."""
     changes: list[Change] = []
     outcome: list[StackChange] = []
     # Each spec is checked against the result of those before it, so that two of them cannot share a port.
-    ahead = snapshot
-    for service in gone:
+    view = snapshot
+    for service in to_remove:
         removed = removed_service(service)
         changes += removed
-        ahead = ahead.with_changes(removed, version=snapshot.version + 1)
+        view = view.with_changes(removed, version=snapshot.version + 1)
         outcome.append(StackChange(service.id, service.spec.name, "removed"))
-    for each in payloads:
-        changes += each.changes
-        ahead = ahead.with_changes(each.changes, version=snapshot.version + 1)
-        kind = kind_of_payload(each.payload.spec)
-        outcome.append(StackChange(each.payload.id, base_name(each.payload), each.action, kind))
-    steps = apply_networks(ahead, name, networks, new_id=new_id)
-    _add(steps, changes, outcome)
-    ahead = ahead.with_changes([change for each in steps for change in each.changes], version=snapshot.version + 1)
-    ahead, proxy_network = prepare_proxy_network(ahead, specs)
+    for item in payloads:
+        changes += item.changes
+        view = view.with_changes(item.changes, version=snapshot.version + 1)
+        kind = kind_of_payload(item.payload.spec)
+        outcome.append(StackChange(item.payload.id, base_name(item.payload), item.action, kind))
+    steps = apply_networks(view, name, networks, new_id=new_id)
+    _add_network_steps(steps, changes, outcome)
+    view = view.with_changes([change for item in steps for change in item.changes], version=snapshot.version + 1)
+    view, proxy_network = prepare_proxy_network(view, specs)
     changes += proxy_network
-    keeps_proxy = has_routes_after(ahead, specs)
+    keeps_proxy = has_routes_after(view, specs)
     for requested in _port_donors_first(snapshot, specs):
-        step, stack_change = _service_step(ahead, name, requested, new_id, keeps_proxy=keeps_proxy)
+        step, stack_change = _service_step(view, name, requested, new_id, keeps_proxy=keeps_proxy)
         changes += step
         outcome.append(stack_change)
-        ahead = ahead.with_changes(step, version=snapshot.version + 1)
+        view = view.with_changes(step, version=snapshot.version + 1)
     changes = list(finish_routes(snapshot, changes))
     for volume, action, change in cluster_volume_steps(snapshot, changes):
         changes.append(change)
         outcome.append(StackChange(volume.id, volume.name, action, "volume"))
-    return changes, outcome, ahead
+    return changes, outcome, view
 
 
 def _port_donors_first(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
@@ -244,16 +248,16 @@ def _port_donors_first(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list
     def numbers(spec: ServiceSpec) -> set[tuple[int, str]]:
         return {(port.published_port, port.protocol) for port in spec.endpoint_spec.ports if port.published_port}
 
-    wanted = {number for spec in specs for number in numbers(spec)}
+    requested = {number for spec in specs for number in numbers(spec)}
 
     def is_donor(spec: ServiceSpec) -> bool:
         service = snapshot.service_by_name(spec.name)
-        return service is not None and not wanted.isdisjoint(numbers(service.spec) - numbers(spec))
+        return service is not None and not requested.isdisjoint(numbers(service.spec) - numbers(spec))
 
     return sorted(specs, key=lambda spec: not is_donor(spec))
 
 
-def _add(steps: Sequence[NetworkStep], changes: list[Change], outcome: list[StackChange]) -> None:
+def _add_network_steps(steps: Sequence[NetworkStep], changes: list[Change], outcome: list[StackChange]) -> None:
     for step in steps:
         changes += step.changes
         outcome.append(StackChange(step.network.id, step.network.spec.name, step.action, "network", step.warnings))
@@ -264,51 +268,51 @@ def _names_of(networks: Sequence[NetworkSpec]) -> set[str]:
 
 
 def _service_step(
-    ahead: Snapshot, name: str, requested: ServiceSpec, new_id: NewId, *, keeps_proxy: bool
+    view: Snapshot, name: str, requested: ServiceSpec, new_id: NewId, *, keeps_proxy: bool
 ) -> tuple[tuple[Change, ...], StackChange]:
     if requested.labels.get(STACK_LABEL) != name:
         raise InvalidArgument(f"service {requested.name} does not carry the label of stack {name}")
-    spec = with_networks(ahead, with_references(ahead, requested))
-    existing = ahead.service_by_name(spec.name)
+    spec = with_networks(view, with_references(view, requested))
+    existing = view.service_by_name(spec.name)
     if existing is None:
-        created = new_service(ahead, spec, new_id)
-        return created_service(ahead, created), StackChange(created.id, spec.name, "created")
+        created = new_service(view, spec, new_id)
+        return created_service(view, created), StackChange(created.id, spec.name, "created")
     if existing.stack != name:
         owner = f"stack {shown(existing.stack)}" if existing.stack else "no stack"
         raise AlreadyExists(
             f"a service called {spec.name} already exists and belongs to {owner}",
             remedy="Choose another name for the service or the stack.",
         )
-    spec = _as_forced(spec, existing.spec.task_template.force_update)
+    spec = _with_force_update(spec, existing.spec.task_template.force_update)
     if keeps_proxy:
         spec = with_proxy_network_kept(existing, spec)
     if existing.spec == spec:
         return (), StackChange(existing.id, spec.name, "unchanged")
     check_immutable_fields(existing, spec)
-    outcome = StackChange(existing.id, spec.name, "updated", warnings=_scaling_warnings(ahead, existing, spec))
-    return changed_service(ahead, existing, spec, rollback=False), outcome
+    outcome = StackChange(existing.id, spec.name, "updated", warnings=_scaling_warnings(view, existing, spec))
+    return changed_service(view, existing, spec, rollback=False), outcome
 
 
 def _scaling_warnings(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> tuple[str, ...]:
     """Warn if a stack file ends autoscaling with fewer replicas than there are. Without `replicas`, the count is 1."""
     if service.spec.autoscale is None or spec.autoscale is not None or spec.mode.replicated is None:
         return ()
-    current, wanted = desired_replicas(snapshot, service), spec.mode.replicated.replicas
-    if wanted >= current:
+    current, desired = desired_replicas(snapshot, service), spec.mode.replicated.replicas
+    if desired >= current:
         return ()
     return (
-        f"service {spec.name} is no longer autoscaled, and goes from {current} replicas to {wanted}. "
+        f"service {spec.name} is no longer autoscaled, and goes from {current} replicas to {desired}. "
         f"To keep them, set deploy.replicas to {current}.",
     )
 
 
-def _as_forced(spec: ServiceSpec, times: int) -> ServiceSpec:
+def _with_force_update(spec: ServiceSpec, force_update: int) -> ServiceSpec:
     """Keep the service's force-update counter, which stack files do not carry, so that a deploy does not restart it."""
-    return replace(spec, task_template=replace(spec.task_template, force_update=times))
+    return replace(spec, task_template=replace(spec.task_template, force_update=force_update))
 
 
 def _finish(
-    ahead: Snapshot,
+    view: Snapshot,
     name: str,
     specs: tuple[ServiceSpec, ...],
     networks: tuple[NetworkSpec, ...],
@@ -316,10 +320,10 @@ def _finish(
 ) -> list[Change]:
     """Record the deployment, and remove the old versions of secrets and configs that it makes unnecessary."""
     replaced = tuple(step.replaced.id for step in steps if step.replaced is not None)
-    record = _record_deployment(ahead.stack(name), name, specs, networks, replaced)
+    record = _record_deployment(view.stack(name), name, specs, networks, replaced)
     if not replaced:
         return record
-    return [*record, *prune_replaced(ahead.with_changes(record, version=ahead.version), steps)]
+    return [*record, *prune_replaced(view.with_changes(record, version=view.version), steps)]
 
 
 def _record_deployment(

@@ -25,7 +25,7 @@ from pyswarm.proto.model.users import Invitation, RemovedUser, User, UserKey, Us
 
 USERS_MAX: Final = 1000
 REMOVED_MAX: Final = 1000
-"""Removed users whose names the audit log still knows."""
+"""How many removed users are remembered, so that the audit log can show their names."""
 KEYS_MAX: Final = 10
 INVITATION_SECONDS: Final = 24 * 3600.0
 
@@ -43,7 +43,7 @@ def find_user(snapshot: Snapshot, reference: str) -> User:
     user = snapshot.find(User, reference) or snapshot.named(User, reference)
     if user is not None:
         return user
-    matches = [each for each in snapshot.all(User) if len(reference) >= 8 and each.id.startswith(reference)]
+    matches = [u for u in snapshot.all(User) if len(reference) >= 8 and u.id.startswith(reference)]
     if len(matches) != 1:
         raise NotFound(f"no such user: {reference}", remedy="`pyswarm user ls` lists them.")
     return matches[0]
@@ -58,7 +58,7 @@ def create_user(snapshot: Snapshot, spec: UserSpec, grant: Grant, *, user_id: st
     if not can_store(snapshot, "User"):
         raise NotUpgradedYet("users are not available until all managers are upgraded")
     validate_user_spec(spec)
-    _check_expiry_is_ahead(spec, now)
+    _check_expiry_in_future(spec, now)
     if snapshot.named(User, spec.name) is not None:
         raise AlreadyExists(
             f"user {spec.name} already exists",
@@ -70,7 +70,7 @@ def create_user(snapshot: Snapshot, spec: UserSpec, grant: Grant, *, user_id: st
             f"the cluster has {USERS_MAX} users, the maximum",
             remedy="Remove some: `pyswarm user ls --filter status=expired` lists those that have expired.",
         )
-    return Plan((Create(_granted(snapshot, User(user_id, spec=spec), grant)),), why="a user is created")
+    return Plan((Create(_with_grant(snapshot, User(user_id, spec=spec), grant)),), why="a user is created")
 
 
 def update_user(user: User, spec: UserSpec, *, version: int, now: float) -> Plan:
@@ -80,7 +80,7 @@ def update_user(user: User, spec: UserSpec, *, version: int, now: float) -> Plan
     if spec.name != user.spec.name:
         raise InvalidArgument(f"user {user.spec.name} cannot be renamed", remedy="Create another user instead.")
     if spec.expires_at != user.spec.expires_at:
-        _check_expiry_is_ahead(spec, now)
+        _check_expiry_in_future(spec, now)
     return Plan() if spec == user.spec else Plan((Update(replace(user, spec=spec)),), why="a user is updated")
 
 
@@ -90,7 +90,7 @@ def invite_user(snapshot: Snapshot, user: User, grant: Grant, *, now: float) -> 
             f"user {user.spec.name} has expired",
             remedy=f"Extend the user's expiry first: `pyswarm user update {user.spec.name} --expires 90d`.",
         )
-    return Plan((Update(_granted(snapshot, user, grant)),), why="a user may have another key")
+    return Plan((Update(_with_grant(snapshot, user, grant)),), why="a user may have another key")
 
 
 def redeem_invitation(snapshot: Snapshot, secret_digest: str, key: UserKey, *, now: float) -> Plan:
@@ -103,7 +103,7 @@ def redeem_invitation(snapshot: Snapshot, secret_digest: str, key: UserKey, *, n
         )
     if user.invitation.expires_at <= now:
         raise PermissionDenied("the invitation has expired: it was valid for 24 hours", remedy=NEW_INVITATION_REMEDY)
-    return Plan((Update(_granted(snapshot, replace(user, invitation=None), key)),), why="an invitation is redeemed")
+    return Plan((Update(_with_grant(snapshot, replace(user, invitation=None), key)),), why="an invitation is redeemed")
 
 
 def keys_to_revoke(user: User, reference: str) -> tuple[UserKey, ...]:
@@ -130,12 +130,12 @@ def remove_user(snapshot: Snapshot, user: User) -> Plan:
     if can_store(snapshot, RemovedUser.__name__):
         changes.append(Create(RemovedUser(user.id, name=user.spec.name, key_ids=tuple(key.id for key in user.keys))))
         if (excess := snapshot.count("removed_user") + 1 - REMOVED_MAX) > 0:
-            oldest = sorted(snapshot.all(RemovedUser), key=lambda each: each.created_at)[:excess]
-            changes += (Delete("removed_user", each.id) for each in oldest)
+            oldest = sorted(snapshot.all(RemovedUser), key=lambda removed: removed.created_at)[:excess]
+            changes += (Delete("removed_user", removed.id) for removed in oldest)
     return Plan(tuple(changes), why="a user is removed")
 
 
-def _granted(snapshot: Snapshot, user: User, grant: Grant) -> User:
+def _with_grant(snapshot: Snapshot, user: User, grant: Grant) -> User:
     name = user.spec.name
     if len(user.keys) >= KEYS_MAX:
         raise ResourceExhausted(
@@ -149,7 +149,7 @@ def _granted(snapshot: Snapshot, user: User, grant: Grant) -> User:
     return replace(user, keys=(*user.keys, grant))
 
 
-def _check_expiry_is_ahead(spec: UserSpec, now: float) -> None:
+def _check_expiry_in_future(spec: UserSpec, now: float) -> None:
     if spec.has_expired(now):
         raise InvalidArgument(
             f"user {spec.name}: the expiry is in the past",

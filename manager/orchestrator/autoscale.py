@@ -39,8 +39,7 @@ STEP_REPLICAS: Final = 4
 """One step at most doubles the count, or adds this many if that is more."""
 
 _SETTLE_SECONDS: Final = MEAN_SECONDS + PERIOD_SECONDS / 2
-"""How long until the mean reflects only the new count, allowing for task startup, shutdown and sampling.
-"""
+"""How long until the mean reflects only the new count, allowing for task startup, shutdown and sampling."""
 
 _UPDATE_STATES: Final = frozenset(
     {UpdateState.UPDATING, UpdateState.PAUSED, UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED}
@@ -75,7 +74,7 @@ class AutoscaleStatus(Struct, frozen=True):
 
 
 class AutoscaleDecision(Struct, frozen=True):
-    """`state` replaces the earlier one once `plan` is committed."""
+    """`state` replaces the service's previous state once `plan` is committed."""
 
     plan: Plan
     state: AutoscaleState
@@ -97,14 +96,16 @@ def decide_scale(
     assert scale is not None, "a Scale exists exactly while its service is autoscaled"
     current = desired_replicas(snapshot, service)
     load = load_of(snapshot.tasks_of_service(service.id), usage, replicas=current, now=now)
-    # A new leader does not know what was needed before, so it assumes that all replicas were.
+    # A new leader does not know the earlier recommendations, so it assumes that all replicas were needed.
     state = state or AutoscaleState((Recommendation(monotonic, current),), monotonic, scale.history)
     state = replace(state, history=without_outdated(state.history, service.spec, load))
     needs = _needs(service, load, state.history, seconds_since_change=monotonic - state.changed_at)
     largest = max(needs, key=attrgetter("replicas"), default=Need(current, ""))
     assumed = f", plus {_replicas(load.unmeasured)} not measured yet" if load.unmeasured and needs else ""
     newest = Recommendation(monotonic, autoscale.clamp(largest.replicas), largest.arithmetic + assumed)
-    state = replace(state, recommendations=_with(state.recommendations, newest, autoscale.scale_down_after_seconds))
+    state = replace(
+        state, recommendations=_add_recommendation(state.recommendations, newest, autoscale.scale_down_after_seconds)
+    )
 
     if not needs:
         step = _Step(current, "no change without recent usage samples")
@@ -146,34 +147,34 @@ def _needs(service: Service, load: ServiceLoad, history: StepHistory, *, seconds
     """Return the need of each metric that has a target and samples."""
     if not load.tasks:
         return []
-    # New tasks take load at once, but what they do to memory shows only when they are no longer starting.
-    has_matured = not history.memory_bytes_per_replica or seconds_since_change >= STARTUP_SECONDS + MEAN_SECONDS
+    # New tasks take load at once, but their effect on memory shows only after their startup period.
+    is_warmed_up = not history.memory_bytes_per_replica or seconds_since_change >= STARTUP_SECONDS + MEAN_SECONDS
     needs = (
         cpu_need(service.spec, load),
-        memory_need(service.spec, load, history, may_step=has_matured),
+        memory_need(service.spec, load, history, may_step=is_warmed_up),
         pressure_need(service.spec, load, history, may_step=seconds_since_change >= _SETTLE_SECONDS),
     )
     return [need for need in needs if need is not None]
 
 
-def _with(
+def _add_recommendation(
     earlier: tuple[Recommendation, ...], newest: Recommendation, window_seconds: float
 ) -> tuple[Recommendation, ...]:
-    kept = (each for each in earlier if newest.at - each.at < window_seconds and each.replicas > newest.replicas)
-    return (*kept, newest)
+    higher = (r for r in earlier if newest.at - r.at < window_seconds and r.replicas > newest.replicas)
+    return (*higher, newest)
 
 
 def _step_up(service: Service, load: ServiceLoad, need: Need, state: AutoscaleState, monotonic: float) -> _Step:
     assert service.spec.autoscale is not None
-    current, most = load.replicas, service.spec.autoscale.max_replicas
-    if current >= most:
+    current, maximum = load.replicas, service.spec.autoscale.max_replicas
+    if current >= maximum:
         remedy = f"Allow more replicas: `pyswarm service update --autoscale max=N {service.spec.name}`."
-        return _Step(current, f"not scaling up: {most} is the maximum", remedy)
+        return _Step(current, f"not scaling up: {maximum} is the maximum", remedy)
     if load.waiting:
         return _Step(current, "not scaling up while tasks wait for a node")
-    limit = min(most, max(2 * current, current + STEP_REPLICAS))
+    limit = min(maximum, max(2 * current, current + STEP_REPLICAS))
     if need.replicas > limit:
-        return _Step(limit, f"{need.arithmetic}; {'the maximum is' if limit == most else 'one step allows'} {limit}")
+        return _Step(limit, f"{need.arithmetic}; {'the maximum is' if limit == maximum else 'one step allows'} {limit}")
     # Scaling on a lagging mean adds too few replicas, and those then count as idle and hide the remaining load. Waiting
     # for the mean reaches the right count sooner.
     since = monotonic if state.rising_since is None else state.rising_since
@@ -190,7 +191,7 @@ def _step_down(service: Service, load: ServiceLoad, state: AutoscaleState, monot
     if service.update_status.state in _UPDATE_STATES:
         return _Step(current, "not scaling down until the update has finished")
     window_seconds = service.spec.autoscale.scale_down_after_seconds
-    needed_until = [each.at + window_seconds for each in state.recommendations if each.replicas >= current]
+    needed_until = [r.at + window_seconds for r in state.recommendations if r.replicas >= current]
     wait_seconds = max([*needed_until, state.changed_at + _SETTLE_SECONDS]) - monotonic
     if wait_seconds > 0:
         return _Step(
@@ -210,8 +211,8 @@ def _unmeasured_facts(load: ServiceLoad) -> list[str]:
         "without a recent sample": load.unmeasured - load.starting,
     }
     return [
-        f"{_replicas(count)} {what}, counted as idle to scale up and as on target to scale down"
-        for what, count in counts.items()
+        f"{_replicas(count)} {condition}, counted as idle to scale up and as on target to scale down"
+        for condition, count in counts.items()
         if count
     ]
 

@@ -31,7 +31,7 @@ _MEMORY_DROP_MIN: Final = TOLERANCE / 2
 class ServiceLoad(Struct, frozen=True):
     """The usage of the tasks that are past their start and have a recent sample.
 
-    Of the `replicas` that the service should have, `unmeasured` have no such task; `starting` of those have a new one.
+    Of the `replicas` that the service should have, `unmeasured` have no such task, and `starting` of those have a new task.
     `waiting` counts the tasks that have no node.
     """
 
@@ -82,7 +82,7 @@ def load_of(tasks: Iterable[Task], usage: Mapping[str, MeanUsage], *, replicas: 
 
 
 def cpu_need(spec: ServiceSpec, load: ServiceLoad) -> Need | None:
-    """Return None without a CPU target."""
+    """Return the replicas that CPU usage needs, or None without a CPU target."""
     assert spec.autoscale is not None
     target = target_nano_cpus(spec.autoscale, replica_resources(spec.task_template)) / NANO_CPUS_PER_CPU
     if not target:
@@ -94,7 +94,7 @@ def cpu_need(spec: ServiceSpec, load: ServiceLoad) -> Need | None:
 
 
 def memory_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, may_step: bool) -> Need | None:
-    """Return None without a memory target. Unless `may_step`, the effect of the last step is not known yet."""
+    """Return the need for memory, or None without a target. `may_step` is false until the last step takes effect."""
     assert spec.autoscale is not None
     target = target_memory_bytes(spec.autoscale, replica_resources(spec.task_template))
     if not target:
@@ -106,21 +106,21 @@ def memory_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, m
         return Need(replicas, arithmetic)
     if not may_step:
         return Need(load.replicas, f"{arithmetic}, waiting to see whether the last scaling lowers it")
-    each, before = total // len(load.tasks), history.memory_bytes_per_replica
-    futile = history.futile_memory_steps + 1 if before and each > before * (1 - _MEMORY_DROP_MIN) else 0
+    per_task, before = total // len(load.tasks), history.memory_bytes_per_replica
+    futile = history.futile_memory_steps + 1 if before and per_task > before * (1 - _MEMORY_DROP_MIN) else 0
     if futile >= FUTILE_MEMORY_STEPS_MAX:
         return Need(
             load.replicas,
-            f"{arithmetic}, but the last {futile} steps did not lower it from {format_bytes(each)} per replica",
+            f"{arithmetic}, but the last {futile} steps did not lower it from {format_bytes(per_task)} per replica",
             remedy="More replicas do not lower this service's memory. Look for a leak, or raise or remove the target: "
             f"`pyswarm service update --autoscale memory=SIZE {spec.name}`.",
         )
-    stepped = replace(history, memory_bytes_per_replica=each, futile_memory_steps=futile)
+    stepped = replace(history, memory_bytes_per_replica=per_task, futile_memory_steps=futile)
     return Need(replicas, arithmetic, history=stepped)
 
 
 def pressure_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, may_step: bool) -> Need | None:
-    """Return None without a pressure target or samples. Unless `may_step`, the mean still predates the last step."""
+    """Return the need for CPU pressure, or None without a target or samples. `may_step` is false while the mean lags."""
     assert spec.autoscale is not None
     autoscale, current = spec.autoscale, load.replicas
     target = autoscale.cpu_pressure_percent / 100

@@ -23,8 +23,8 @@ from pyswarm.proto.model.spec import CronSchedule
 from pyswarm.proto.model.states import Concurrency, JobState, TaskState
 
 CLOCK_SECONDS_MAX = 3600.0
-"""A schedule that was processed further into the future than this was processed with a wrong clock. For a smaller lead,
-wait until the clock catches up: the runs in between have already happened.
+"""If a schedule was processed further into the future than this, the clock was wrong. If it is less far ahead, wait
+until the clock catches up, because the runs in between have already happened.
 """
 
 
@@ -45,31 +45,31 @@ def reconcile_scheduled(snapshot: Snapshot, service: Service, *, now: float, new
         return Plan((Update(step.service),), step.recheck_at, step.why)
     changes: list[Change] = []
     recheck_times = [] if step.recheck_at is None else [step.recheck_at]
-    whys: list[str] = []
+    reasons: list[str] = []
     runs: list[JobStatus] = []
-    of_run: defaultdict[int, dict[str, Task]] = defaultdict(dict)
+    by_run: defaultdict[int, dict[str, Task]] = defaultdict(dict)
     for task in snapshot.tasks_of_service(service.id):
-        of_run[task.job_iteration][task.id] = task
+        by_run[task.job_iteration][task.id] = task
     for run in (*service.runs, service.job_status):
-        run_tasks = of_run.pop(run.iteration, {})
+        run_tasks = by_run.pop(run.iteration, {})
         if run.is_active:
             plan = plan_run(snapshot, replace(service, job_status=run), run_tasks, now=now, new_id=new_id)
             changes += plan.changes
             recheck_times += [] if plan.recheck_at is None else [plan.recheck_at]
-            whys += [plan.why] if plan.changes else []
+            reasons += [plan.why] if plan.changes else []
             runs.append(plan.status)
         else:
-            changes += _stopped(run_tasks.values(), f"run {run.iteration} has ended")
+            changes += _stop_tasks(run_tasks.values(), f"run {run.iteration} has ended")
             runs.append(run)
-    changes += _stopped((task for forgotten in of_run.values() for task in forgotten.values()), "its run is forgotten")
+    changes += _stop_tasks((task for tasks in by_run.values() for task in tasks.values()), "its run is forgotten")
     after = replace(service, runs=_retained_runs(schedule, runs[:-1]), job_status=runs[-1])
     if after != service:
         changes.insert(0, Update(after))
-    return Plan(tuple(changes), min(recheck_times, default=None), "; ".join(whys))
+    return Plan(tuple(changes), min(recheck_times, default=None), "; ".join(reasons))
 
 
 def _advance_schedule(service: Service, schedule: CronSchedule, now: float) -> _ScheduleStep:
-    """Follow the schedule up to now."""
+    """Advance the schedule to `now`, and start a run if one is due."""
     status = service.cron
     if service.spec.task_template.force_update > status.forced:
         forced = replace(status, forced=service.spec.task_template.force_update)
@@ -90,11 +90,11 @@ def _advance_schedule(service: Service, schedule: CronSchedule, now: float) -> _
     scheduled_at = last_run_time(schedule, now)
     if scheduled_at <= max(status.since, status.last_at):
         return _ScheduleStep(service, recheck_at)
-    followed = replace(service, cron=replace(status, last_at=scheduled_at, message=""))
-    if why_not := _skip_reason(service, schedule, scheduled_at, now):
-        skipped = replace(followed, cron=replace(followed.cron, message=why_not))
-        return _ScheduleStep(skipped, recheck_at, f"no run: {why_not}")
-    return _ScheduleStep(_with_new_run(followed, schedule, scheduled_at, now), recheck_at, "a run is due")
+    advanced = replace(service, cron=replace(status, last_at=scheduled_at, message=""))
+    if reason := _skip_reason(service, schedule, scheduled_at, now):
+        skipped = replace(advanced, cron=replace(advanced.cron, message=reason))
+        return _ScheduleStep(skipped, recheck_at, f"no run: {reason}")
+    return _ScheduleStep(_with_new_run(advanced, schedule, scheduled_at, now), recheck_at, "a run is due")
 
 
 def _skip_reason(service: Service, schedule: CronSchedule, scheduled_at: float, now: float) -> str:
@@ -125,14 +125,14 @@ def _with_new_run(service: Service, schedule: CronSchedule, scheduled_at: float,
 
 def _retained_runs(schedule: CronSchedule, runs: Sequence[JobStatus]) -> tuple[JobStatus, ...]:
     """Return the runs that are active, and the latest completed and failed ones, in order."""
-    kept = {run.iteration for run in runs if run.is_active}
+    retained = {run.iteration for run in runs if run.is_active}
     for state, count in ((JobState.COMPLETE, schedule.keep_completed), (JobState.FAILED, schedule.keep_failed)):
         ended = [run.iteration for run in runs if run.state is state]
-        kept |= set(ended[len(ended) - count :] if count < len(ended) else ended)
-    return tuple(run for run in runs if run.iteration in kept)
+        retained |= set(ended[len(ended) - count :] if count < len(ended) else ended)
+    return tuple(run for run in runs if run.iteration in retained)
 
 
-def _stopped(tasks: Iterable[Task], why: str) -> list[Change]:
+def _stop_tasks(tasks: Iterable[Task], why: str) -> list[Change]:
     """Shut down running and failed tasks, so that the reaper counts them."""
     to_stop = [t for t in tasks if t.is_wanted and t.state is not TaskState.COMPLETE]
     return [Update(desire(task, TaskState.SHUTDOWN, why)) for task in to_stop]

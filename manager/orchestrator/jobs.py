@@ -4,7 +4,7 @@ A job runs to completion: a replicated job until each of its `total_completions`
 `max_concurrent` at once; a global job until every matching node has one. Each change of its spec begins a new
 iteration, and only that iteration's tasks count. A failed task is retried according to the restart policy ("any" means
 on-failure here). A task whose node is lost or drained is run elsewhere at once, which does not count as an attempt.
-One that is stopped for a move or a restore of its volumes runs again afterwards, whatever the restart policy.
+A task that is stopped for a move or a restore of its volumes runs again afterwards, whatever the restart policy.
 Slots are numbered from 1, as everywhere. Long-running services are handled in reconcile.py.
 """
 
@@ -32,9 +32,7 @@ from pyswarm.proto.model.states import Availability, JobState, NodeState, Restar
 
 
 class _TaskRequest(Struct, frozen=True):
-    """A slot's request for a task, not before `not_before` (seconds since the epoch). None means never, because of
-    `why`.
-    """
+    """A slot's request for a task. `not_before` is a Unix time, or None if the slot has given up because of `why`."""
 
     not_before: float | None
     why: str
@@ -50,7 +48,7 @@ class RunPlan(Struct, frozen=True):
 
 
 def reconcile_job(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
-    """Return the next changes of one job. Deciding again on the result settles after a few rounds."""
+    """Return the next changes of one job. Repeated calls on the result converge after a few rounds."""
     tasks = {task.id: task for task in snapshot.tasks_of_service(service.id)}
     run = plan_run(snapshot, service, tasks, now=now, new_id=new_id)
     changes = run.changes
@@ -67,7 +65,7 @@ def plan_run(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], *,
     slots = _slots_of_iteration(service, reconciled.values())
     requests = _task_requests(snapshot, service, slots, now)
     due = [key for key, request in requests.items() if request.not_before is not None and request.not_before <= now]
-    recheck_times = [w.not_before for w in requests.values() if w.not_before is not None and w.not_before > now]
+    recheck_times = [r.not_before for r in requests.values() if r.not_before is not None and r.not_before > now]
     recheck_times += [] if conditions.recheck_at is None else [conditions.recheck_at]
     for key in due[: _free_concurrency(snapshot, service, slots)]:
         attempt = next_attempt(slots[key].tasks) if key in slots else 0
@@ -141,7 +139,7 @@ def _all_slots(snapshot: Snapshot, service: Service) -> list[SlotKey]:
 
 
 def _is_unsupported(snapshot: Snapshot, service: Service) -> bool:
-    """Whether a global job's run must fail for lack of a node. One that was complete before its nodes left stays so."""
+    """Whether a global job's run must fail for lack of a node. A completed run stays complete if its nodes leave."""
     if service.spec.mode.global_job is None or service.job_status.state is JobState.COMPLETE:
         return False
     return NodeSupport(snapshot, service).rejects_all_nodes
@@ -160,15 +158,15 @@ def _task_request(service: Service, slot: Slot | None, now: float) -> _TaskReque
     if was_withdrawn(newest) or was_stopped_for_volume(newest):
         return _TaskRequest(now, newest.stop_why)
     if newest.state.is_failure:
-        verdict = restart_after_exit(slot, newest, policy, now=now)
+        decision = restart_after_exit(slot, newest, policy, now=now)
     else:
         # It was stopped, or its outcome is unknown because its node is lost. Neither is its own fault.
-        verdict = restart_after_node_loss(policy, now=now, why=f"task {newest.id} could not finish where it was")
-    return _TaskRequest(verdict.start_after, verdict.why)
+        decision = restart_after_node_loss(policy, now=now, why=f"task {newest.id} could not finish where it was")
+    return _TaskRequest(decision.start_after, decision.why)
 
 
 def effective_restart_policy(service: Service) -> RestartPolicy:
-    """A job's task that has succeeded is never restarted, whatever its policy says."""
+    """Return the restart policy. For a job, "any" becomes "on-failure", because a completed task is never restarted."""
     policy = service.spec.task_template.restart_policy
     if service.spec.mode.is_job and policy.condition is RestartCondition.ANY:
         return replace(policy, condition=RestartCondition.ON_FAILURE)
@@ -180,8 +178,8 @@ def _free_concurrency(snapshot: Snapshot, service: Service, slots: Mapping[SlotK
     job = service.spec.mode.replicated_job
     if job is None or job.max_concurrent == 0:
         return None
-    at_work = sum(1 for slot in slots.values() if slot.live or has_stopping_task(snapshot, slot.tasks))
-    return max(0, job.max_concurrent - at_work)
+    active = sum(1 for slot in slots.values() if slot.live or has_stopping_task(snapshot, slot.tasks))
+    return max(0, job.max_concurrent - active)
 
 
 def _new_task(service: Service, key: SlotKey, id: str, why: str, now: float, attempt: int) -> Task:

@@ -3,7 +3,7 @@
 A task with desired state REMOVE is deleted once it has stopped, or if it never reached a node, or if its node is
 permanently gone. A dead task is deleted when its slot has more of them than the history limit. A revision is deleted
 when it is not current and no task refers to it. Deleting earlier would leak containers and free ports that are still in
-use (swarm mistake 21).
+use.
 """
 
 from collections.abc import Iterable
@@ -29,26 +29,26 @@ def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
     service = snapshot.service(service_id)
     tasks = snapshot.tasks_of_service(service_id)
     unwanted = [task for task in tasks if not task.is_wanted]
-    doomed = {task.id: task for task in unwanted if _can_be_deleted(snapshot, task, now)}
+    to_delete = {task.id: task for task in unwanted if _can_be_deleted(snapshot, task, now)}
     if service is not None and (unwanted or service.spec.schedule is not None or service.spec.mode.is_per_node):
-        doomed |= {task.id: task for task in _beyond_history(snapshot, service, tasks)}
-    changes: list[Change] = [Delete("task", task.id, task.version) for task in doomed.values()]
+        to_delete |= {task.id: task for task in _beyond_history(snapshot, service, tasks)}
+    changes: list[Change] = [Delete("task", task.id, task.version) for task in to_delete.values()]
     lost = {id for id in {task.node_id for task in tasks} if is_lost(snapshot.node(id))}
     on_lost_nodes = [task for task in tasks if task.node_id in lost] if lost else []
-    changes += _orphaned(snapshot, service, [task for task in on_lost_nodes if task.id not in doomed], now)
+    changes += _orphan_tasks(snapshot, service, [task for task in on_lost_nodes if task.id not in to_delete], now)
     if service is None:
         changes += [
             Update(desire(task, TaskState.REMOVE, _why_removed(snapshot, task)))
             for task in tasks
-            if task.id not in doomed and task.desired_state < TaskState.REMOVE
+            if task.id not in to_delete and task.desired_state < TaskState.REMOVE
         ]
-    named = {task.spec_version for task in tasks if task.id not in doomed}
+    used_versions = {task.spec_version for task in tasks if task.id not in to_delete}
     if service is not None:
-        named.add(service.spec_version)
-    unnamed = [r for r in snapshot.revisions_of_service(service_id) if r.spec_version not in named]
-    changes += [Delete("revision", revision.id, revision.version) for revision in unnamed if _is_settled(revision)]
+        used_versions.add(service.spec_version)
+    unused = [r for r in snapshot.revisions_of_service(service_id) if r.spec_version not in used_versions]
+    changes += [Delete("revision", revision.id, revision.version) for revision in unused if _is_stored(revision)]
     recheck_at = _next_node_gone_at(snapshot, on_lost_nodes, now)
-    return Plan(tuple(changes), recheck_at, f"forgetting {len(doomed)} tasks" if doomed else "")
+    return Plan(tuple(changes), recheck_at, f"forgetting {len(to_delete)} tasks" if to_delete else "")
 
 
 def _next_node_gone_at(snapshot: Snapshot, tasks: Iterable[Task], now: float) -> float | None:
@@ -71,7 +71,7 @@ def _why_removed(snapshot: Snapshot, task: Task) -> str:
     return f"service {revision.service_name if revision is not None else task.service_id} was removed"
 
 
-def _is_settled(revision: Revision) -> bool:
+def _is_stored(revision: Revision) -> bool:
     return revision.version > 0
 
 
@@ -82,7 +82,7 @@ def _can_be_deleted(snapshot: Snapshot, task: Task, now: float) -> bool:
     return task.state.is_terminal or never_sent or _is_gone(snapshot.node(task.node_id), now)
 
 
-def _orphaned(snapshot: Snapshot, service: Service | None, tasks: list[Task], now: float) -> list[Change]:
+def _orphan_tasks(snapshot: Snapshot, service: Service | None, tasks: list[Task], now: float) -> list[Change]:
     """Tasks of nodes that are permanently gone end as ORPHANED, so that nothing waits for their report."""
     changes: list[Change] = []
     for task in tasks:
@@ -101,34 +101,34 @@ def _beyond_history(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...
     limit = (snapshot.cluster.spec if snapshot.cluster is not None else ClusterSpec()).task_history_retention_limit
     if limit < 0:
         return []
-    # Restart attempts are counted from the history, so it must reach that far back (swarm mistake 24).
+    # Restart attempts are counted from the history, so it must reach that far back.
     attempts = service.spec.task_template.restart_policy.max_attempts
     keep = max(limit, attempts + 1 if attempts > 0 else 0)
     dead: dict[object, list[Task]] = {}
-    forgotten: list[Task] = []
+    obsolete: list[Task] = []
     runs = {run.iteration for run in (*service.runs, service.job_status)}
     if service.spec.schedule is not None:
-        forgotten = [task for task in tasks if task.job_iteration not in runs and task.state.is_terminal]
+        obsolete = [task for task in tasks if task.job_iteration not in runs and task.state.is_terminal]
         tasks = tuple(task for task in tasks if task.job_iteration in runs)
     if service.spec.mode.is_per_node:
         # The slot was removed with its node. Otherwise short-lived nodes would leave their tasks behind forever.
-        forgotten += [task for task in tasks if task.state.is_terminal and snapshot.node(task.node_id) is None]
+        obsolete += [task for task in tasks if task.state.is_terminal and snapshot.node(task.node_id) is None]
         tasks = tuple(task for task in tasks if snapshot.node(task.node_id) is not None)
     for task in tasks:
         # A job's completed tasks are the record of its completion, so those of its current run stay.
         is_result = task.job_iteration in runs and task.state is TaskState.COMPLETE
         if task.state.is_terminal and not task.is_wanted and not (service.spec.mode.is_job and is_result):
             dead.setdefault(slot_key(service, task), []).append(task)
-    excess = forgotten
+    excess = obsolete
     filled = {slot_key(service, task) for task in tasks if task.is_live}
     for key, members in dead.items():
         members.sort(key=age_key, reverse=True)
         # Keep the last task of a slot that was given up: it records that the slot needs no new task.
         # The backoff after a failure that the node caused is computed from that task.
-        beyond = members[keep if key in filled and not is_node_fault(members[0]) else max(keep, 1) :]
-        if beyond and attempts > 0:
+        expired = members[keep if key in filled and not is_node_fault(members[0]) else max(keep, 1) :]
+        if expired and attempts > 0:
             # Tasks that do not count as restart attempts must not push those that do out of the history.
             counted = {task.id for task in list(filter(counts_as_attempt, members))[: attempts + 1]}
-            beyond = [task for task in beyond if task.id not in counted]
-        excess += beyond
+            expired = [task for task in expired if task.id not in counted]
+        excess += expired
     return sorted(excess, key=lambda t: t.id)

@@ -102,7 +102,7 @@ class _Pass:
         self.now = now
         self.new_id = new_id
         self.policy = service.spec.task_template.restart_policy
-        self.stays = is_pinned_to_data(snapshot, service)
+        self.is_pinned = is_pinned_to_data(snapshot, service)
         self.has_cluster_volumes = has_cluster_mount(service.spec.task_template)
         self.eviction_deadlines: dict[str, float] = {}
         self.conditions = ConditionPolicy(snapshot, service, now=now)
@@ -111,7 +111,7 @@ class _Pass:
         self.table = SlotTable(service, self.stored.values())
         self.created: dict[str, Task] = {}
         # Whether a task must leave depends only on its node and its spec, so it is cached by both.
-        self.leaving: dict[tuple[str, int], str] = {}
+        self.eviction_reasons: dict[tuple[str, int], str] = {}
         self.service_after = service
         self.has_adopted_version = False
         self.extra: list[Change] = []
@@ -134,14 +134,14 @@ class _Pass:
         self._update()
         self._start_ready_tasks()
         self._await_ports()
-        changed = [Update(task) for id, task in sorted(self._touched()) if task != self.stored[id]]
+        changed = [Update(task) for id, task in sorted(self._modified_tasks()) if task != self.stored[id]]
         changes: list[Change] = [*self.extra, *changed]
         changes += [Create(task) for task in sorted(self.created.values(), key=lambda t: (t.slot, t.node_id, t.id))]
         if self.service_after != self.service:
             changes.insert(0, Update(self.service_after))
         if not changes:
             changes += self._rebalance()
-        later = [m for m in self.recheck_times if m > self.now]
+        later = [at for at in self.recheck_times if at > self.now]
         return Plan(tuple(changes), min(later) if later else None, "; ".join(dict.fromkeys(self.reasons)))
 
     # -- the parts of a decision
@@ -153,18 +153,18 @@ class _Pass:
         for task in self.stored.values():
             if (
                 task.state < TaskState.ASSIGNED
-                and (present := with_current_version(self.snapshot, self.service, task)) is not task
+                and (updated := with_current_version(self.snapshot, self.service, task)) is not task
             ):
-                self._put(present)
+                self._put(updated)
                 self.has_adopted_version = True
 
     def _end_connection_draining(self) -> None:
         draining = [t for t in self.stored.values() if t.drain_connections_until and t.is_draining_connections]
         if not draining:
             return
-        kept = tasks_that_keep_draining(self.snapshot, self.service, self._slots().values(), now=self.now)
+        still_draining = tasks_that_keep_draining(self.snapshot, self.service, self._slots().values(), now=self.now)
         for task in draining:
-            if task.id in kept:
+            if task.id in still_draining:
                 self.recheck_times.append(task.drain_connections_until)
             else:
                 self._put(replace(task, drain_connections_until=0))
@@ -174,7 +174,7 @@ class _Pass:
         for slot in self._slots().values():
             holds = [(task, hold) for task in slot.live if (hold := stopping_hold(self.snapshot, task))]
             for task, hold in holds:
-                self._desire(task, TaskState.SHUTDOWN, hold.stop_reason)
+                self._set_desired_state(task, TaskState.SHUTDOWN, hold.stop_reason)
             # The task did not end by itself, so the restart policy does not apply; a delay that has begun continues.
             if holds and len(holds) == len(slot.live) and self._may_hold(slot):
                 task, hold = holds[-1]
@@ -188,7 +188,7 @@ class _Pass:
                 continue
             for task in slot.live:
                 if task.id in reasons:
-                    self._desire(task, TaskState.SHUTDOWN, reasons[task.id])
+                    self._set_desired_state(task, TaskState.SHUTDOWN, reasons[task.id])
             # In the middle of an update a slot has two tasks, and both may be lost at once.
             if len(reasons) == len(slot.live) and self.service.spec.mode.global_mode is None:
                 why = reasons[slot.live[-1].id]
@@ -196,25 +196,25 @@ class _Pass:
 
     def _reason_to_leave(self, task: Task) -> str:
         key = (task.node_id, task.spec_version)
-        why = self.leaving.get(key)
+        why = self.eviction_reasons.get(key)
         if why is None:
             revision = self.snapshot.revision_of(task)
             template = revision.task_template if revision is not None else self.service.spec.task_template
             why = reason_to_leave(task, self.snapshot.node(task.node_id), template.placement)
             if task.node_id:
-                self.leaving[key] = why
+                self.eviction_reasons[key] = why
         return why
 
     def _is_moved(self, task: Task) -> bool:
         if self.has_cluster_volumes:
             return self._waits_for_volume_move(task)
         # A task that is tied to its data cannot be replaced elsewhere, so it leaves only when it must.
-        can_move = self.service.spec.mode.replicated is not None and not self.stays
+        can_move = self.service.spec.mode.replicated is not None and not self.is_pinned
         return can_move and bool(reason_to_move(self.snapshot, task, now=self.now))
 
     def _waits_for_volume_move(self, task: Task) -> bool:
         node = self.snapshot.node(task.node_id)
-        if node is None or self.stays or not may_wait_for_move(self.snapshot, task):
+        if node is None or self.is_pinned or not may_wait_for_move(self.snapshot, task):
             return False
         if not is_drained(node) and self._is_eligible(node):
             return False  # only its old spec excludes the node, so the volumes stay
@@ -242,32 +242,32 @@ class _Pass:
                 continue
             dead = [t for t in slot.tasks if t.is_wanted and t.state.is_terminal]
             needs_task = bool(dead) and (not slot.live or restarts_beside_old_task(self.service, slot))
-            verdict = self._verdict_on(slot, dead[-1]) if needs_task and self._may_hold(slot) else None
-            if verdict is not None and self._leaves_empty(dead[-1], verdict):
+            decision = self._restart_decision(slot, dead[-1]) if needs_task and self._may_hold(slot) else None
+            if decision is not None and self._defers_replacement(dead[-1], decision):
                 dead.pop()
-                verdict = None
+                decision = None
             for task in dead:
-                self._desire(task, TaskState.SHUTDOWN, "it has ended")
-            if verdict is not None:
-                self._replace(slot, verdict)
+                self._set_desired_state(task, TaskState.SHUTDOWN, "it has ended")
+            if decision is not None:
+                self._replace(slot, decision)
 
-    def _verdict_on(self, slot: Slot, dead: Task) -> RestartDecision:
+    def _restart_decision(self, slot: Slot, dead: Task) -> RestartDecision:
         if dead.spec_version != self.service.spec_version:
             return RestartDecision(self.now, f"task {dead.id} ended and its spec is outdated")
         if dead.state is TaskState.ORPHANED:
             return restart_after_node_loss(self.policy, now=self.now, why=f"the node of task {dead.id} was removed")
-        verdict = restart_after_exit(slot, dead, self.policy, now=self.now)
-        return replace(verdict, why=f"{verdict.why} (index {dead.version})")
+        decision = restart_after_exit(slot, dead, self.policy, now=self.now)
+        return replace(decision, why=f"{decision.why} (index {dead.version})")
 
-    def _leaves_empty(self, dead: Task, verdict: RestartDecision) -> bool:
+    def _defers_replacement(self, dead: Task, decision: RestartDecision) -> bool:
         """Whether to create a slot's next task only when it may run, because the last one failed while preparing.
 
         Until then the rejected task stays wanted, which is how later decisions know that the slot was not given up.
         """
         was_not_prepared = dead.state is TaskState.REJECTED or is_node_fault(dead)
-        if not was_not_prepared or verdict.start_after is None or verdict.start_after <= self.now:
+        if not was_not_prepared or decision.start_after is None or decision.start_after <= self.now:
             return False
-        self.recheck_times.append(verdict.start_after)
+        self.recheck_times.append(decision.start_after)
         return True
 
     def _may_hold(self, slot: Slot) -> bool:
@@ -291,25 +291,25 @@ class _Pass:
         return NodeSupport(self.snapshot, self.service)
 
     def _scale_to_replicas(self) -> None:
-        wanted = desired_replicas(self.snapshot, self.service)
+        desired = desired_replicas(self.snapshot, self.service)
         slots = self._slots()
-        step = decide_scaling(self.snapshot, self.service, slots, wanted)
+        step = decide_scaling(self.snapshot, self.service, slots, desired)
         if step.remove:
-            is_gap = len(slots) == wanted
-            change = f"its slots are to be 1 to {wanted}" if is_gap else f"scaled down to {wanted} replicas"
-            why = f"{change} ({self._origin_of_count()})"
+            is_gap = len(slots) == desired
+            change = f"its slots are to be 1 to {desired}" if is_gap else f"scaled down to {desired} replicas"
+            why = f"{change} ({self._replica_count_source()})"
             for slot in step.remove:
                 for task in slot.tasks:
-                    self._desire(task, TaskState.REMOVE, why)
+                    self._set_desired_state(task, TaskState.REMOVE, why)
             self.reasons.append(why)
         elif step.add:
-            replicas = "1 replica" if wanted == 1 else f"{wanted} replicas"
-            origin = self._origin_of_count()
+            replicas = "1 replica" if desired == 1 else f"{desired} replicas"
+            origin = self._replica_count_source()
             for number in step.add:
                 self._create(number, "", self.now, f"the service needs {replicas} ({origin})")
-            self.reasons.append(f"{len(slots)} of {wanted} slots filled")
+            self.reasons.append(f"{len(slots)} of {desired} slots filled")
 
-    def _origin_of_count(self) -> str:
+    def _replica_count_source(self) -> str:
         scale = self.snapshot.find(Scale, self.service.id)
         if scale is None or not scale.reason:
             return f"Raft index {self.service.version}"
@@ -322,7 +322,7 @@ class _Pass:
             if not self._may_hold(slot) and not is_lost(node):
                 why = "its node is no longer eligible for this service" + (f" (index {node.version})" if node else "")
                 for task in slot.tasks:
-                    self._desire(task, TaskState.REMOVE, why)
+                    self._set_desired_state(task, TaskState.REMOVE, why)
         for node in self.snapshot.nodes():
             slot_or_none = slots.get(node.id)
             start_after = self.now if slot_or_none is None else self._may_start_again(slot_or_none)
@@ -373,10 +373,10 @@ class _Pass:
             or not can_be_rebalanced(self.service)
         ):
             return ()
-        is_worth_it, recheck_at = should_rebalance(self.snapshot, self.service, now=self.now)
+        is_uneven, recheck_at = should_rebalance(self.snapshot, self.service, now=self.now)
         if recheck_at is not None:
             self.recheck_times.append(recheck_at)
-        if not is_worth_it or any(len(slot.live) != 1 or not slot.is_running for slot in self._slots().values()):
+        if not is_uneven or any(len(slot.live) != 1 or not slot.is_running for slot in self._slots().values()):
             return ()
         plan, _ = rebalance(self.snapshot, [self.service], now=self.now)
         if plan.why:
@@ -410,8 +410,8 @@ class _Pass:
             # Start-first keeps only a running task; any other serves nothing while its replacement starts.
             running = [] if stops_first else [t for t in slot.live if t.state is TaskState.RUNNING]
             # With retries, the newer of two running tasks has not lasted the monitor time yet.
-            kept = running[:1] if retries_failed_tasks(self.service) else running[-1:]
-            for task in (t for t in slot.live if t not in kept):
+            retained = running[:1] if retries_failed_tasks(self.service) else running[-1:]
+            for task in (t for t in slot.live if t not in retained):
                 self._stop_replaced(slot, task, step.why)
             node_id = str(slot.key) if isinstance(slot.key, str) else ""
             self._create(0 if node_id else int(slot.key), node_id, self.now, step.why)
@@ -420,12 +420,12 @@ class _Pass:
         due_at = stop_first_fallback_at(self.snapshot, self.service, now=self.now)
         if due_at <= self.now:
             for task in tasks:
-                self._desire(task, TaskState.SHUTDOWN, "no other node has capacity for its slot's new task")
+                self._set_desired_state(task, TaskState.SHUTDOWN, "no other node has capacity for its slot's new task")
         elif math.isfinite(due_at):
             self.recheck_times.append(due_at)
 
     def _next_update_step(self) -> UpdateStep:
-        """Return the update's next step, without the slots whose new task could not start now. They come last."""
+        """Return the update's next step. Slots whose new task could not start now are left out and updated last."""
         slots = self._slots()
         removal = ""
         if self.service.spec.stable_slots:
@@ -476,7 +476,7 @@ class _Pass:
                 if past_timestamp(task.start_after - longest, now=self.now) + longest > self.now:
                     self.recheck_times.append(task.start_after)
                 elif task.id not in self.created and self._predecessors_stopped(slot, task):
-                    self._desire(task, TaskState.RUNNING)
+                    self._set_desired_state(task, TaskState.RUNNING)
 
     def _await_ports(self) -> None:
         if self.service.spec_version == 1 or self.service_after.spec_version != self.service.spec_version:
@@ -495,7 +495,7 @@ class _Pass:
         if not stopping:
             return True
         if self.service.spec.stable_slots or has_writable_mount(self.service.spec.task_template):
-            # never overlap two writers or two members with one identity, however long the first takes to stop
+            # Never overlap two writers, or two members with the same identity, however long the first takes to stop.
             return False
         deadline = task.start_after + STOP_WAIT_SECONDS + max(map(self._stop_allowance_seconds, stopping))
         self.recheck_times.append(deadline)
@@ -511,14 +511,14 @@ class _Pass:
 
     # -- the changes
 
-    def _desire(self, task: Task, state: TaskState, why: Why = "") -> None:
+    def _set_desired_state(self, task: Task, state: TaskState, why: Why = "") -> None:
         current = self.tasks.get(task.id)
         if current is not None:
             self._put(desire(current, state, str(why), storable(self.snapshot, why)))
 
     def _stop_replaced(self, slot: Slot, task: Task, why: str) -> None:
         """Stop a task; if another one of its slot runs, possibly only after its connections have closed."""
-        self._desire(task, TaskState.SHUTDOWN, why)
+        self._set_desired_state(task, TaskState.SHUTDOWN, why)
         has_successor = any(t.id != task.id and t.state is TaskState.RUNNING for t in slot.live)
         if has_successor and may_drain_connections(self.snapshot, self.service, slot, task):
             self._put(replace(self.tasks[task.id], drain_connections_until=int(self.now) + CONNECTION_DRAIN_SECONDS))
@@ -527,14 +527,14 @@ class _Pass:
         self.tasks[task.id] = task
         self.table.put(task)
 
-    def _touched(self) -> list[tuple[str, Task]]:
+    def _modified_tasks(self) -> list[tuple[str, Task]]:
         return [(id, task) for id, task in self.tasks.items() if task is not self.stored[id]]
 
-    def _replace(self, slot: Slot, verdict: RestartDecision) -> None:
-        self.reasons.append(verdict.why)
-        if verdict.start_after is not None:
+    def _replace(self, slot: Slot, decision: RestartDecision) -> None:
+        self.reasons.append(decision.why)
+        if decision.start_after is not None:
             node_id = str(slot.key) if isinstance(slot.key, str) else ""
-            self._create(0 if node_id else int(slot.key), node_id, verdict.start_after, verdict.why)
+            self._create(0 if node_id else int(slot.key), node_id, decision.start_after, decision.why)
 
     def _create(self, slot: int, node_id: str, start_after: float, why: str) -> None:
         others = self.table.tasks_in(node_id or slot)

@@ -1,7 +1,7 @@
 """Restart policy: decide whether and when a dead task's slot gets a new task (pure).
 
 All inputs are in the store: how the task ended, how many preceded it in its slot, and when. So a new leader decides as
-the old one would have, and a delay that has begun continues (swarm mistakes 23, 24).
+the old one would have, and a delay that has begun continues.
 """
 
 from itertools import takewhile
@@ -22,9 +22,7 @@ NODE_FAULT_BACKOFF_SECONDS_MAX = 30.0
 
 
 class RestartDecision(Struct, frozen=True):
-    """`start_after` (seconds since the epoch) is when the new task may run, or None for no new task. `why` is the
-    reason.
-    """
+    """`start_after` is the Unix time at which the new task may run, or None for no new task. `why` is the reason."""
 
     start_after: float | None
     why: str
@@ -72,11 +70,11 @@ def retry_after_node_fault(slot: Slot, dead: Task, *, now: float) -> float:
     return past_timestamp(dead.status.timestamp, now=now) + delay
 
 
-def delay_of(policy: RestartPolicy, quick_ends: int) -> float:
+def delay_of(policy: RestartPolicy, crashes: int) -> float:
     """Return the crash loop backoff, which doubles with each consecutive quick exit, up to a limit."""
-    if quick_ends < 2:
+    if crashes < 2:
         return policy.delay_seconds
-    doubled = max(policy.delay_seconds, LEAST_BACKOFF_SECONDS) * 2.0 ** min(quick_ends - 1, 40)
+    doubled = max(policy.delay_seconds, LEAST_BACKOFF_SECONDS) * 2.0 ** min(crashes - 1, 40)
     return max(policy.delay_seconds, min(doubled, policy.max_delay_seconds))
 
 

@@ -42,47 +42,47 @@ def decide_moves(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, S
     for slot in slots.values():
         if not slot.live or (len(slot.live) == 1 and slot.live[0].move is None and slot.live[0].node_id not in drained):
             continue
-        leaving = {t.id: why for t in slot.live if (why := reason_to_move(snapshot, t, now=now))}
-        if not leaving:
+        move_reasons = {t.id: reason for t in slot.live if (reason := reason_to_move(snapshot, t, now=now))}
+        if not move_reasons:
             stop += [(task, "its slot has another running task") for task in _surplus(slot)]
             continue
-        why = next(iter(leaving.values()))
-        staying = [t for t in slot.live if t.id not in leaving]
-        late = [t for t in slot.live if _is_late(snapshot, t, now)]
+        reason = next(iter(move_reasons.values()))
+        staying = [t for t in slot.live if t.id not in move_reasons]
+        overdue = [t for t in slot.live if _is_overdue(snapshot, t, now)]
         if any(t.state is TaskState.RUNNING for t in staying):
-            stop += [(t, leaving[t.id]) for t in slot.live if t.id in leaving]
-        elif late:
-            unmark += late
+            stop += [(t, move_reasons[t.id]) for t in slot.live if t.id in move_reasons]
+        elif overdue:
+            unmark += overdue
             stop += [(t, "the move timed out, so the task that it was to replace stays") for t in staying]
         else:
-            recheck_times += [m for t in slot.live if (m := _ends_at(snapshot, t)) is not None]
+            recheck_times += [at for t in slot.live if (at := _move_deadline(snapshot, t)) is not None]
             if not staying and len(slot.live) > 1:
                 # Both tasks of a move have to leave. One of them holds the slot until the next one runs.
-                stop += [(task, leaving[task.id]) for task in slot.live[:-1]]
+                stop += [(task, move_reasons[task.id]) for task in slot.live[:-1]]
             # While a task stopped by an earlier move may still run, a new one would be a third container. Its end
             # triggers another pass.
             elif not staying and not has_stopping_task(snapshot, slot.tasks):
                 start_after = _may_start_at(service, slot, now)
                 recheck_times += [] if start_after is None else [start_after]
                 if start_after is not None and start_after <= now:
-                    waiting.append((slot, why))
+                    waiting.append((slot, reason))
     free_budget = disruption_budget(service, len(slots)) - disturbed(snapshot, slots.values(), now=now)
-    begun = waiting[: max(0, free_budget)]
+    started = waiting[: max(0, free_budget)]
     if not starts_first(service):
-        stop += [(task, why) for slot, why in begun for task in slot.live]
-    return MoveStep(tuple(stop), tuple(begun), tuple(unmark), tuple(recheck_times))
+        stop += [(task, reason) for slot, reason in started for task in slot.live]
+    return MoveStep(tuple(stop), tuple(started), tuple(unmark), tuple(recheck_times))
 
 
 def reason_to_move(snapshot: Snapshot, task: Task, *, now: float) -> str:
-    """Return why a running task is to be moved, "" when it may stay, or must leave at once."""
+    """Return why a running task should be moved, or "" if it may stay or must leave at once."""
     if task.state is not TaskState.RUNNING or not task.is_live:
         return ""
     node = snapshot.node(task.node_id)
     if node is None or is_lost(node):
         return ""
     if is_drained(node):
-        since = f"node {node.description.hostname or node.id} is drained (index {node.version})"
-        return since if now < drained_by(node) else ""
+        reason = f"node {node.description.hostname or node.id} is drained (index {node.version})"
+        return reason if now < drained_by(node) else ""
     return task.move.why if task.move is not None else ""
 
 
@@ -127,17 +127,17 @@ def _surplus(slot: Slot) -> list[Task]:
     if len(slot.live) < 2:
         return []
     newest = max(t.spec_version for t in slot.live)
-    alike = [t for t in slot.live if t.spec_version == newest]
-    keep = next((t for t in alike if t.state is TaskState.RUNNING), None)
-    return [] if keep is None else [t for t in alike if t.id != keep.id]
+    current = [t for t in slot.live if t.spec_version == newest]
+    keep = next((t for t in current if t.state is TaskState.RUNNING), None)
+    return [] if keep is None else [t for t in current if t.id != keep.id]
 
 
-def _is_late(snapshot: Snapshot, task: Task, now: float) -> bool:
-    ends_at = _ends_at(snapshot, task)
+def _is_overdue(snapshot: Snapshot, task: Task, now: float) -> bool:
+    ends_at = _move_deadline(snapshot, task)
     return task.move is not None and ends_at is not None and ends_at <= now and task.state is TaskState.RUNNING
 
 
-def _ends_at(snapshot: Snapshot, task: Task) -> float | None:
+def _move_deadline(snapshot: Snapshot, task: Task) -> float | None:
     """Return the deadline of a task's move (on a drained node, the drain's); None if it is not being moved."""
     node = snapshot.node(task.node_id)
     if node is not None and is_drained(node):

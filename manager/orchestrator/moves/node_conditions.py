@@ -28,7 +28,7 @@ RECHECK_SECONDS: Final = 5.0
 
 
 class ConditionPolicy:
-    """For one decision about one service. `recheck_at` is when the answers may change without a relevant event."""
+    """Valid for one reconciliation of one service. `recheck_at` is when its answers may change without an event."""
 
     def __init__(self, snapshot: Snapshot, service: Service, *, now: float) -> None:
         self._snapshot = snapshot
@@ -55,8 +55,8 @@ class ConditionPolicy:
         if condition.severity <= self.tolerated(revision):
             self.recheck_at = self._now + RECHECK_SECONDS
             return None
-        why = f"{_describe(node, condition)} (index {node.version})"
-        return replace(desire(task, TaskState.SHUTDOWN, why), move=Move(why, self._now))
+        reason = f"{_describe(node, condition)} (index {node.version})"
+        return replace(desire(task, TaskState.SHUTDOWN, reason), move=Move(reason, self._now))
 
     def why_update_waits(self, slot: Slot) -> str:
         """Return why a slot keeps its running task for now: its replacement could start neither there nor elsewhere."""

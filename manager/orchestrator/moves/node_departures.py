@@ -26,8 +26,8 @@ from pyswarm.proto.model.states import Availability, Role, TaskState
 from pyswarm.proto.model.volumes import ManagedVolume
 
 NEVER_JOINED_SECONDS = 2 * STARTUP_SECONDS_MAX
-"""By then the machine has abandoned its join attempt, and its key with it. It waits once for a manager and once for a
-session.
+"""After this long, a machine has abandoned its join attempt and discarded its key. A join has two waits: one for a
+manager and one for a session.
 """
 
 _DEADLINE_JITTER_SECONDS = 1.0
@@ -73,12 +73,12 @@ def remove_if_dead(
     is_voter = node.id in voters or node.manager_status is not None
     if _never_joined(node) and not is_voter and down_seconds >= NEVER_JOINED_SECONDS:
         return replace(remove_node(snapshot, node.id, force=False, now=now), why="it never finished joining")
-    allowed = cluster.spec.remove_down_nodes_after_seconds
+    limit = cluster.spec.remove_down_nodes_after_seconds
     reason = node_reason(node.status)
     is_kept = reason.code in (ReasonCode.NOT_REMOVED, ReasonCode.NOT_REMOVED_WITH_DATA)
     status = reason.args["status"] if is_kept else node.status.message
     why: Why = status
-    if allowed and down_seconds >= allowed:
+    if limit and down_seconds >= limit:
         if is_voter or Role.MANAGER in (node.role, node.spec.role):
             why = ReasonCode.NOT_REMOVED.of(status=status, cause="it is a manager")
         elif operation := volume_operation_on(snapshot, node.id):
@@ -90,8 +90,8 @@ def remove_if_dead(
         elif volume := _relocated_volume_on(snapshot, node):
             why = ReasonCode.NOT_REMOVED_WITH_DATA.of(status=status, kind="volume", owner=volume)
         else:
-            return replace(remove_node(snapshot, node.id, force=False, now=now), why=f"it was down for {allowed:g} s")
-    elif allowed:
+            return replace(remove_node(snapshot, node.id, force=False, now=now), why=f"it was down for {limit:g} s")
+    elif limit:
         return Plan()  # an earlier leader's message stays until this leader has waited the full time
     changed = replace(node.status, message=str(why), reason=storable(snapshot, why))
     return Plan() if changed == node.status else Plan((Update(replace(node, status=changed)),), why=changed.message)
@@ -105,16 +105,16 @@ def _never_joined(node: Node) -> bool:
 def _service_with_data(snapshot: Snapshot, node: Node) -> str:
     """Return the name of a service that would wait for volumes of the node, "" when there is none."""
     tasks = snapshot.tasks_of_node(node.id)
-    ran = {task.service_id for task in tasks if task.status.running_at and not _has_data_left(snapshot, task)}
+    service_ids = {task.service_id for task in tasks if task.status.running_at and not _has_data_moved(snapshot, task)}
     service_names = {location.id.rpartition(".")[0] for location in snapshot.found_by(VolumeHome, "node", node.id)}
-    services = [*map(snapshot.service, ran), *map(snapshot.service_by_name, service_names)]
+    services = [*map(snapshot.service, service_ids), *map(snapshot.service_by_name, service_names)]
     waiting = (
         service.spec.name for service in services if service is not None and is_pinned_to_data(snapshot, service)
     )
     return min(waiting, default="")
 
 
-def _has_data_left(snapshot: Snapshot, task: Task) -> bool:
+def _has_data_moved(snapshot: Snapshot, task: Task) -> bool:
     """Whether all volumes of a task have since been moved to, or restored on, another node."""
     revision = snapshot.revision_of(task)
     volumes = () if revision is None else local_volumes(revision.task_template, revision.service_name, task.slot)

@@ -2,7 +2,7 @@
 
 Reservations are checked when a task is placed, but a node may shrink afterwards: less memory, or a GPU taken out. Tasks
 that no longer fit are moved as by a rebalance, the lowest priority and the newest first. Every kind of resource is
-checked for every task (swarm mistake 38). Tasks of global services and jobs, and those with data on the node, stay
+checked for every task. Tasks of global services and jobs, and those with data on the node, stay
 because they can run nowhere else. The node's total counts, not its allocatable resources, so tasks that were placed
 before an agent began to reserve some for the system keep running.
 """
@@ -23,22 +23,22 @@ from pyswarm.proto.model.states import TaskState
 
 def evict_overcommitted(snapshot: Snapshot, node: Node, *, now: float) -> Plan:
     """Return the plan that marks the tasks that no longer fit the node to be moved."""
-    held = [
+    assigned = [
         (t, r)
         for t in snapshot.tasks_of_node(node.id)
         if holds_resources(t) and (r := snapshot.revision_of(t)) is not None
     ]
-    held.sort(key=lambda one: (-one[1].task_template.placement.priority, one[0].created_at, one[0].id))
+    assigned.sort(key=lambda pair: (-pair[1].task_template.placement.priority, pair[0].created_at, pair[0].id))
     free, generic = node.description.resources, GenericResourcePool(node.description.resources.generic)
     surplus: list[Task] = []
-    for task, revision in held:
-        wanted = reservations_of(revision.task_template)
-        if wanted == NO_RESOURCES:
+    for task, revision in assigned:
+        reserved = reservations_of(revision.task_template)
+        if reserved == NO_RESOURCES:
             continue
-        if _fits(wanted, free, has_pids=bool(node.description.resources.pids)) and generic.are_free(
+        if _fits(reserved, free, has_pids=bool(node.description.resources.pids)) and generic.are_free(
             task.assigned_generic
         ):
-            free -= wanted
+            free -= reserved
             generic.take(task.assigned_generic)
         elif _can_be_moved(snapshot, task, revision):
             surplus.append(task)
@@ -47,11 +47,11 @@ def evict_overcommitted(snapshot: Snapshot, node: Node, *, now: float) -> Plan:
     return Plan(marks, why=why if marks else "")
 
 
-def _fits(wanted: Resources, free: Resources, *, has_pids: bool) -> bool:
+def _fits(reserved: Resources, free: Resources, *, has_pids: bool) -> bool:
     return (
-        wanted.nano_cpus <= max(0, free.nano_cpus)
-        and wanted.memory_bytes <= max(0, free.memory_bytes)
-        and not (has_pids and wanted.pids > max(0, free.pids))
+        reserved.nano_cpus <= max(0, free.nano_cpus)
+        and reserved.memory_bytes <= max(0, free.memory_bytes)
+        and not (has_pids and reserved.pids > max(0, free.pids))
     )
 
 

@@ -23,12 +23,12 @@ def placement_violations(snapshot: Snapshot, service: Service) -> tuple[str, ...
     violations: list[str] = []
     running = list(_running(snapshot, service.id))
     if limit := placement.max_replicas:
-        of_node = Counter(task.node_id for task in running)
-        if more := sum(max(0, count - limit) for count in of_node.values()):
-            violations.append(f"{_tasks(more)} more than the limit of {limit} per node allows")
+        by_node = Counter(task.node_id for task in running)
+        if excess := sum(max(0, count - limit) for count in by_node.values()):
+            violations.append(f"{_tasks_run_text(excess)} more than the limit of {limit} per node allows")
     for text in placement.affinities:
-        if broken := _count_violations(snapshot, service, running, parse_affinity(text)):
-            violations.append(f"{_tasks(broken)} where the affinity {text} does not allow it")
+        if violating := _count_violations(snapshot, service, running, parse_affinity(text)):
+            violations.append(f"{_tasks_run_text(violating)} where the affinity {text} does not allow it")
     return tuple(violations)
 
 
@@ -64,5 +64,5 @@ def _running(snapshot: Snapshot, service_id: str) -> Iterator[Task]:
     return (t for t in snapshot.tasks_of_service(service_id) if t.is_live and t.state is TaskState.RUNNING)
 
 
-def _tasks(count: int) -> str:
+def _tasks_run_text(count: int) -> str:
     return "1 task runs" if count == 1 else f"{count} tasks run"

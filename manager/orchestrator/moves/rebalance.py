@@ -37,7 +37,7 @@ SETTLED_SECONDS = 10.0
 """A node that became ready this recently may go down again, so automatic rebalancing waits."""
 
 WIDE_NODES = 30
-"""From this many nodes on, a rebalanced service gets its own node pool, because it is queried for each task."""
+"""With at least this many nodes, a rebalanced service gets its own node pool, which is queried for each task."""
 
 
 class PlannedMove(Struct, frozen=True):
@@ -55,7 +55,7 @@ def rebalance(snapshot: Snapshot, services: Iterable[Service], *, now: float) ->
 
 def should_rebalance(snapshot: Snapshot, service: Service, *, now: float) -> tuple[bool, float | None]:
     """Return whether a full rebalance is worthwhile, and when to check again: new nodes must settle first."""
-    held = Counter(task.node_id for task in snapshot.tasks_of_service(service.id) if task.is_live)
+    by_node = Counter(task.node_id for task in snapshot.tasks_of_service(service.id) if task.is_live)
     counts: list[int] = []
     settle_times: list[float] = []
     supports = NodeSupport(snapshot, service)
@@ -64,12 +64,12 @@ def should_rebalance(snapshot: Snapshot, service: Service, *, now: float) -> tup
             continue
         if not satisfies(node, service.spec.task_template.placement.constraints) or not supports(node):
             continue
-        if not held[node.id] and severity_of(node, service.spec.task_template.networks):
+        if not by_node[node.id] and severity_of(node, service.spec.task_template.networks):
             continue
         settled_at = node.status.changed_at + SETTLED_SECONDS
         if settled_at > now:
             settle_times.append(settled_at)
-        counts.append(held[node.id])
+        counts.append(by_node[node.id])
     is_uneven = bool(counts) and max(counts) - min(counts) > 1
     return is_uneven and not settle_times, min(settle_times, default=None) if is_uneven else None
 
@@ -111,17 +111,17 @@ def _moves(snapshot: Snapshot, service: Service, table: NodeTable, now: float) -
     if not can_be_rebalanced(service):
         return []
     loads = _Loads(service, table)
-    left: dict[str, list[Task]] = {}
+    movable: dict[str, list[Task]] = {}
     for slot in slots_of(service, snapshot.tasks_of_service(service.id)).values():
         if (task := _movable(slot)) is not None and task.node_id in table.infos:
-            left.setdefault(task.node_id, []).append(task)
+            movable.setdefault(task.node_id, []).append(task)
     moves: list[PlannedMove] = []
-    fullest = Ranking((loads.path_of(table.infos[id]) for id in left), loads.rank_of)
+    fullest = Ranking((loads.path_of(table.infos[id]) for id in movable), loads.rank_of)
     placer = _TrialPlacer(snapshot, table, now)
     while (path := fullest.best()) is not None:
         # The highest slot of the node that has most of the service.
-        task = left[path[-1]].pop()
-        if not left[path[-1]]:
+        task = movable[path[-1]].pop()
+        if not movable[path[-1]]:
             fullest.remove(path)
         revision = snapshot.revision_of(task)
         if revision is not None and has_cluster_mount(revision.task_template):
@@ -155,15 +155,15 @@ def _movable(slot: Slot) -> Task | None:
 
 def _better_node(task: Task, revision: Revision, table: NodeTable, loads: "_Loads", placer: "_TrialPlacer") -> str:
     """Move the task in the table and return its new node, or leave it and return ""."""
-    here = table.infos[task.node_id]
-    before = loads.of(here)
+    source = table.infos[task.node_id]
+    before = loads.of(source)
     table.lift(task, revision)
-    loads.change(here, -1)
+    loads.change(source, -1)
     moved = replace(task, node_id="", id=f"{task.id}-moved")
     if has_cluster_mount(revision.task_template):
         to_node = placer.choose_with_volumes(moved, revision, loads)
     else:
-        to_node = placer.choose(moved, revision, here)
+        to_node = placer.choose(moved, revision, source)
     if to_node:
         loads.change(table.infos[to_node], 1)
         is_impaired = severity_of(table.infos[to_node].node, revision.task_template.networks)
@@ -173,13 +173,13 @@ def _better_node(task: Task, revision: Revision, table: NodeTable, loads: "_Load
         table.roll_back([moved])
         placer.changed(table.infos[to_node], -1)
     table.put_back(task, revision)
-    placer.changed(here, 1)
-    loads.change(here, 1)
+    placer.changed(source, 1)
+    loads.change(source, 1)
     return ""
 
 
 class _TrialPlacer:
-    """Where the scheduler would place the tasks of a service, one after the other."""
+    """Simulates where the scheduler would place a service's tasks, one at a time."""
 
     def __init__(self, snapshot: Snapshot, table: NodeTable, now: float) -> None:
         self._snapshot = snapshot
@@ -204,7 +204,7 @@ class _TrialPlacer:
     def choose_with_volumes(self, task: Task, revision: Revision, loads: "_Loads") -> str:
         """As `choose`, for a task that the scheduler would keep with its cluster volumes."""
         affinity_filter = affinity_filter_for(self._snapshot, revision, self._table)
-        for info in sorted(self._table.infos.values(), key=lambda each: (loads.of(each), each.node.id)):
+        for info in sorted(self._table.infos.values(), key=lambda i: (loads.of(i), i.node.id)):
             if not refusal(info, revision, affinity_filter):
                 self._table.book(task, info, revision)
                 return info.node.id
@@ -221,8 +221,7 @@ class _TrialPlacer:
 
 
 class _Loads:
-    """A node's load as a tuple: the service's tasks on each of its label branches (outermost first) and on the node,
-    then all tasks on the node.
+    """Node loads as tuples: the service's tasks in each label branch (outermost first), on the node, then all tasks.
 
     A move is an improvement if the target's load with the task is lower than the source's was. Tuples are compared in
     this order, since a one-for-one swap on a level leaves that level unchanged.

@@ -31,16 +31,16 @@ def eviction_deadline(snapshot: Snapshot, node: Node) -> float:
     if volumes_moving_off(snapshot, node.id):
         return math.inf
     deadline, counted_until = since + node.spec.drain_timeout_seconds, since
-    moves = [each for each in snapshot.all(VolumeOperation) if _leaves(each, node.id)]
-    for move in sorted(moves, key=lambda each: each.created_at):
+    moves = [op for op in snapshot.all(VolumeOperation) if _is_move_from(op, node.id)]
+    for move in sorted(moves, key=lambda op: op.created_at):
         deadline += max(0.0, move.phase_since - max(counted_until, move.created_at))
         counted_until = max(counted_until, move.phase_since)
     return deadline
 
 
 def volumes_moving_off(snapshot: Snapshot, node_id: str) -> list[str]:
-    """A committed move counts until it has ended, because it returns to its source if the activation fails."""
-    moves = (each for each in snapshot.found_by(VolumeOperation, "node", node_id) if _leaves(each, node_id))
+    """List the volumes being moved off a node. A committed move counts until it ends, as its activation may fail."""
+    moves = (op for op in snapshot.found_by(VolumeOperation, "node", node_id) if _is_move_from(op, node_id))
     return [volume.name for move in moves for volume in move.volumes]
 
 
@@ -50,9 +50,9 @@ def why_update_awaits_move(snapshot: Snapshot, service: Service, slot: Slot) -> 
     node = snapshot.node(task.node_id)
     if node is None or task.state is not TaskState.RUNNING or satisfies(node, template.placement.constraints):
         return ""
-    kept = cluster_mounts(template, service.spec.name, task.slot).keys() & cluster_volumes_of(snapshot, task)
-    return f"cluster volume {min(kept)} must first move to a node that meets the constraints" if kept else ""
+    volumes = cluster_mounts(template, service.spec.name, task.slot).keys() & cluster_volumes_of(snapshot, task)
+    return f"cluster volume {min(volumes)} must first move to a node that meets the constraints" if volumes else ""
 
 
-def _leaves(operation: VolumeOperation, node_id: str) -> bool:
+def _is_move_from(operation: VolumeOperation, node_id: str) -> bool:
     return operation.kind is OperationKind.MOVE and operation.source_node_id == node_id
