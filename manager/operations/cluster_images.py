@@ -105,11 +105,7 @@ def check_all_nodes_support(snapshot: Snapshot, architecture: str, older: Collec
 def confirm_image(snapshot: Snapshot, digest: str, node_id: str, *, has_it: bool) -> Plan:
     """Record whether an assigned node has the image. A report from any other node changes nothing."""
     changes = [
-        Update(
-            replace(
-                image, holders=_with_id(image.holders, node_id) if has_it else _without_ids(image.holders, {node_id})
-            )
-        )
+        Update(replace(image, holders=(_with_id if has_it else _without_id)(image.holders, node_id)))
         for image in snapshot.found_by(ClusterImage, "node", node_id)
         if image.digest == digest and (node_id in image.holders) != has_it
     ]
@@ -225,5 +221,5 @@ def _with_id(ids: tuple[str, ...], id: str) -> tuple[str, ...]:
     return ids if id in ids else (*ids, id)
 
 
-def _without_ids(ids: tuple[str, ...], removed: Collection[str]) -> tuple[str, ...]:
-    return tuple(id for id in ids if id not in removed)
+def _without_id(ids: tuple[str, ...], id: str) -> tuple[str, ...]:
+    return tuple(other for other in ids if other != id)

@@ -62,8 +62,7 @@ def newest_config(snapshot: Snapshot, name: str) -> Config | None:
 
 
 def version_number(payload: Payload) -> int:
-    text = payload.spec.labels.get(VERSION_LABEL, "1")
-    number = whole_number(text, most=_VERSION_MAX)
+    number = whole_number(payload.spec.labels.get(VERSION_LABEL, "1"), most=_VERSION_MAX)
     return 1 if number is None else number
 
 

@@ -76,7 +76,7 @@ def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service
         spec_version=1,
         ports=allocate_ports(snapshot, spec, None),
         job_status=job_status,
-        cron=_initial_cron_status(spec),
+        cron=CronStatus(forced=spec.task_template.force_update),  # the schedule starts when it is first reconciled
         hold=Hold() if spec.depends_on else None,
         virtual_addresses=allocate_virtual_ips(snapshot, spec, None),
     )
@@ -101,9 +101,7 @@ def update_service(
     Docker's clients, which pass `as_sent`, update all services on each deploy, so an unchanged service keeps its
     previous spec. The same goes for an update that only replaces the registry login (`has_login`).
     """
-    service = _require_service(snapshot, service_id)
-    if version and service.version != version:
-        raise OutOfSequence(f"service {service.spec.name} is at version {service.version}, not {version}")
+    service = _require_service(snapshot, service_id, version)
     if rollback:
         if service.previous_spec is None:
             raise FailedPrecondition(
@@ -176,19 +174,12 @@ def depends_on_others(spec: ServiceSpec) -> bool:
     return bool(endpoint.ports or endpoint.routes or template.networks or payload_ids_of(template))
 
 
-def _initial_cron_status(spec: ServiceSpec) -> CronStatus:
-    """Return the initial cron status. The schedule starts when it is first reconciled."""
-    return CronStatus(forced=spec.task_template.force_update)
-
-
 def hold_update(snapshot: Snapshot, service_id: str, version: int, *, resume: bool, now: float) -> Plan:
     """Pause an update or rollback in progress, or resume a paused one. Earlier failures no longer count after a resume.
 
     Raises FailedPrecondition when there is nothing to pause or resume, and OutOfSequence like `update_service`.
     """
-    service = _require_service(snapshot, service_id)
-    if version and service.version != version:
-        raise OutOfSequence(f"service {service.spec.name} is at version {service.version}, not {version}")
+    service = _require_service(snapshot, service_id, version)
     state = service.update_status.state
     transitions = RESUMES if resume else PAUSES
     if state not in transitions:
@@ -296,10 +287,12 @@ def removed_service(service: Service) -> tuple[Change, ...]:
     return (Delete("service", service.id, service.version), *scales)
 
 
-def _require_service(snapshot: Snapshot, service_id: str) -> Service:
+def _require_service(snapshot: Snapshot, service_id: str, version: int = 0) -> Service:
     service = snapshot.service(service_id)
     if service is None:
         raise NotFound(f"no such service: {service_id}", remedy="`pyswarm service ls` lists them.")
+    if version and service.version != version:
+        raise OutOfSequence(f"service {service.spec.name} is at version {service.version}, not {version}")
     return service
 
 

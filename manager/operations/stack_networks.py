@@ -50,10 +50,8 @@ def check_keeps_networks(snapshot: Snapshot, stack: str, requested: Sequence[Ser
         s.spec.name for s in deployed if s and s.stack == stack and as_requested(s.spec).task_template.networks
     ]:
         raise FailedPrecondition(
-            (
-                f"this deploy would take {listed('service', detached)} off all networks, and the client did not "
-                "request that explicitly"
-            ),
+            f"this deploy would take {listed('service', detached)} off all networks, and the client did not "
+            "request that explicitly",
             remedy="Upgrade the CLI: a version without network support cannot deploy a stack that has networks.",
         )
 

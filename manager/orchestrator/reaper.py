@@ -16,7 +16,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import counts_as_attempt, is_node_fault
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.tasks.transitions import desire
-from pyswarm.proto.model.objects import Node, Revision, Service, Task
+from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import TaskState
 
@@ -46,7 +46,7 @@ def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
     if service is not None:
         used_versions.add(service.spec_version)
     unused = [r for r in snapshot.revisions_of_service(service_id) if r.spec_version not in used_versions]
-    changes += [Delete("revision", revision.id, revision.version) for revision in unused if _is_stored(revision)]
+    changes += [Delete("revision", revision.id, revision.version) for revision in unused if revision.version > 0]
     recheck_at = _next_node_gone_at(snapshot, on_lost_nodes, now)
     return Plan(tuple(changes), recheck_at, f"forgetting {len(to_delete)} tasks" if to_delete else "")
 
@@ -69,10 +69,6 @@ def _is_gone(node: Node | None, now: float) -> bool:
 def _why_removed(snapshot: Snapshot, task: Task) -> str:
     revision = snapshot.revision_of(task)
     return f"service {revision.service_name if revision is not None else task.service_id} was removed"
-
-
-def _is_stored(revision: Revision) -> bool:
-    return revision.version > 0
 
 
 def _can_be_deleted(snapshot: Snapshot, task: Task, now: float) -> bool:

@@ -134,7 +134,8 @@ class _Pass:
         self._update()
         self._start_ready_tasks()
         self._await_ports()
-        changed = [Update(task) for id, task in sorted(self._modified_tasks()) if task != self.stored[id]]
+        modified = sorted((id, task) for id, task in self.tasks.items() if task is not self.stored[id])
+        changed = [Update(task) for id, task in modified if task != self.stored[id]]
         changes: list[Change] = [*self.extra, *changed]
         changes += [Create(task) for task in sorted(self.created.values(), key=lambda t: (t.slot, t.node_id, t.id))]
         if self.service_after != self.service:
@@ -340,10 +341,8 @@ class _Pass:
         newest = slot.newest
         if slot.live or newest.is_wanted:
             return None
-        if newest.spec_version != self.service.spec_version:
-            return self.now  # a new spec gets a new attempt
-        if was_stopped_for_volume(newest):
-            return self.now
+        if newest.spec_version != self.service.spec_version or was_stopped_for_volume(newest):
+            return self.now  # a new spec, or the end of a volume operation, gets a new attempt
         if newest.state.is_failure or newest.state is TaskState.COMPLETE:
             return restart_after_exit(slot, newest, self.policy, now=self.now).start_after
         return self.now
@@ -367,11 +366,8 @@ class _Pass:
 
     def _rebalance(self) -> tuple[Change, ...]:
         """Return the move marks that rebalance the service, if it has automatic rebalancing enabled."""
-        if (
-            not self.service.spec.move_config.rebalances
-            or self.has_cluster_volumes
-            or not can_be_rebalanced(self.service)
-        ):
+        is_enabled = self.service.spec.move_config.rebalances and not self.has_cluster_volumes
+        if not is_enabled or not can_be_rebalanced(self.service):
             return ()
         is_uneven, recheck_at = should_rebalance(self.snapshot, self.service, now=self.now)
         if recheck_at is not None:
@@ -526,9 +522,6 @@ class _Pass:
     def _put(self, task: Task) -> None:
         self.tasks[task.id] = task
         self.table.put(task)
-
-    def _modified_tasks(self) -> list[tuple[str, Task]]:
-        return [(id, task) for id, task in self.tasks.items() if task is not self.stored[id]]
 
     def _replace(self, slot: Slot, decision: RestartDecision) -> None:
         self.reasons.append(decision.why)

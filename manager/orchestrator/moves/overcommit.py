@@ -35,9 +35,8 @@ def evict_overcommitted(snapshot: Snapshot, node: Node, *, now: float) -> Plan:
         reserved = reservations_of(revision.task_template)
         if reserved == NO_RESOURCES:
             continue
-        if _fits(reserved, free, has_pids=bool(node.description.resources.pids)) and generic.are_free(
-            task.assigned_generic
-        ):
+        fits = _fits(reserved, free, has_pids=bool(node.description.resources.pids))
+        if fits and generic.are_free(task.assigned_generic):
             free -= reserved
             generic.take(task.assigned_generic)
         elif _can_be_moved(snapshot, task, revision):

@@ -190,9 +190,8 @@ class _TrialPlacer:
     def choose(self, task: Task, revision: Revision, lifted_from: NodeInfo) -> str:
         """Return the node that a task would get, "" for none, and book the decision."""
         # Spreading over labels needs a pass over all nodes of the service, so it is done once for all of its tasks.
-        if not revision.task_template.placement.preferences or affinity_filter_for(
-            self._snapshot, revision, self._table
-        ):
+        preferences = revision.task_template.placement.preferences
+        if not preferences or affinity_filter_for(self._snapshot, revision, self._table):
             return place_one(self._snapshot, task, revision, self._table, now=self._now, wide_nodes=WIDE_NODES)
         if self._spreading is None or self._spreading[0] != revision.id:
             self.end()
