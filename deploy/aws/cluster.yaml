@@ -786,10 +786,10 @@ Resources:
 
 
                   def run(*command: str) -> str:
-                      done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=1800)
-                      if done.returncode:
-                          raise OSError(f"{command[0]} failed: {(done.stderr or done.stdout)[-400:].strip()}")
-                      return done.stdout
+                      result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=1800)
+                      if result.returncode:
+                          raise OSError(f"{command[0]} failed: {(result.stderr or result.stdout)[-400:].strip()}")
+                      return result.stdout
 
 
                   def retry(what: str, seconds: float, attempt: Callable[[], object]) -> None:
@@ -831,12 +831,15 @@ Resources:
                       headers = {"host": urlsplit(base).netloc, "x-amz-content-sha256": digest, "x-amz-date": now}
                       headers["x-amz-security-token"] = role["Token"]
                       names, scope = ";".join(headers), f"{now[:8]}/{region}/{service}/aws4_request"
-                      whole = "\n".join([method, quote(path), "", *(f"{n}:{v}" for n, v in headers.items()), "", names, digest])
+                      canonical = "\n".join([method, quote(path), "", *(f"{n}:{v}" for n, v in headers.items()), "", names, digest])
                       key = f"AWS4{role['SecretAccessKey']}".encode()
-                      for part in (*scope.split("/"), f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(whole.encode()).hexdigest()}"):
+                      for part in (
+                          *scope.split("/"),
+                          f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}",
+                      ):
                           key = hmac.digest(key, part.encode(), "sha256")
-                      proof = f"Credential={role['AccessKeyId']}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
-                      return open_url(base + quote(path), {**headers, "authorization": f"AWS4-HMAC-SHA256 {proof}"}, method, body)
+                      signed = f"Credential={role['AccessKeyId']}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
+                      return open_url(base + quote(path), {**headers, "authorization": f"AWS4-HMAC-SHA256 {signed}"}, method, body)
 
 
                   def open_artefact(settings: Settings, url: str) -> Any:
@@ -924,8 +927,8 @@ Resources:
                       cloud = settings.get("cloud", {})
                       if settings["provider"] == "aws" and cloud.get("stack"):
                           token = open_url(f"{METADATA}/latest/api/token", {"X-aws-ec2-metadata-token-ttl-seconds": "60"}, "PUT").read()
-                          own = open_url(f"{METADATA}/latest/meta-data/instance-id", {"X-aws-ec2-metadata-token": token}).read()
-                          call = {"Action": "SignalResource", "Version": "2010-05-15", "Status": "FAILURE", "UniqueId": own}
+                          vm_id = open_url(f"{METADATA}/latest/meta-data/instance-id", {"X-aws-ec2-metadata-token": token}).read()
+                          call = {"Action": "SignalResource", "Version": "2010-05-15", "Status": "FAILURE", "UniqueId": vm_id}
                           body = urlencode({**call, "StackName": cloud["stack"], "LogicalResourceId": cloud["resource"]}).encode()
                           retry("signal the stack", 60, lambda: call_aws(cloud["region"], "cloudformation", "/", body))
 
@@ -952,17 +955,17 @@ Resources:
                           raise Failed(outcome)
 
 
-                  def main(words: list[str]) -> None:
+                  def main(args: list[str]) -> None:
                       settings = json.loads((ETC / "boot.json").read_text())
                       lines = (ETC / "boot.env").read_text().splitlines() if (ETC / "boot.env").exists() else []
                       os.environ.update(line.partition("=")[::2] for line in lines if "=" in line and line[0].isalpha())
                       os.environ["DEBIAN_FRONTEND"] = "noninteractive"
-                      if not words:
+                      if not args:
                           first_boot(settings)
-                      elif words == ["--wait"]:
+                      elif args == ["--wait"]:
                           wait(2 * settings.get("wait_seconds", 900))
-                      elif len(words) == 2:
-                          install(settings, *words)
+                      elif len(args) == 2:
+                          install(settings, *args)
                       else:
                           raise Failed(__doc__)
 
@@ -1043,10 +1046,10 @@ Resources:
 
 
                   def run(*command: str) -> str:
-                      done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=1800)
-                      if done.returncode:
-                          raise OSError(f"{command[0]} failed: {(done.stderr or done.stdout)[-400:].strip()}")
-                      return done.stdout
+                      result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=1800)
+                      if result.returncode:
+                          raise OSError(f"{command[0]} failed: {(result.stderr or result.stdout)[-400:].strip()}")
+                      return result.stdout
 
 
                   def retry(what: str, seconds: float, attempt: Callable[[], object]) -> None:
@@ -1088,12 +1091,15 @@ Resources:
                       headers = {"host": urlsplit(base).netloc, "x-amz-content-sha256": digest, "x-amz-date": now}
                       headers["x-amz-security-token"] = role["Token"]
                       names, scope = ";".join(headers), f"{now[:8]}/{region}/{service}/aws4_request"
-                      whole = "\n".join([method, quote(path), "", *(f"{n}:{v}" for n, v in headers.items()), "", names, digest])
+                      canonical = "\n".join([method, quote(path), "", *(f"{n}:{v}" for n, v in headers.items()), "", names, digest])
                       key = f"AWS4{role['SecretAccessKey']}".encode()
-                      for part in (*scope.split("/"), f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(whole.encode()).hexdigest()}"):
+                      for part in (
+                          *scope.split("/"),
+                          f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}",
+                      ):
                           key = hmac.digest(key, part.encode(), "sha256")
-                      proof = f"Credential={role['AccessKeyId']}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
-                      return open_url(base + quote(path), {**headers, "authorization": f"AWS4-HMAC-SHA256 {proof}"}, method, body)
+                      signed = f"Credential={role['AccessKeyId']}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
+                      return open_url(base + quote(path), {**headers, "authorization": f"AWS4-HMAC-SHA256 {signed}"}, method, body)
 
 
                   def open_artefact(settings: Settings, url: str) -> Any:
@@ -1181,8 +1187,8 @@ Resources:
                       cloud = settings.get("cloud", {})
                       if settings["provider"] == "aws" and cloud.get("stack"):
                           token = open_url(f"{METADATA}/latest/api/token", {"X-aws-ec2-metadata-token-ttl-seconds": "60"}, "PUT").read()
-                          own = open_url(f"{METADATA}/latest/meta-data/instance-id", {"X-aws-ec2-metadata-token": token}).read()
-                          call = {"Action": "SignalResource", "Version": "2010-05-15", "Status": "FAILURE", "UniqueId": own}
+                          vm_id = open_url(f"{METADATA}/latest/meta-data/instance-id", {"X-aws-ec2-metadata-token": token}).read()
+                          call = {"Action": "SignalResource", "Version": "2010-05-15", "Status": "FAILURE", "UniqueId": vm_id}
                           body = urlencode({**call, "StackName": cloud["stack"], "LogicalResourceId": cloud["resource"]}).encode()
                           retry("signal the stack", 60, lambda: call_aws(cloud["region"], "cloudformation", "/", body))
 
@@ -1209,17 +1215,17 @@ Resources:
                           raise Failed(outcome)
 
 
-                  def main(words: list[str]) -> None:
+                  def main(args: list[str]) -> None:
                       settings = json.loads((ETC / "boot.json").read_text())
                       lines = (ETC / "boot.env").read_text().splitlines() if (ETC / "boot.env").exists() else []
                       os.environ.update(line.partition("=")[::2] for line in lines if "=" in line and line[0].isalpha())
                       os.environ["DEBIAN_FRONTEND"] = "noninteractive"
-                      if not words:
+                      if not args:
                           first_boot(settings)
-                      elif words == ["--wait"]:
+                      elif args == ["--wait"]:
                           wait(2 * settings.get("wait_seconds", 900))
-                      elif len(words) == 2:
-                          install(settings, *words)
+                      elif len(args) == 2:
+                          install(settings, *args)
                       else:
                           raise Failed(__doc__)
 

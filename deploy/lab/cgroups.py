@@ -9,7 +9,7 @@ from pathlib import Path
 from pyswarm.common.procfs import read_mountinfo
 
 CGROUP_ROOT = Path("/sys/fs/cgroup")
-_GONE_SECONDS = 5.0
+_REMOVE_TIMEOUT_SECONDS = 5.0
 _WEIGHT_IN_PROCESSES = 8
 
 
@@ -73,7 +73,7 @@ def remove_cgroup_tree(name: str) -> None:
 
 
 def _remove(directory: Path) -> None:
-    deadline = time.monotonic() + _GONE_SECONDS
+    deadline = time.monotonic() + _REMOVE_TIMEOUT_SECONDS
     while True:
         try:
             directory.rmdir()

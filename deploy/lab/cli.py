@@ -20,9 +20,9 @@ from pyswarm.deploy.lab.machine import CommandFailed
 _name = click.option("--name", default="lab", show_default=True, help="Name of the lab.")
 
 
-def _example(words: str) -> str:
+def _example(arguments: str) -> str:
     """Return a help epilog with an example."""
-    return f"\b\nExample:\n  pyswarm lab {words}"
+    return f"\b\nExample:\n  pyswarm lab {arguments}"
 
 
 def _translate_errors(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -122,8 +122,8 @@ def ls(name: str, form: str, quiet: bool) -> None:
 @_translate_errors
 def execute(name: str, host: str, command: tuple[str, ...]) -> None:
     machine = Lab.load(name).host(host)
-    line = machine.command(command)
-    os.execvpe(line[0], line, machine.environment())
+    argv = machine.command(command)
+    os.execvpe(argv[0], argv, machine.environment())
 
 
 @lab.command(help="Show the lab's cluster in a browser on this machine.", epilog=_example("dashboard"))

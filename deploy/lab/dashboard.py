@@ -25,7 +25,7 @@ def serve_dashboard(lab: Lab, options: Options) -> None:
     with tempfile.TemporaryDirectory(prefix="pyswarm-lab-") as root:
         paths = NodePaths(Path(root))
         paths.manager_socket.parent.mkdir(parents=True)
-        if not _link_a_manager(lab, paths.manager_socket):
+        if not _link_to_manager(lab, paths.manager_socket):
             name = lab.plan.name
             raise RuntimeError(f"no manager of lab {name} is running; `pyswarm lab up --name {name}` starts them")
         run(_serve(lab, paths, options))
@@ -37,11 +37,11 @@ async def _serve(lab: Lab, paths: NodePaths, options: Options) -> None:
         while True:
             await asyncio.sleep(_CHECK_SECONDS)
             if not accepts_connections(paths.manager_socket):
-                _link_a_manager(lab, paths.manager_socket)
+                _link_to_manager(lab, paths.manager_socket)
 
 
-def _link_a_manager(lab: Lab, link: Path) -> bool:
-    """Return whether a manager is running. Reloads the lab, because a rebooted host has a new pid."""
+def _link_to_manager(lab: Lab, link: Path) -> bool:
+    """Point `link` at a running manager, and return False if there is none. Reloads the lab: a reboot changes pids."""
     try:
         # Resolved, because a symbolic link below /proc/PID/root would lead out of the host's mounts.
         hosts = Lab.load(lab.plan.name, labs=lab.directory.resolve().parent).hosts.values()

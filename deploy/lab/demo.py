@@ -33,9 +33,9 @@ def push_proxy_image(lab: Lab) -> str:
 
 def _push_image(lab: Lab, reference: str, *build: str) -> str:
     command = images.command(*build, "--tag", reference, "--push", f"http://127.0.0.1:{REGISTRY_PORT}")
-    done = subprocess.run(lab.switch.command(*command), capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        raise RuntimeError(f"the image {reference} could not be built and pushed:\n{done.stderr.strip()}")
+    result = subprocess.run(lab.switch.command(*command), capture_output=True, text=True, check=False)
+    if result.returncode != 0:
+        raise RuntimeError(f"the image {reference} could not be built and pushed:\n{result.stderr.strip()}")
     return f"{REGISTRY}/{reference}"
 
 
@@ -52,15 +52,15 @@ def deploy_web(lab: Lab) -> None:
 def fetch(lab: Lab, address: str, *, path: str = "/", timeout_seconds: float = 5.0) -> str:
     """Fetch a page through a published port from outside every host and container. Raises RuntimeError."""
     url = f"http://{address}:{PORT}{path}"
-    done = subprocess.run(
+    result = subprocess.run(
         lab.switch.command(sys.executable, "-c", _FETCH, url, str(timeout_seconds)),
         capture_output=True,
         text=True,
         check=False,
     )
-    if done.returncode != 0:
-        raise RuntimeError(f"{url} did not answer: {done.stderr.strip().splitlines()[-1]}")
-    return done.stdout
+    if result.returncode != 0:
+        raise RuntimeError(f"{url} did not answer: {result.stderr.strip().splitlines()[-1]}")
+    return result.stdout
 
 
 def show(lab: Lab, report: Report) -> None:
@@ -88,7 +88,7 @@ def _tasks(lab: Lab) -> list[dict[str, str]]:
 
 
 def name_option(lab: Lab) -> str:
-    """Return what a `pyswarm lab` command needs to select this lab, with a leading space."""
+    """Return the `--name` option that selects this lab, with a leading space; "" for the default lab."""
     return "" if lab.plan.name == "lab" else f" --name {lab.plan.name}"
 
 
@@ -105,7 +105,7 @@ def next_steps(lab: Lab, command: str) -> str:
         (f"{command} down{name}", "stop the lab and delete its data"),
     ]
     width = max(len(row[0]) for row in rows)
-    return "\n".join(f"  {typed:<{width}}   {meaning}" for typed, meaning in rows)
+    return "\n".join(f"  {line:<{width}}   {description}" for line, description in rows)
 
 
 def prepare_routes(lab: Lab, report: Report) -> None:
@@ -120,7 +120,7 @@ def prepare_routes(lab: Lab, report: Report) -> None:
     try:
         _replace_defaults(lab, report)
     except CommandFailed as error:
-        # Routes are optional in a lab started by an earlier release. Its network cannot reach the public defaults.
+        # A lab from an earlier release may lack routes. That is harmless: it cannot reach the public defaults.
         report(f"Routes are not set up in this lab: {error}")
 
 

@@ -32,7 +32,7 @@ class ForkServer:
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
         self._socket: socket.socket | None = None
-        self._starting = threading.Lock()
+        self._lock = threading.Lock()
 
     def run(
         self, arguments: Sequence[str], *, host: int, environment: Mapping[str, str], timeout_seconds: float, input: str
@@ -44,10 +44,10 @@ class ForkServer:
         try:
             os.pwrite(streams[0], input.encode(), 0)
             try:
-                socket.send_fds(self._opened(), [json.dumps(request).encode()], [*streams, report_writer])
+                socket.send_fds(self._connect(), [json.dumps(request).encode()], [*streams, report_writer])
             finally:
                 os.close(report_writer)
-            status = _status(report, ["pyswarm", *arguments], timeout_seconds)
+            status = _wait_for_status(report, ["pyswarm", *arguments], timeout_seconds)
             output, errors = (_content(stream) for stream in streams[1:])
             return subprocess.CompletedProcess(["pyswarm", *arguments], status, output, errors)
         finally:
@@ -56,20 +56,20 @@ class ForkServer:
 
     def close(self) -> None:
         """Stop the fork server. The next command starts a new one."""
-        with self._starting:
+        with self._lock:
             if self._process is not None and self._socket is not None:
                 self._socket.close()
                 self._process.wait()
             self._process = self._socket = None
 
-    def _opened(self) -> socket.socket:
-        with self._starting:
+    def _connect(self) -> socket.socket:
+        with self._lock:
             if self._socket is None:
-                self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-                with theirs:
+                self._socket, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+                with child_end:
                     self._process = subprocess.Popen(
-                        [sys.executable, "-m", __name__, str(theirs.fileno())],
-                        pass_fds=[theirs.fileno()],
+                        [sys.executable, "-m", __name__, str(child_end.fileno())],
+                        pass_fds=[child_end.fileno()],
                         stdin=subprocess.DEVNULL,
                         # Ctrl-C in a terminal is meant for the caller that waits for a command.
                         start_new_session=True,
@@ -77,20 +77,20 @@ class ForkServer:
             return self._socket
 
 
-def _status(report: int, command: list[str], timeout_seconds: float) -> int:
+def _wait_for_status(report: int, command: list[str], timeout_seconds: float) -> int:
     """Wait for a command's exit status. Its process first reports its pid."""
-    pid = _number(report)
+    pid = _read_number(report)
     if pid is None:
         return 1  # it failed to enter its host, and has printed why
     if not select.select([report], [], [], timeout_seconds)[0]:
         os.kill(pid, signal.SIGKILL)
         raise subprocess.TimeoutExpired(command, timeout_seconds)
-    status = _number(report)
+    status = _read_number(report)
     assert status is not None, "the process that waits for the command exited before it"
     return status
 
 
-def _number(report: int) -> int | None:
+def _read_number(report: int) -> int | None:
     """Return the next number that was written, or None after the last one."""
     data = os.read(report, _NUMBER_BYTES)
     return int.from_bytes(data, "little", signed=True) if data else None
@@ -108,9 +108,7 @@ def _content(stream: int) -> str:
 
 
 def _next_command(connection: socket.socket) -> list[str] | None:
-    """In a forked child on the command's host, return its arguments. In this process, return None once the client is
-    gone.
-    """
+    """Fork for each command. Return its arguments in the child, or None in the server once the client is gone."""
     while True:
         message, descriptors, _, _ = socket.recv_fds(connection, _MESSAGE_BYTES, 4)
         if not message:
@@ -128,9 +126,7 @@ def _next_command(connection: socket.socket) -> list[str] | None:
 
 
 def _enter(host: int, descriptors: list[int]) -> None:
-    """Adopt the given streams and continue in a child on the host. This process waits for it and reports its exit
-    status.
-    """
+    """Adopt the streams and return in a child on the host. The parent waits and reports the child's exit status."""
     from pyswarm.agent_runtime.kernel import numbers as n
     from pyswarm.agent_runtime.kernel.syscalls import syscall
 
@@ -171,10 +167,10 @@ def main() -> None:
     sys.argv = ["pyswarm", *arguments]
     try:
         command_line()
-    except SystemExit as ended:
+    except SystemExit as exit_request:
         sys.stdout.flush()
         # Interpreter teardown would take longer than most commands.
-        os._exit(ended.code if isinstance(ended.code, int) else 1)
+        os._exit(exit_request.code if isinstance(exit_request.code, int) else 1)
 
 
 if __name__ == "__main__":

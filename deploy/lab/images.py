@@ -33,7 +33,7 @@ LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar+gzip"
 _LIBRARY = re.compile(r"^\t(?:\S+ => )?(/\S+) \(0x", re.MULTILINE)
 _ENTRY = """\
 #!/bin/sh
-# Serve three pages; end at once when told to: for the first process of a container SIGTERM does nothing by itself.
+# Serve three pages. The trap is needed because PID 1 of a container ignores SIGTERM by default.
 trap 'kill $server 2>/dev/null; exit 0' TERM INT
 address=$(ip -4 -o addr show dev eth0 2>/dev/null | awk '{print $4}' | cut -d/ -f1)
 mkdir -p /tmp/site
@@ -62,17 +62,16 @@ class Image:
 
     @property
     def diff_ids(self) -> list[str]:
-        diff_ids: list[str] = json.loads(self.config)["rootfs"]["diff_ids"]
-        return diff_ids
+        return list(json.loads(self.config)["rootfs"]["diff_ids"])
 
 
 def busybox_files() -> dict[str, bytes | str]:
     """Return busybox and a link to it for each of its applets. Raises RuntimeError naming the package."""
     if not BUSYBOX.exists():
         raise RuntimeError("busybox is not installed; run `apt-get install busybox-static`")
-    listed = subprocess.run([str(BUSYBOX), "--list"], capture_output=True, text=True, check=True).stdout.split()
+    applets = subprocess.run([str(BUSYBOX), "--list"], capture_output=True, text=True, check=True).stdout.split()
     files: dict[str, bytes | str] = {"bin/busybox": BUSYBOX.read_bytes()}
-    return files | {f"bin/{name}": "/bin/busybox" for name in listed if name != "busybox"}
+    return files | {f"bin/{name}": "/bin/busybox" for name in applets if name != "busybox"}
 
 
 def web_image(version: str) -> Image:
@@ -106,8 +105,8 @@ def proxy_image() -> Image:
 def shared_libraries(binaries: Iterable[str]) -> set[str]:
     """Return the paths of the libraries that these programs need, including the dynamic loader."""
     # ldd's status is 1 if one of them is linked statically.
-    listed = subprocess.run(["ldd", *binaries], capture_output=True, text=True, check=False).stdout
-    return set(_LIBRARY.findall(listed))
+    output = subprocess.run(["ldd", *binaries], capture_output=True, text=True, check=False).stdout
+    return set(_LIBRARY.findall(output))
 
 
 def build_image(files: Mapping[str, bytes | str], config: Mapping[str, Any], *, compression_level: int = 9) -> Image:

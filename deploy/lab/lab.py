@@ -66,8 +66,7 @@ class Lab:
             existing_managers = sum(h.is_manager for h in lab.plan.hosts)
             raise ValueError(
                 f"lab {name} exists with {existing_managers} managers and {len(lab.plan.hosts) - existing_managers} "
-                "workers; "
-                f"take it down first: pyswarm lab down --name {name}"
+                f"workers; take it down first: pyswarm lab down --name {name}"
             )
         return lab
 
@@ -79,10 +78,10 @@ class Lab:
             raise LabNotFound(f"no such lab: {name}; create it with `pyswarm lab up --name {name}`") from None
         plan = LabPlan.of_hosts(name, stored["hosts"])
         lab = cls(plan, labs / name)
-        lab.switch.process = _handle(stored["switch"])
-        lab.registry = _handle(stored["registry"])
+        lab.switch.process = _handle_from_json(stored["switch"])
+        lab.registry = _handle_from_json(stored["registry"])
         for host in lab.hosts.values():
-            host.init = _handle(stored["hosts"].get(host.name))
+            host.init = _handle_from_json(stored["hosts"].get(host.name))
         return lab
 
     @staticmethod
@@ -93,9 +92,9 @@ class Lab:
         stored = {
             "managers": sum(host.is_manager for host in self.plan.hosts),
             "workers": sum(not host.is_manager for host in self.plan.hosts),
-            "switch": _stored(self.switch.process),
-            "registry": _stored(self.registry),
-            "hosts": {host.name: _stored(host.init) for host in self.hosts.values()},
+            "switch": _handle_to_json(self.switch.process),
+            "registry": _handle_to_json(self.registry),
+            "hosts": {host.name: _handle_to_json(host.init) for host in self.hosts.values()},
         }
         self.directory.mkdir(parents=True, exist_ok=True)
         atomic_write(self.directory / "lab.json", json.dumps(stored, indent=1), sync=Sync.NONE)
@@ -124,9 +123,7 @@ class Lab:
     # -- up
 
     def start_network(self) -> None:
-        """Start the switch and the registry if they are not running. A new switch needs new veth pairs, so the hosts
-        reboot.
-        """
+        """Start the switch and the registry if needed. A new switch needs new veth pairs, so the hosts are rebooted."""
         check_interpreter()
         if not self.switch.is_running:
             for host in self.hosts.values():
@@ -152,8 +149,7 @@ class Lab:
         """Boot every host; initialise the cluster on the first and join the others. Safe to repeat."""
         for host in self.hosts.values():
             if not host.is_running:
-                host.boot()
-                self.save()
+                self.boot(host.name)
         first, *others = self.hosts.values()
         self.wait_for_supervisors()
         if self._cluster_id(first) is None:
@@ -181,16 +177,16 @@ class Lab:
         host.run("pyswarm", "join", "--token", token, "--advertise-addr", host.address, remote, timeout_seconds=120)
 
     def wait_for_supervisors(self) -> None:
-        def answering() -> bool:
+        def all_respond() -> bool:
             return all(host.run("pyswarm", "info", check=False).returncode == 0 for host in self.hosts.values())
 
-        self.wait_until(answering, "pyswarmd on every host", timeout_seconds=60)
+        self.wait_until(all_respond, "pyswarmd on every host", timeout_seconds=60)
 
     def _wait_for_manager(self) -> None:
         """Wait until a manager answers. On timeout, raise the managers' last error."""
         failure = CommandFailed("no manager answers")
 
-        def answers() -> bool:
+        def responds() -> bool:
             nonlocal failure
             try:
                 self.nodes()
@@ -200,7 +196,7 @@ class Lab:
             return True
 
         try:
-            self.wait_until(answers, "a manager to answer", timeout_seconds=60)
+            self.wait_until(responds, "a manager to answer", timeout_seconds=60)
         except TimeoutError:
             raise failure from None
 
@@ -229,13 +225,13 @@ class Lab:
         """Return `node ls` as records with Docker's keys."""
         return records(self.manager_command("node", "ls", "--format", "json"))
 
-    def wait_until(self, holds: Callable[[], bool], what: str, *, timeout_seconds: float) -> float:
-        """Wait until `holds()`, and return the seconds it took. Raises TimeoutError naming `what`.
+    def wait_until(self, condition: Callable[[], bool], what: str, *, timeout_seconds: float) -> float:
+        """Wait until `condition()` is true, and return the seconds it took. Raises TimeoutError naming `what`.
 
         For conditions that can only be observed by running a command; each check already costs a process.
         """
         started = time.monotonic()
-        while not holds():
+        while not condition():
             if time.monotonic() - started > timeout_seconds:
                 raise TimeoutError(f"waited {timeout_seconds} s for {what}")
             time.sleep(0.05)
@@ -275,9 +271,9 @@ def records(text: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in text.splitlines() if line.strip()]
 
 
-def _stored(handle: ProcessHandle | None) -> dict[str, int] | None:
+def _handle_to_json(handle: ProcessHandle | None) -> dict[str, int] | None:
     return None if handle is None else {"pid": handle.pid, "start_ticks": handle.start_ticks}
 
 
-def _handle(stored: dict[str, int] | None) -> ProcessHandle | None:
+def _handle_from_json(stored: dict[str, int] | None) -> ProcessHandle | None:
     return None if stored is None else ProcessHandle(stored["pid"], stored["start_ticks"])

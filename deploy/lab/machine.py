@@ -97,7 +97,7 @@ class LabHost:
     def kill(self) -> None:
         """Simulate a power cut: SIGKILL every process of the host at once. Its disk stays."""
         # The cgroups of containers with devices, of the daemons, and of all other containers.
-        cgroups = [cgroup_parent(self.lab.name, self.name) + beside for beside in (".apart", ".daemons", "")]
+        cgroups = [cgroup_parent(self.lab.name, self.name) + suffix for suffix in (".apart", ".daemons", "")]
         if self.init is not None:
             # Killing the init process of a pid namespace kills all daemons and containers in it.
             try:
@@ -112,10 +112,10 @@ class LabHost:
 
     def environment(self) -> dict[str, str]:
         """Return the environment of a login on the host: `pyswarm` on the path, this host's root."""
-        kept = {k: v for k, v in os.environ.items() if k in ("TERM", "LANG", "HOME", "PYTHONDONTWRITEBYTECODE")}
+        inherited = {k: v for k, v in os.environ.items() if k in ("TERM", "LANG", "HOME", "PYTHONDONTWRITEBYTECODE")}
         venv = str(Path(sys.executable).parent)
         return {
-            **kept,
+            **inherited,
             "PATH": f"{venv}:{SYSTEM_PATH}",
             "PYSWARM_ROOT": str(self.state),
             # Hosts share this machine's home directory, but must not use the contexts stored there.
@@ -143,11 +143,11 @@ class LabHost:
         input: str | None = None,
     ) -> subprocess.CompletedProcess[str]:
         """Run a command on the host and return it with its output as text."""
-        done = self._run(arguments, timeout_seconds, input)
-        if check and done.returncode != 0:
-            text = f"{done.stdout}{done.stderr}".strip()
-            raise CommandFailed(f"{self.name}: `{' '.join(arguments)}` exited with {done.returncode}:\n{text}")
-        return done
+        result = self._run(arguments, timeout_seconds, input)
+        if check and result.returncode != 0:
+            text = f"{result.stdout}{result.stderr}".strip()
+            raise CommandFailed(f"{self.name}: `{' '.join(arguments)}` exited with {result.returncode}:\n{text}")
+        return result
 
     def _run(
         self, arguments: Sequence[str], timeout_seconds: float, input: str | None

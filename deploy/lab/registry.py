@@ -54,7 +54,5 @@ def start_registry(directory: Path, switch: Switch) -> ProcessHandle:
 
 def _is_listening(switch: Switch) -> bool:
     probe = f"import socket; socket.create_connection(('127.0.0.1', {REGISTRY_PORT}), 1)"
-    return (
-        subprocess.run(switch.command(sys.executable, "-S", "-c", probe), capture_output=True, check=False).returncode
-        == 0
-    )
+    command = switch.command(sys.executable, "-S", "-c", probe)
+    return subprocess.run(command, capture_output=True, check=False).returncode == 0

@@ -19,15 +19,15 @@ _TIMEOUT_SECONDS = 60.0
 _BYTES_MAX = 1024**3
 
 
-def artefact_of(given: str, sha256: str) -> Artefact:
+def artefact_of(package: str, sha256: str) -> Artefact:
     """Return the artefact that `--package` and `--sha256` name. A file is read; a URL is not fetched yet."""
     sha256 = sha256.lower()
     if sha256 and not _SHA256.fullmatch(sha256):
         raise DeployError(f"invalid --sha256 {sha256[:80]!r}", remedy="Copy the 64 hex digits from SHA256SUMS.")
-    return _of_url(given, sha256) if "://" in given else _of_file(Path(given).absolute(), sha256)
+    return _from_url(package, sha256) if "://" in package else _from_file(Path(package).absolute(), sha256)
 
 
-def _of_url(url: str, sha256: str) -> Artefact:
+def _from_url(url: str, sha256: str) -> Artefact:
     try:
         parts = urlsplit(url if _URL.fullmatch(url) else "")
         is_url = bool(parts.hostname) and parts.port != 0
@@ -48,7 +48,7 @@ def _of_url(url: str, sha256: str) -> Artefact:
     return Artefact(name, sha256, url=url)
 
 
-def _of_file(file: Path, sha256: str) -> Artefact:
+def _from_file(file: Path, sha256: str) -> Artefact:
     name = _checked_name(file.name)
     if not file.is_file():
         raise DeployError(f"no such file: {file}", remedy=_PACKAGE_REMEDY)
@@ -56,10 +56,10 @@ def _of_file(file: Path, sha256: str) -> Artefact:
     with file.open("rb") as content:
         if not content.read(8).startswith(_MAGIC_BYTES[artefact.is_deb]):
             raise DeployError(f"the content of {file} does not match its file extension", remedy=_PACKAGE_REMEDY)
-    wanted = sha256 or _listed(file)
-    if wanted and wanted != artefact.sha256:
+    expected = sha256 or _checksum_in_sums_file(file)
+    if expected and expected != artefact.sha256:
         raise DeployError(
-            f"{file} has the SHA-256 {artefact.sha256}, but {'--sha256' if sha256 else 'SHA256SUMS'} expects {wanted}",
+            f"{file} has the SHA-256 {artefact.sha256}, but {'--sha256' if sha256 else 'SHA256SUMS'} expects {expected}",
             remedy="The file is damaged or from another build. Build or download it again.",
         )
     return artefact
@@ -72,7 +72,7 @@ def _checked_name(name: str) -> str:
     return name
 
 
-def _listed(file: Path) -> str:
+def _checksum_in_sums_file(file: Path) -> str:
     sums = file.with_name("SHA256SUMS")
     lines = sums.read_text(errors="replace").splitlines() if sums.is_file() else []
     return next((line[:64] for line in lines if line[66:] == file.name), "")
@@ -110,12 +110,12 @@ def stored_copy(artefact: Artefact, directory: Path, *, downloads_locally: bool)
 
 
 def prune_packages(artefact: Artefact, directory: Path) -> None:
-    for each in (directory / "packages").glob("*"):
-        if each.name != artefact.sha256:
-            shutil.rmtree(each)
+    for entry in (directory / "packages").glob("*"):
+        if entry.name != artefact.sha256:
+            shutil.rmtree(entry)
 
 
-def _fetch(url: str, to: Path) -> None:
+def _fetch(url: str, target: Path) -> None:
     from http.client import HTTPException
     from urllib.request import urlopen
 
@@ -123,7 +123,10 @@ def _fetch(url: str, to: Path) -> None:
 
     remedy = "Check the URL, or download the package and pass the local file."
     try:
-        with urlopen(url, timeout=_TIMEOUT_SECONDS, context=client_tls_context()) as response, to.open("wb") as file:
+        with (
+            urlopen(url, timeout=_TIMEOUT_SECONDS, context=client_tls_context()) as response,
+            target.open("wb") as file,
+        ):
             while part := response.read(1024**2):
                 file.write(part)
                 if file.tell() > _BYTES_MAX:

@@ -107,6 +107,6 @@ def cloud_shell(context: ProviderContext, *, user: str, address: str, machine_id
     """
     key = Path(context.options.text("ssh-key"))
     private = key.with_suffix("") if key.suffix == ".pub" and key.with_suffix("").exists() else key
-    known = str(context.directory / "known_hosts").replace("%", "%%")
-    options = (f'UserKnownHostsFile="{known}"', "StrictHostKeyChecking=accept-new", f"HostKeyAlias={machine_id}")
-    return SshShell(f"{user}@{address}", ("-i", str(private), *(word for each in options for word in ("-o", each))))
+    known_hosts = str(context.directory / "known_hosts").replace("%", "%%")
+    options = (f'UserKnownHostsFile="{known_hosts}"', "StrictHostKeyChecking=accept-new", f"HostKeyAlias={machine_id}")
+    return SshShell(f"{user}@{address}", ("-i", str(private), *(word for option in options for word in ("-o", option))))

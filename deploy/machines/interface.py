@@ -43,13 +43,13 @@ class Role(StrEnum):
 
 @dataclass(frozen=True)
 class Artefact:
-    """A .deb or a tarball of `make package`: a file here, or a URL that machines fetch. One of the two is set."""
+    """A .deb or tarball from `make package`. Either `path` (a local file) or `url` (fetched by machines) is set."""
 
     name: str
     """The file's name: letters, digits and `._+~-`; it ends in `.deb` or `.tar.gz`."""
     sha256: str
     path: str = ""
-    """Absolute; from `apply` on it is a copy in the deployment's directory."""
+    """An absolute path. Once `apply` runs, it refers to a copy in the deployment's directory."""
     url: str = ""
 
     @property
@@ -135,9 +135,7 @@ class Provider(Protocol):
         """Return the machines; none before `apply` and after `destroy`."""
 
     def remove(self, machines: Sequence[Machine], desired: DesiredCluster) -> None:
-        """Delete exactly these machines, whose nodes have left, without replacing them. `desired` has the counts
-        without them.
-        """
+        """Delete exactly these machines, whose nodes have left, and do not replace them. `desired` excludes them."""
 
     def shell(self, machine: Machine) -> Shell:
         """Return a shell for the machine, without connecting yet. For clouds: `shells.SshShell`."""
@@ -219,7 +217,7 @@ class ProviderSpec:
     open: Callable[[ProviderContext], Provider]
     """Imports the provider's libraries, without any network call. `providers.py` explains a ModuleNotFoundError."""
     is_self_bootstrapping: bool = True
-    """Whether machines install the package and join by themselves. Else it is done through their shells."""
+    """Whether machines install the package and join by themselves. If not, that is done through their shells."""
     needs_package: bool = True
     has_named_machines: bool = False
     """Whether the options `manager` and `worker` list the machines, each as `ID` or `ID=…`, in place of numbers."""

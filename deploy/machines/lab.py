@@ -52,15 +52,18 @@ class LabProvider:
         return Price(note=f"The lab {desired.name} runs on this machine, and costs nothing.")
 
     def plan(self, desired: DesiredCluster) -> Sequence[str]:
-        off = [machine.id for machine in self.machines() if machine.state is MachineState.STOPPED]
-        return [*(f"boot the host {name}" for name in off), *(f"create the host {name}" for name in self._new(desired))]
+        stopped = [machine.id for machine in self.machines() if machine.state is MachineState.STOPPED]
+        return [
+            *(f"boot the host {name}" for name in stopped),
+            *(f"create the host {name}" for name in self._new_host_names(desired)),
+        ]
 
-    def _new(self, desired: DesiredCluster) -> list[str]:
+    def _new_host_names(self, desired: DesiredCluster) -> list[str]:
         existing = self._lab.hosts if self._lab else {}
         new: list[str] = []
-        for letter, wanted in (("m", desired.managers), ("w", desired.workers)):
+        for letter, total in (("m", desired.managers), ("w", desired.workers)):
             free = (name for n in count(1) if (name := f"{letter}{n}") not in existing)
-            new += islice(free, max(wanted - sum(name[0] == letter for name in existing), 0))
+            new += islice(free, max(total - sum(name[0] == letter for name in existing), 0))
         return new
 
     def apply(self, desired: DesiredCluster) -> None:
@@ -69,7 +72,7 @@ class LabProvider:
             lab = self._lab = self._lab or Lab.create(
                 desired.name, managers=desired.managers, workers=desired.workers, labs=LABS
             )
-            lab.set_hosts([*lab.hosts, *self._new(desired)])
+            lab.set_hosts([*lab.hosts, *self._new_host_names(desired)])
             lab.start_network()
             for host in lab.hosts.values():
                 if not host.is_running:
@@ -124,10 +127,10 @@ class LabShell:
         assert isinstance(input, bytes), "a lab installs no package"
         self._check_running()
         try:
-            done = self.host.run(*arguments, input=input.decode(), timeout_seconds=timeout_seconds, check=False)
+            result = self.host.run(*arguments, input=input.decode(), timeout_seconds=timeout_seconds, check=False)
         except subprocess.TimeoutExpired as error:
             raise timeout_error(self.host.name, timeout_seconds) from error
-        return CommandResult(done.returncode, done.stdout, done.stderr)
+        return CommandResult(result.returncode, result.stdout, result.stderr)
 
     def command(self, *arguments: str, has_terminal: bool = False) -> Sequence[str]:  # noqa: ARG002
         self._check_running()

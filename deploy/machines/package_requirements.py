@@ -1,4 +1,4 @@
-"""Look inside a package: which Python and C library it needs, and whether it has a module.
+"""Inspect a package: which Python and C library it needs, and whether it has a module.
 
 A package needs the C library of the system that built it, or a later one. Its file name does not show that.
 """
@@ -68,13 +68,13 @@ def requirements_of(artefact: Artefact, *, head: bytes = b"") -> Requirements:
     """Inspect a local file. For a URL, use only its name, unless `head` has the first bytes of a .deb."""
     with _reading(artefact):
         if artefact.file is None or not artefact.file.is_file():
-            inside = _deb_requirements(head)
+            declared = _deb_requirements(head)
         elif artefact.is_deb:
             with artefact.file.open("rb") as content:
-                inside = _deb_requirements(content.read(DEB_HEAD_BYTES))
+                declared = _deb_requirements(content.read(DEB_HEAD_BYTES))
         else:
-            inside = _tarball_requirements(artefact.file, artefact.sha256)
-    return Requirements(inside.python or _first(_PYTHON_IN_NAME, artefact.name), inside.glibc)
+            declared = _tarball_requirements(artefact.file, artefact.sha256)
+    return Requirements(declared.python or _first(_PYTHON_IN_NAME, artefact.name), declared.glibc)
 
 
 def lacks_module(artefact: Artefact, module: str) -> bool:
@@ -169,7 +169,7 @@ def _tarball_requirements(file: Path, _sha256: str) -> Requirements:
             python = python or _first(_PYTHON_IN_PATH, member.name)
             if member.isfile() and ".so" in Path(member.name).suffixes:
                 library = b"".join(archive.content(member))
-                versions.update(each.decode() for each in _SYMBOL_VERSION.findall(library))
+                versions.update(version.decode() for version in _SYMBOL_VERSION.findall(library))
     return Requirements(python, max(versions, key=_version_key, default=""))
 
 

@@ -44,42 +44,40 @@ def scale(
     yes: bool,
     timeout: float,
 ) -> None:
-    has_numbers = managers is not None or workers is not None
-    if not (has_numbers or add_manager or add_worker or remove):
+    has_counts = managers is not None or workers is not None
+    if not (has_counts or add_manager or add_worker or remove):
         raise click.UsageError(
             "Specify what to change: --managers, --workers, --add-manager, --add-worker or --remove."
         )
-    before, interaction = records.existing(name), shared.interaction_of(yes=yes, timeout=timeout)
-    machines = Deployment(before, interaction).provider.machines() if remove else ()
-    to_remove = list(dict.fromkeys(machine_named(machines, each) for each in remove))
-    if load_spec(before.provider).has_named_machines:
-        if has_numbers:
+    current, interaction = records.existing(name), shared.interaction_of(yes=yes, timeout=timeout)
+    machines = Deployment(current, interaction).provider.machines() if remove else ()
+    to_remove = list(dict.fromkeys(machine_named(machines, text) for text in remove))
+    if load_spec(current.provider).has_named_machines:
+        if has_counts:
             raise click.UsageError(
                 "This provider takes machine names, not counts: use --add-manager, --add-worker and --remove."
             )
-        record, to_remove = _with_names(before, {Role.MANAGER: add_manager, Role.WORKER: add_worker}, to_remove), []
+        record, to_remove = _with_names(current, {Role.MANAGER: add_manager, Role.WORKER: add_worker}, to_remove), []
     elif add_manager or add_worker:
         raise click.UsageError(
-            f"The provider {before.provider} creates its own machines: use --managers and --workers."
+            f"The provider {current.provider} creates its own machines: use --managers and --workers."
         )
     elif to_remove:
-        if has_numbers:
+        if has_counts:
             raise click.UsageError("Pass counts or --remove, not both.")
-        rest = cluster_state_of([machine for machine in machines if machine not in to_remove], []).members
-        left = {role: len(active_members(rest, role)) for role in {machine.role for machine in to_remove}}
-        record = _with_numbers(before, left.get(Role.MANAGER), left.get(Role.WORKER))
+        remaining = cluster_state_of([machine for machine in machines if machine not in to_remove], []).members
+        counts = {role: len(active_members(remaining, role)) for role in {machine.role for machine in to_remove}}
+        record = _with_counts(current, counts.get(Role.MANAGER), counts.get(Role.WORKER))
     else:
-        record = _with_numbers(before, managers, workers)
-    if cluster_state := converge(Deployment(record, interaction), before=before, remove=to_remove, is_dry_run=dry_run):
+        record = _with_counts(current, managers, workers)
+    if cluster_state := converge(Deployment(record, interaction), before=current, remove=to_remove, is_dry_run=dry_run):
         shared.echo_cluster_state(cluster_state)
 
 
-def _with_numbers(record: DeploymentRecord, managers: int | None, workers: int | None) -> DeploymentRecord:
+def _with_counts(record: DeploymentRecord, managers: int | None, workers: int | None) -> DeploymentRecord:
     desired = record.desired
-    managers, workers = (
-        desired.managers if managers is None else managers,
-        desired.workers if workers is None else workers,
-    )
+    managers = desired.managers if managers is None else managers
+    workers = desired.workers if workers is None else workers
     return record.with_desired(replace(desired, managers=managers, workers=workers))
 
 
@@ -89,10 +87,10 @@ def _with_names(
     removed_ids = {machine.id for machine in to_remove}
     lists = {}
     for role in Role:
-        kept = [text for text in record.options.texts(role) if text.partition("=")[0] not in removed_ids]
-        lists[str(role)] = tuple(dict.fromkeys([*kept, *added[role]]))
+        remaining = [text for text in record.options.texts(role) if text.partition("=")[0] not in removed_ids]
+        lists[str(role)] = tuple(dict.fromkeys([*remaining, *added[role]]))
     record = replace(record, options=Options({**record.options.values, **lists}))
-    return _with_numbers(record, len(lists[Role.MANAGER]), len(lists[Role.WORKER]))
+    return _with_counts(record, len(lists[Role.MANAGER]), len(lists[Role.WORKER]))
 
 
 @click.command(
@@ -165,9 +163,9 @@ def _destroy(deployment: Deployment) -> None:
     """Delete everything, and remove the record only when the provider reports no leftovers."""
     with records.locked(deployment.directory, expected=deployment.record):
         deployment.provider.destroy()
-        if left := deployment.provider.leftovers():
+        if leftovers := deployment.provider.leftovers():
             raise DeployError(
-                "\n  ".join([f"these resources of {deployment.name} remain:", *left]),
+                "\n  ".join([f"these resources of {deployment.name} remain:", *leftovers]),
                 remedy="Run the same command again. To clean up manually instead: `pyswarm deploy down --forget`.",
             )
         records.forget(deployment.directory)

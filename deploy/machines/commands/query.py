@@ -27,13 +27,13 @@ from pyswarm.deploy.machines.steps.prices import price_text
 def ls(format_: str, quiet: bool) -> None:
     rows = [
         {
-            "Name": each.desired.name,
-            "Provider": each.provider,
-            "Managers": each.desired.managers,
-            "Workers": each.desired.workers,
-            "Package": each.desired.artefact.name if each.desired.artefact else "",
+            "Name": record.desired.name,
+            "Provider": record.provider,
+            "Managers": record.desired.managers,
+            "Workers": record.desired.workers,
+            "Package": record.desired.artefact.name if record.desired.artefact else "",
         }
-        for each in map(records.existing, records.names())
+        for record in map(records.existing, records.names())
     ]
     columns = [column(key.upper(), key) for key in ("Name", "Provider", "Managers", "Workers", "Package")]
     echo_list(rows, columns, format_=format_, quiet=quiet, id_key="Name")
@@ -54,14 +54,14 @@ def status(name: str | None, format_: str, quiet: bool) -> None:
     shared.echo_cluster_state(cluster_state, load_balancer=load_balancer, format_=format_, quiet=quiet)
     if cluster_state.members and cluster_state.query_error:
         raise no_manager_error(cluster_state)
-    ready = {role: sum(each.is_ready for each in active_members(cluster_state.members, role)) for role in Role}
-    if short := [
+    ready = {role: sum(m.is_ready for m in active_members(cluster_state.members, role)) for role in Role}
+    if shortfalls := [
         f"{n} of {desired_count(record.desired, role)} {role}s"
         for role, n in ready.items()
         if n < desired_count(record.desired, role)
     ]:
         raise DeployError(
-            f"only {' and '.join(short)} are ready",
+            f"only {' and '.join(shortfalls)} are ready",
             remedy=(
                 f"`pyswarm deploy logs` shows why; `pyswarm deploy up {record.provider} --name "
                 f"{deployment.name}` creates what is missing."
@@ -82,16 +82,16 @@ def logs(name: str | None, tail: int, boot: bool, names: Sequence[str]) -> None:
     deployment = shared.open_deployment(name)
     if names:
         all_machines = deployment.provider.machines()
-        machines = [machine_named(all_machines, each) for each in names]
+        machines = [machine_named(all_machines, item) for item in names]
     else:
         members = Cluster(deployment).state().members
         machines = [
-            each.machine for each in [m for m in members if not m.is_ready] or active_members(members, Role.MANAGER)
+            item.machine for item in [m for m in members if not m.is_ready] or active_members(members, Role.MANAGER)
         ]
     if not machines:
         raise DeployError(f"{deployment.name} has no machines", remedy="`pyswarm deploy up` creates them.")
     if boot:
-        texts = ["\n".join(deployment.provider.boot_log(each).splitlines()[-tail:]) for each in machines]
+        texts = ["\n".join(deployment.provider.boot_log(item).splitlines()[-tail:]) for item in machines]
     else:
         texts = run_parallel(machines, lambda machine: log_of(deployment, machine, lines=tail))
     for machine, text in zip(machines, texts, strict=True):
@@ -136,5 +136,5 @@ def execute(name: str | None, machine: str | None, command: Sequence[str]) -> No
     provider = deployment.provider
     machines = provider.machines()
     shell = provider.shell(first_manager(deployment, machines) if machine is None else machine_named(machines, machine))
-    line = shell.command(*command, has_terminal=sys.stdin.isatty() and sys.stdout.isatty())
-    os.execvp(line[0], list(line))
+    argv = shell.command(*command, has_terminal=sys.stdin.isatty() and sys.stdout.isatty())
+    os.execvp(argv[0], list(argv))

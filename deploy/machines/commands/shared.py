@@ -55,9 +55,9 @@ timeout_option: Decorator = click.option(
 )
 
 
-def example(words: str) -> str:
+def example(arguments: str) -> str:
     """Return a help epilog with an example."""
-    return f"\b\nExample:\n  pyswarm deploy {words}"
+    return f"\b\nExample:\n  pyswarm deploy {arguments}"
 
 
 def strip_control_characters(text: str) -> str:
@@ -102,8 +102,8 @@ def echo_cluster_state(
 ) -> None:
     """Print the table, then the `load_balancer` address. With --format, the address is a field of each row."""
     is_known = not cluster_state.query_error
-    rows = [{**_row(each, is_known=is_known), "LoadBalancer": load_balancer} for each in cluster_state.members]
-    columns = [each for each in _COLUMNS if format_ or not rows or any(row[each.key] for row in rows)]
+    rows = [{**_row(member, is_known=is_known), "LoadBalancer": load_balancer} for member in cluster_state.members]
+    columns = [col for col in _COLUMNS if format_ or not rows or any(row[col.key] for row in rows)]
     echo_list(rows, columns, format_=format_, quiet=quiet, id_key="Machine")
     if load_balancer and not (format_ or quiet):
         click.echo(f"\nLoad balancer: {strip_control_characters(load_balancer)}")

@@ -32,7 +32,7 @@ class _Providers(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
         with formatter.section("Providers"):
-            formatter.write_dl([(name, listed.help) for name, listed in PROVIDERS.items()])
+            formatter.write_dl([(name, entry.help) for name, entry in PROVIDERS.items()])
 
 
 @click.group(
@@ -47,8 +47,8 @@ def up() -> None:
 
 
 def _command(provider: str, spec: ProviderSpec) -> click.Command:
-    def run(**given: Any) -> None:
-        _up(provider, spec, given)
+    def run(**flags: Any) -> None:
+        _up(provider, spec, flags)
 
     options: list[shared.Decorator] = [
         click.option("--name", default=_NAME, metavar="NAME", help=f"Deployment name ({_NAME}).")
@@ -99,40 +99,40 @@ def _key(option: Option) -> str:
     return f"own_{option.name.replace('-', '_')}"
 
 
-def _up(provider: str, spec: ProviderSpec, given: Mapping[str, Any]) -> None:
-    started, name = time.monotonic(), given["name"]
+def _up(provider: str, spec: ProviderSpec, flags: Mapping[str, Any]) -> None:
+    started, name = time.monotonic(), flags["name"]
     before = records.read(records.directory_of(name))
     if before is not None and before.provider != provider:
         raise DeployError(f"{name} is a deployment of the provider {before.provider}", remedy="Choose another --name.")
-    options = _options(spec, given, before)
+    options = _options(spec, flags, before)
     if spec.has_named_machines:
         managers, workers = (len(options.machines(role)) for role in Role)
     else:
         managers, workers = (before.desired.managers, before.desired.workers) if before else (_MANAGERS, _WORKERS)
-        managers = managers if given["managers"] is None else given["managers"]
-        workers = workers if given["workers"] is None else given["workers"]
-    desired = DesiredCluster(name, managers, workers, _artefact(given, before) if spec.needs_package else None)
+        managers = managers if flags["managers"] is None else flags["managers"]
+        workers = workers if flags["workers"] is None else flags["workers"]
+    desired = DesiredCluster(name, managers, workers, _artefact(flags, before) if spec.needs_package else None)
     record = DeploymentRecord(provider, desired, options, before.cluster_id if before else "")
-    deployment = Deployment(record, shared.interaction_of(yes=given["yes"], timeout=given["timeout"]))
-    if cluster_state := converge(deployment, before=before, is_dry_run=given["dry_run"]):
+    deployment = Deployment(record, shared.interaction_of(yes=flags["yes"], timeout=flags["timeout"]))
+    if cluster_state := converge(deployment, before=before, is_dry_run=flags["dry_run"]):
         shared.echo_cluster_state(cluster_state, load_balancer=deployment.load_balancer_address())
         click.echo(f"\n{name} is up ({time.monotonic() - started:.0f} s). Next steps:")
         click.echo(_next_steps(deployment, cluster_state))
 
 
-def _options(spec: ProviderSpec, given: Mapping[str, Any], before: DeploymentRecord | None) -> Options:
+def _options(spec: ProviderSpec, flags: Mapping[str, Any], before: DeploymentRecord | None) -> Options:
     values = {}
     for option in spec.options:
-        earlier = before.options.values.get(option.name) if before else None
-        value = _value(option, given[_key(option)])
+        previous = before.options.values.get(option.name) if before else None
+        value = _value(option, flags[_key(option)])
         if value is None:
-            value = earlier if earlier is not None else (option.default,) if option.default else ()
+            value = previous if previous is not None else (option.default,) if option.default else ()
         if option.is_required and not value:
             raise click.UsageError(f"Missing option '--{option.name}'. {option.help}")
-        if option.is_fixed and earlier is not None and value != earlier:
+        if option.is_fixed and previous is not None and value != previous:
             raise DeployError(
                 "the deployment was created with "
-                f"{f'--{option.name} {earlier[0]}' if earlier else f'no --{option.name}'}"
+                f"{f'--{option.name} {previous[0]}' if previous else f'no --{option.name}'}"
                 ", which cannot be changed",
                 remedy="Omit the flag, or create another deployment with --name.",
             )
@@ -140,37 +140,37 @@ def _options(spec: ProviderSpec, given: Mapping[str, Any], before: DeploymentRec
     return Options(values)
 
 
-def _value(option: Option, given: str | bool | tuple[str, ...] | None) -> tuple[str, ...] | None:
+def _value(option: Option, value: str | bool | tuple[str, ...] | None) -> tuple[str, ...] | None:
     """Return None if the option was not given. An empty value clears what an earlier `up` set."""
-    if given is None or given == ():
+    if value is None or value == ():
         return None
-    if isinstance(given, bool):
-        return ("true",) if given else ("false",) if option.default else ()
-    texts = [text for text in ((given,) if isinstance(given, str) else given) if text]
+    if isinstance(value, bool):
+        return ("true",) if value else ("false",) if option.default else ()
+    texts = [text for text in ((value,) if isinstance(value, str) else value) if text]
     return tuple(str(Path(text).expanduser().absolute()) if option.metavar == "FILE" else text for text in texts)
 
 
-def _artefact(given: Mapping[str, Any], before: DeploymentRecord | None) -> Artefact:
-    artefact = shared.given_artefact(given["package"], given["sha256"])
-    earlier = before.desired.artefact if before else None
+def _artefact(flags: Mapping[str, Any], before: DeploymentRecord | None) -> Artefact:
+    artefact = shared.given_artefact(flags["package"], flags["sha256"])
+    previous = before.desired.artefact if before else None
     if artefact is None:
-        if earlier is None:
+        if previous is None:
             raise click.UsageError("Missing option '--package'. `make package` builds the .deb and the tarball.")
-        return earlier
-    if before is None or earlier is None:
+        return previous
+    if before is None or previous is None:
         return artefact
-    if artefact.sha256 == earlier.sha256:
-        return earlier if earlier.file and earlier.file.exists() else artefact
+    if artefact.sha256 == previous.sha256:
+        return previous if previous.file and previous.file.exists() else artefact
     if before.cluster_id:
         raise DeployError(
-            f"{before.desired.name} runs another package, {earlier.name}",
+            f"{before.desired.name} runs another package, {previous.name}",
             remedy="Omit --package. `pyswarm deploy upgrade` installs a new one, one node at a time.",
         )
     return artefact
 
 
 def _next_steps(deployment: Deployment, cluster_state: ClusterState) -> str:
-    manager = next((each.machine for each in cluster_state.members if each.machine.role is Role.MANAGER), None)
+    manager = next((m.machine for m in cluster_state.members if m.machine.role is Role.MANAGER), None)
     name = f"--name {deployment.name}"
     lines = [
         f"pyswarm deploy exec {name} pyswarm node ls",
