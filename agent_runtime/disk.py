@@ -42,11 +42,11 @@ class Disk:
             with suppress(NotFound):  # removed concurrently
                 images.append(await self._images.resolve(image.id))
         layers = {str(layer): layer for image in images for layer in image.layers}
-        known = {name: size for name, size in self._layers.items() if name in layers}
-        fresh = {name: path for name, path in layers.items() if name not in known}
-        self._layers = known | await asyncio.to_thread(_sizes, fresh)
+        cached = {name: size for name, size in self._layers.items() if name in layers}
+        unmeasured = {name: path for name, path in layers.items() if name not in cached}
+        self._layers = cached | await asyncio.to_thread(_sizes, unmeasured)
         all_volumes = await self._volumes.all()
-        volumes = {each.name: Path(each.directory) for each in all_volumes if not each.options and not each.driver}
+        volumes = {vol.name: Path(vol.directory) for vol in all_volumes if not vol.options and not vol.driver}
         return pb.DiskUsage(
             images=[pb.ImageLayers(id=image.id, layers=[str(layer) for layer in image.layers]) for image in images],
             layers=self._layers,

@@ -310,7 +310,7 @@ class Preparer:
         return resolved_user
 
     def lower_layers(self, record: ContainerRecord, *, has_started: bool) -> tuple[str, ...]:
-        """Return the image's layers, lowest first, plus an init layer once the container has started. Raises OSError."""
+        """Return the image's layers, lowest first, plus an init layer if the container has started. Raises OSError."""
         layers = record.created.layers
         needs_init = has_started and record.id not in self.build_step_extras
         init_layer = self.init_layers.layer_for(layers) if needs_init else None

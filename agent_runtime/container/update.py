@@ -105,10 +105,10 @@ class ContainerUpdater:
             )
         entry = self._inventory.entry(container_id)
         action_for(entry.record, Request.CHECK)
-        before = entry.record.health
-        if before != health:
+        previous = entry.record.health
+        if previous != health:
             self._inventory.apply(entry, HealthChecked(health))
-            if health.status != "starting" and (before is None or before.status != health.status):
+            if health.status != "starting" and (previous is None or previous.status != health.status):
                 self._inventory.events.emit(f"health_status: {health.status}", entry.record)
         return entry.record.to_message()
 
@@ -141,9 +141,8 @@ class ContainerUpdater:
         self._inventory.events.emit("update", entry.record)
 
 
-def _updated_limits(present: types.Resources, request: pb.UpdateContainerRequest) -> types.Resources:
-    limits = types.Resources()
-    limits.CopyFrom(present)
+def _updated_limits(current: types.Resources, request: pb.UpdateContainerRequest) -> types.Resources:
+    limits = copy_of(current)
     for field in ("nano_cpus", "memory_bytes", "pids", "swap_bytes"):
         if request.HasField(field):
             setattr(limits, field, getattr(request, field))

@@ -21,8 +21,8 @@ def with_variables(process: Process, config: pb.ContainerConfig) -> Process:
     if config.expand_variables:
         # The container's own arguments come last. Those from its image and the init are not expanded.
         first = len(args) - len(config.entrypoint) - len(config.args)
-        lines, own = expand_command(lines, args[first:], secrets)
-        args = (*args[:first], *own)
+        lines, expanded = expand_command(lines, args[first:], secrets)
+        args = (*args[:first], *expanded)
     env = {line.partition("=")[0]: line for line in process.env}
     env |= {name: f"{name}={value}" for name, value in secrets.items()}
     # The last line for a name wins, and a bare NAME has already unset it.

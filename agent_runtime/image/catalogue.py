@@ -19,7 +19,7 @@ from pyswarm.common.values.image_reference import ImageReference, parse_referenc
 from pyswarm.proto.errors import InvalidArgument, InvalidReference, NotFound, Reason
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-_SHORTEST_ID = 4
+_MIN_ID_PREFIX = 4
 
 
 class LocalImage(Struct, frozen=True):
@@ -33,7 +33,7 @@ class LocalImage(Struct, frozen=True):
     bare_tag: str = ""
     """The archive's tag for the image, if it had no repository and so is not a valid name."""
     loaded_as: tuple[str, ...] = ()
-    """The names that an archive gave it."""
+    """The names under which the image was loaded from an archive."""
 
 
 class Catalogue:
@@ -55,16 +55,16 @@ class Catalogue:
             image = self.info(digest).listed
             # One image may have two manifests, for example one from a registry and one from an archive.
             by_id.setdefault(image.id, (image, set()))[1].update(names)
-        listed = []
+        images = []
         for _, (image, all_names) in sorted(by_id.items()):
-            listed.append(pb.Image(references=sorted(all_names)))
-            listed[-1].MergeFrom(image)
-        return listed
+            images.append(pb.Image(references=sorted(all_names)))
+            images[-1].MergeFrom(image)
+        return images
 
-    async def detailed(self, wanted: str, *, with_sizes: bool) -> list[pb.Image]:
-        """Return every image, or the one that is `wanted`, with its details. Raises NotFound."""
-        only = self.info(self.look_up(wanted)).listed.id if wanted else ""
-        images = [image for image in self.images() if only in ("", image.id)]
+    async def detailed(self, query: str, *, with_sizes: bool) -> list[pb.Image]:
+        """Return the details of the image that `query` names, or of every image if it is empty. Raises NotFound."""
+        only_id = self.info(self.look_up(query)).listed.id if query else ""
+        images = [image for image in self.images() if only_id in ("", image.id)]
         info: dict[str, ImageInfo] = {}
         digests, tagged_times = defaultdict[str, list[str]](list), defaultdict[str, list[float]](list)
         for digest in sorted(self.references.digests()):
@@ -73,7 +73,7 @@ class Catalogue:
             digests[image_id] += origin.digests
             tagged_times[image_id].append(origin.tagged_at)
         sizes = await self.layer_sizes([info[image.id] for image in images]) if with_sizes else {}
-        users = Counter(chain for each in info.values() for chain in each.chains)
+        users = Counter(chain for entry in info.values() for chain in entry.chains)
         for image in images:
             image_info = info[image.id]
             details = pb.ImageDetails(
@@ -91,7 +91,7 @@ class Catalogue:
 
     async def layer_sizes(self, images: Collection[ImageInfo]) -> Mapping[str, int]:
         """Return the size of the files in these images' layers, by chain id. The result may include other layers."""
-        layers = {chain: diff for each in images for chain, diff in zip(each.chains, each.diff_ids, strict=True)}
+        layers = {chain: diff for image in images for chain, diff in zip(image.chains, image.diff_ids, strict=True)}
         unknown = {chain: diff for chain, diff in layers.items() if chain not in self._sizes}
 
         def measure() -> dict[str, int]:
@@ -106,74 +106,74 @@ class Catalogue:
             self._sizes |= measured
         return self._sizes
 
-    def look_up(self, wanted: str) -> str:
+    def look_up(self, query: str) -> str:
         """Return the manifest digest of the image to run or show for a name or id. Raises NotFound, InvalidArgument.
 
         A tag that only tasks have pulled is stored as TAG@DIGEST, once for each version. The bare tag resolves to the
         most recently pulled one.
         """
         try:
-            return self.find(wanted)[0]
+            return self.find(query)[0]
         except NotFound:
-            digests = list(filter(None, map(self.references.get, self._pinned_names(wanted))))
+            digests = list(filter(None, map(self.references.get, self._pinned_names(query))))
             if not digests:
                 raise
         return max(digests, key=lambda digest: self.references.origins.of(digest).tagged_at)
 
-    def find(self, wanted: str) -> tuple[str, str]:
+    def find(self, query: str) -> tuple[str, str]:
         """Return the manifest digest and the reference that matched; the reference is "" for an id or an id prefix."""
-        start = wanted.removeprefix("sha256:")
-        if len(start) >= _SHORTEST_ID and all(c in "0123456789abcdef" for c in start):
+        prefix = query.removeprefix("sha256:")
+        if len(prefix) >= _MIN_ID_PREFIX and all(c in "0123456789abcdef" for c in prefix):
             # If an image has two manifests, prefer the registry's: it keeps its digest when pushed elsewhere.
             names = self.references.by_digest()
-            known = sorted(names, key=lambda digest: (bool(names[digest]), self.info(digest).is_compressed, digest))
-            ids = {self.info(digest).listed.id: digest for digest in known}
-            matching = [image_id for image_id in ids if image_id.removeprefix("sha256:").startswith(start)]
+            ranked = sorted(names, key=lambda digest: (bool(names[digest]), self.info(digest).is_compressed, digest))
+            ids = {self.info(digest).listed.id: digest for digest in ranked}
+            matching = [image_id for image_id in ids if image_id.removeprefix("sha256:").startswith(prefix)]
             if len(matching) == 1:
                 return ids[matching[0]], ""
             if matching:
                 raise InvalidArgument(
-                    f"{wanted} is ambiguous: it matches {len(matching)} image IDs",
+                    f"{query} is ambiguous: it matches {len(matching)} image IDs",
                     remedy="Use a longer prefix of the ID.",
                 )
         try:
-            reference = str(parse_reference(wanted))
+            reference = str(parse_reference(query))
             digest = self.references.get(reference)
         except InvalidReference:
             digest = None
-        if digest is None and (pulled := self.pulled_as(wanted)):
+        if digest is None and (pulled := self.pulled_as(query)):
             return pulled[0], ""
         if digest is None:
             raise NotFound(
-                f"no such image on this node: {wanted}",
-                remedy=f"Pull it: `pyswarm image pull {wanted}`.",
+                f"no such image on this node: {query}",
+                remedy=f"Pull it: `pyswarm image pull {query}`.",
                 reason=Reason.IMAGE_NOT_FOUND,
             )
         return digest, reference
 
-    def pulled_as(self, wanted: str) -> tuple[str, str] | None:
+    def pulled_as(self, query: str) -> tuple[str, str] | None:
         """Return (manifest digest, REPOSITORY@DIGEST) for a name with a digest, if a tag of that image was pulled."""
         try:
-            reference = parse_reference(wanted)
+            reference = parse_reference(query)
         except InvalidReference:
             return None
         name = f"{reference.name}@{reference.digest}"
         digest = self.references.origins.find(name) if reference.digest else None
         return None if digest is None else (digest, name)
 
-    def pinned(self, wanted: str) -> str:
+    def pinned(self, query: str) -> str:
         """Return the single digest-pinned name under which a tag is stored. Services pull by resolved digest."""
-        names = self._pinned_names(wanted)
+        names = self._pinned_names(query)
         if len(names) > 1:
             raise InvalidArgument(
-                f"{wanted} is ambiguous: it matches {len(names)} local images",
+                f"{query} is ambiguous: it matches {len(names)} local images",
                 remedy="Remove each by its id: `pyswarm image ls` lists them.",
             )
         return names[0] if names else ""
 
-    def _pinned_names(self, wanted: str) -> tuple[str, ...]:
+    def _pinned_names(self, query: str) -> tuple[str, ...]:
         try:
-            tagged = str(parse_reference(wanted))
+            tagged = str(parse_reference(query))
         except InvalidReference:
             return ()
         return self.references.pinned(tagged) if self.references.get(tagged) is None else ()
@@ -196,16 +196,15 @@ class Catalogue:
         return manifest, config
 
     def repositories(self, blobs: Collection[str], *, by_any_name: bool) -> list[ImageReference]:
-        """Return the repositories that images with any of these blobs were pulled from or pushed to, most matches
-        first.
+        """Return the repositories that images with these blobs were pulled from or pushed to, best match first.
 
         With `by_any_name`, also include repositories that such an image is only tagged with.
         """
         counts = Counter[ImageReference]()
         for digest, names in self.references.by_digest().items():
             count = len({*self.info(digest).blobs} & {*blobs})
-            taken = [name for name in names if by_any_name or "@" in name]
-            for name in (*taken, *self.references.origins.of(digest).digests) if count else ():
+            eligible = [name for name in names if by_any_name or "@" in name]
+            for name in (*eligible, *self.references.origins.of(digest).digests) if count else ():
                 reference = parse_reference(name)
                 repository = ImageReference(reference.registry, reference.repository)
                 counts[repository] = max(counts[repository], count)

@@ -10,7 +10,7 @@ from typing import Any
 from pyswarm.agent_runtime.image.manifest import read_json
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
-_TEXTS = ("User", "WorkingDir", "StopSignal")
+_STRINGS = ("User", "WorkingDir", "StopSignal")
 _LISTS = ("Env", "Entrypoint", "Cmd", "Shell", "OnBuild")
 _COMMANDS = ("Entrypoint", "Cmd", "Shell")
 _OBJECTS = ("Volumes", "ExposedPorts", "Labels")
@@ -46,23 +46,23 @@ def normalised(document: Mapping[str, Any]) -> dict[str, Any]:
 def normalised_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Normalise the `config` object alone: the settings that a container of the image starts with."""
     result = dict(settings)
-    for names, of_kind, empty in _KINDS:
+    for names, is_valid, empty in _KINDS:
         for name in names:
             if name not in result:
                 continue
             if name in _COMMANDS and isinstance(result[name], str):
                 result[name] = [result[name]] if result[name] else []
-            elif not of_kind(result[name]):
+            elif not is_valid(result[name]):
                 result[name] = empty()
     return result
 
 
-def _is_text(value: object) -> bool:
+def _is_string(value: object) -> bool:
     return isinstance(value, str)
 
 
 def _is_list(value: object) -> bool:
-    return isinstance(value, list) and all(isinstance(each, str) for each in value)
+    return isinstance(value, list) and all(isinstance(item, str) for item in value)
 
 
 def _is_object(value: object) -> bool:
@@ -70,11 +70,11 @@ def _is_object(value: object) -> bool:
 
 
 _KINDS: tuple[tuple[tuple[str, ...], Callable[[object], bool], Callable[[], object]], ...] = (
-    (_TEXTS, _is_text, str),
+    (_STRINGS, _is_string, str),
     (_LISTS, _is_list, list),
     (_OBJECTS, _is_object, dict),
 )
-_WORDS = {str: "a text", list: "a list of strings", dict: "an object"}
+_TYPE_NAMES = {str: "a text", list: "a list of strings", dict: "an object"}
 
 
 def _problems(document: Mapping[str, Any]) -> Iterator[str]:
@@ -83,12 +83,12 @@ def _problems(document: Mapping[str, Any]) -> Iterator[str]:
     if not isinstance(settings, dict):
         yield "`config` is not an object"
         return
-    for names, of_kind, empty in _KINDS:
+    for names, is_valid, empty in _KINDS:
         for name in names:
             value = settings.get(name)
-            if value is None or of_kind(value) or (name in _COMMANDS and isinstance(value, str)):
+            if value is None or is_valid(value) or (name in _COMMANDS and isinstance(value, str)):
                 continue
-            yield f"`{name}` is not {_WORDS[empty]}"  # type: ignore[index]
+            yield f"`{name}` is not {_TYPE_NAMES[empty]}"  # type: ignore[index]
     rootfs = document.get("rootfs")
     if not isinstance(rootfs, dict):
         yield "`rootfs`, which lists the layers, is missing"

@@ -1,5 +1,6 @@
-"""Content-addressed store of manifests, indexes and configs. A blob is verified, written to a temporary file, synced,
-and renamed. The archives of layers only pass through its directory: see `spool.py`.
+"""Content-addressed store of manifests, indexes and configs. A blob is verified, synced and renamed into place.
+
+Layer archives are only stored here temporarily: see `spool.py`.
 """
 
 import errno
@@ -94,6 +95,6 @@ def disk_error(error: OSError, what: str, directory: Path | None = None) -> Reso
         failure = ResourceExhausted(f"no space left for {what}{where}", remedy=DISK_FULL_REMEDY)
     else:
         failure = Internal(f"{what} could not be written: {error}")
-    # A pull raises this again out of a task group, which replaces its cause.
+    # Set this explicitly: a pull re-raises the error from a task group, which replaces its `__cause__`.
     failure.node_condition = node_condition_of(error)
     return failure

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class ImageDocuments:
-    """`index` is empty for an image that is named by its manifest. `nested_indexes` were read on the way from it."""
+    """`index` is empty if the image is named by its manifest. `nested_indexes` lie between the two."""
 
     index: bytes
     manifest: bytes
@@ -40,8 +40,8 @@ class ActiveDownloads:
 
     def spool(self, diff_id: str) -> Spool | None:
         """Return the most advanced download of a layer. A download that has no data yet may never get any."""
-        begun = [each for each in self._layers.get(diff_id, ()) if each.size]
-        return max(begun, key=lambda each: each.size, default=None)
+        started = [spool for spool in self._layers.get(diff_id, ()) if spool.size]
+        return max(started, key=lambda spool: spool.size, default=None)
 
     @contextmanager
     def image(self, digest: str, documents: ImageDocuments) -> Iterator[None]:

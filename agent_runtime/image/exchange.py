@@ -63,7 +63,7 @@ class Exchange:
             size_bytes=info.listed.size_bytes,
             architecture=info.listed.platform.architecture,
             tagged_at=origin.tagged_at,
-            is_own=is_named and not any(each.startswith(f"{reference.name}@") for each in origin.digests),
+            is_own=is_named and not any(source.startswith(f"{reference.name}@") for source in origin.digests),
         )
         if not self._catalogue.has_recipes(digest):
             offer.hindrance, offer.remedy = _NO_RECIPE, "Load or pull the image again: that adds the missing data."
@@ -74,19 +74,17 @@ class Exchange:
         await self._downloads.wait_until(partial(self._find_documents, digest), wait_seconds)
         documents = self._documents(digest)
         stack = zip(documents.diff_ids, chain_ids(documents.diff_ids), strict=True)
-        whole = [diff_id for diff_id, chain in stack if self._is_servable(diff_id, chain)]
+        servable = [diff_id for diff_id, chain in stack if self._is_servable(diff_id, chain)]
         return pb.ImageDocuments(
             index=documents.index,
             nested_indexes=documents.nested_indexes,
             manifest=documents.manifest,
             config=documents.config,
-            whole=whole,
+            whole=servable,
         )
 
     async def read_layer(self, digest: str, diff_id: str, wait_seconds: float) -> AsyncGenerator[pb.LayerChunk]:
-        """Yield a layer of an image, even while it is being downloaded. Raises NotFound, or OutOfSequence if that
-        fails.
-        """
+        """Yield an image's layer, even during its download. Raises NotFound, or OutOfSequence if the download fails."""
         await self._downloads.wait_until(partial(self._find_documents, digest), wait_seconds)
         stack = self._documents(digest).diff_ids
         if diff_id not in stack:
@@ -119,8 +117,7 @@ class Exchange:
         yield pb.LayerChunk(is_last=True)
 
     async def _reassemble(self, diff_id: str, chain: str) -> AsyncGenerator[bytes]:
-        # Garbage collection is not paused for a reader, which may be slow. If the layer is removed, it tries another
-        # source.
+        # Readers may be slow, so they do not pause garbage collection. If the layer is removed, they try elsewhere.
         chunks = _compressed(self._layers.archive(chain, diff_id))
         try:
             while (data := await run_to_completion(partial(next, chunks, None))) is not None:
@@ -146,10 +143,14 @@ class Exchange:
             return downloading
         index, origins = b"", self._catalogue.references.origins
         if digest not in self._catalogue.references.digests():
-            named = [each for each in self._catalogue.references.digests() if digest in origins.of(each).indexes]
-            if not named or not self._content.is_intact(digest):
+            manifests = [
+                candidate
+                for candidate in self._catalogue.references.digests()
+                if digest in origins.of(candidate).indexes
+            ]
+            if not manifests or not self._content.is_intact(digest):
                 return None
-            index, digest = self._content.read(digest), min(named)
+            index, digest = self._content.read(digest), min(manifests)
         if not self._catalogue.is_complete(digest):
             return None
         nested = tuple(map(self._content.read, filter(self._content.is_intact, origins.of(digest).nested_indexes)))
@@ -163,11 +164,11 @@ class Exchange:
 
         Raises WrongDigest, or NotFound for the documents of another platform.
         """
-        wanted = parse_reference(request.reference)
-        documents = _verified_documents(request.documents, wanted.digest, str(wanted))
+        reference = parse_reference(request.reference)
+        documents = _verified_documents(request.documents, reference.digest, str(reference))
         chains = chain_ids(documents.diff_ids)
         async with self._gc_paused():
-            with self._downloads.image(wanted.digest, documents):
+            with self._downloads.image(reference.digest, documents):
                 missing = [
                     pb.MissingLayer(position=position, diff_id=diff_id)
                     for position, diff_id in enumerate(documents.diff_ids)
@@ -180,10 +181,10 @@ class Exchange:
                     if not self._content.is_intact(digest_of(document)):
                         await run_to_completion(partial(self._content.put, document))
                 digest = digest_of(documents.manifest)
-                self._catalogue.references.point([str(wanted)], digest, for_a_task=True)
+                self._catalogue.references.point([str(reference)], digest, for_a_task=True)
                 if documents.index or not request.is_of_cluster:
                     self._catalogue.references.origins.add(
-                        digest, f"{wanted.name}@{wanted.digest}", nested_indexes=map(digest_of, nested)
+                        digest, f"{reference.name}@{reference.digest}", nested_indexes=map(digest_of, nested)
                     )
         yield pb.BeginImageResponse()
 
@@ -197,13 +198,15 @@ class Exchange:
         if documents is None or first.position not in range(len(documents.diff_ids)):
             raise InvalidArgument("no image transfer in progress has this layer", remedy="Call BeginImage first.")
         stack = documents.diff_ids[: first.position + 1]
-        named = read_manifest(documents.manifest, first.digest).layers[first.position].size
-        max_bytes = STREAM_BYTES_MAX if named < 0 else min(STREAM_BYTES_MAX, _SIZE_FACTOR_MAX * named + SLACK_BYTES)
+        declared = read_manifest(documents.manifest, first.digest).layers[first.position].size
+        max_bytes = (
+            STREAM_BYTES_MAX if declared < 0 else min(STREAM_BYTES_MAX, _SIZE_FACTOR_MAX * declared + SLACK_BYTES)
+        )
         chain, transfers = chain_ids(stack)[-1], self._downloads.transfers
         is_stored = partial(self._layers.has, chain)
         async with self._gc_paused():
-            async with aclosing(transfers.wait_for_turn(chain, PEERS, is_stored)) as waiting:
-                async for other in waiting:
+            async with aclosing(transfers.wait_for_turn(chain, PEERS, is_stored)) as updates:
+                async for other in updates:
                     yield pb.ReceiveLayerResponse(received_bytes=other.received_bytes, is_unpacking=other.is_unpacking)
             if not is_stored():
                 with transfers.claim(chain, PEERS) as transfer:
@@ -237,25 +240,25 @@ class Exchange:
                 await run_to_completion(staged.erase, takes_long=True)
 
 
-def _verified_documents(sent: pb.ImageDocuments, digest: str, what: str) -> ImageDocuments:
+def _verified_documents(received: pb.ImageDocuments, digest: str, what: str) -> ImageDocuments:
     """Verify the chain of digests from `digest` through indexes, manifest and config, and return the documents."""
     nested: tuple[bytes, ...] = ()
-    if sent.index:
-        _check(sent.index, digest, f"the index of {what}")
-        indexes = {digest_of(each): each for each in (sent.index, *sent.nested_indexes)}
-        *read, digest = follow_indexes(digest, indexes, what)
-        if digest_of(sent.manifest) != digest:
+    if received.index:
+        _check(received.index, digest, f"the index of {what}")
+        indexes = {digest_of(item): item for item in (received.index, *received.nested_indexes)}
+        *visited, digest = follow_indexes(digest, indexes, what)
+        if digest_of(received.manifest) != digest:
             raise NotFound(f"the source node has {what} for another platform", remedy=_TRY_ANOTHER_SOURCE)
-        nested = tuple(indexes[each] for each in read[1:])
-    _check(sent.manifest, digest, f"the manifest of {what}")
-    manifest = read_manifest(sent.manifest, what)
-    _check(sent.config, manifest.config.digest, f"the config of {what}")
-    stack = diff_ids(read_config(sent.config, what), what)
+        nested = tuple(indexes[item] for item in visited[1:])
+    _check(received.manifest, digest, f"the manifest of {what}")
+    manifest = read_manifest(received.manifest, what)
+    _check(received.config, manifest.config.digest, f"the config of {what}")
+    stack = diff_ids(read_config(received.config, what), what)
     if len(stack) != len(manifest.layers):
         raise InvalidArgument(
             f"the config of {what} lists {len(stack)} layers, but its manifest lists {len(manifest.layers)}"
         )
-    return ImageDocuments(sent.index, sent.manifest, sent.config, tuple(stack), nested)
+    return ImageDocuments(received.index, received.manifest, received.config, tuple(stack), nested)
 
 
 def _check(data: bytes, digest: str, what: str) -> None:
@@ -280,7 +283,7 @@ async def _receive(chunks: AsyncIterator[pb.LayerChunk], spool: Spool, max_bytes
 def _verify(spool: Spool, diff_id: str) -> None:
     """Blocks. Raises WrongDigest, BadLayer."""
     reader = spool.open()
-    assert reader is not None, "a spool is whole until it is consumed"
+    assert reader is not None, "a spool is complete until it is consumed"
     try:
         with io.BufferedReader(reader) as archive:
             check_diff_id(diff_id_of(archive), diff_id)

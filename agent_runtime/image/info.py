@@ -20,7 +20,7 @@ class ImageInfo:
     """
 
     listed: pb.Image
-    """Without the image's current names."""
+    """The image as it is listed, but without its current names."""
     chains: tuple[str, ...]
     diff_ids: tuple[str, ...]
     blobs: tuple[str, ...]
@@ -30,13 +30,13 @@ class ImageInfo:
 
     @property
     def is_compressed(self) -> bool:
-        """Whether its layers arrived compressed, as registries store them."""
+        """Whether the image's layers arrived compressed, as registries store them."""
         return self.blobs != self.diff_ids
 
 
 def read_image_info(digest: str, manifest: Manifest, config: Mapping[str, Any]) -> ImageInfo:
     platform = types_pb2.Platform(architecture=str(config.get("architecture", "")), os=str(config.get("os", "")))
-    listed = pb.Image(
+    summary = pb.Image(
         id=manifest.config.digest,
         digest=digest,
         size_bytes=sum(max(0, blob.size) for blob in (*manifest.layers, manifest.config)),
@@ -50,7 +50,7 @@ def read_image_info(digest: str, manifest: Manifest, config: Mapping[str, Any]) 
     blobs = tuple(layer.digest for layer in manifest.layers)
     labels = {key: str(value or "") for key, value in (config["config"].get("Labels") or {}).items()}
     exposed = tuple(config["config"].get("ExposedPorts") or ())
-    return ImageInfo(listed, tuple(chain_ids(stack)), tuple(stack), blobs, labels, exposed)
+    return ImageInfo(summary, tuple(chain_ids(stack)), tuple(stack), blobs, labels, exposed)
 
 
 def _created(config: Mapping[str, Any]) -> float:

@@ -15,6 +15,7 @@ from pyswarm.common.values.image_reference import parse_reference
 CONFIG_TYPE = "application/vnd.oci.image.config.v1+json"
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
+_INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
 _OCI_TYPES = {"application/vnd.docker.image.rootfs.diff.tar.gzip": f"{LAYER_TYPE}+gzip"}
 _DIRECTORY = "blobs/sha256/"
 
@@ -39,7 +40,7 @@ class ArchiveFile(Struct, frozen=True):
 def files_of(images: Sequence[ImageToSave], sizes: Mapping[str, int]) -> Iterator[ArchiveFile]:
     """Yield the archive's files in order. `sizes` maps each diff id to the size of the layer's archive."""
     blobs: dict[str, ArchiveFile] = {}
-    listed, entries = [], []
+    docker_manifest, entries = [], []
     for image in images:
         layers = [(diff_id, sizes[diff_id]) for diff_id in image.diff_ids]
         config = digest_of(image.config)
@@ -49,25 +50,22 @@ def files_of(images: Sequence[ImageToSave], sizes: Mapping[str, int]) -> Iterato
         for diff_id, size in layers:
             blobs[diff_id] = ArchiveFile(_path(diff_id), size, diff_id=diff_id)
         references = [parse_reference(name) for name in image.names]
-        listed.append(
+        docker_manifest.append(
             {
                 "Config": _path(config),
                 "RepoTags": [reference.familiar for reference in references] or None,
                 "Layers": [_path(diff_id) for diff_id in image.diff_ids],
             }
         )
-        described = {"mediaType": MANIFEST_TYPE, "digest": digest_of(manifest), "size": len(manifest)}
+        descriptor = {"mediaType": MANIFEST_TYPE, "digest": digest_of(manifest), "size": len(manifest)}
         for reference in references:
             names = {"io.containerd.image.name": str(reference), "org.opencontainers.image.ref.name": reference.tag}
-            entries.append({**described, "annotations": names})
-        entries += [] if references else [described]
+            entries.append({**descriptor, "annotations": names})
+        entries += [] if references else [descriptor]
     yield _document("oci-layout", {"imageLayoutVersion": "1.0.0"})
     yield _document("index.json", {"schemaVersion": 2, "mediaType": _INDEX_TYPE, "manifests": entries})
-    yield _document("manifest.json", listed)
+    yield _document("manifest.json", docker_manifest)
     yield from (blobs[digest] for digest in sorted(blobs))
-
-
-_INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
 
 
 def manifest_of(config: str, config_size: int, layers: Sequence[tuple[str, int, str]]) -> bytes:

@@ -45,9 +45,9 @@ class SavedImage(Struct, frozen=True):
 
 
 @asynccontextmanager
-async def unpacked(chunks: AsyncIterator[bytes], near: Path) -> AsyncIterator[Path]:
+async def unpacked(chunks: AsyncIterator[bytes], parent: Path) -> AsyncIterator[Path]:
     """Receive an archive and yield a directory with its content, which is removed afterwards."""
-    directory = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=near))
+    directory = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
     try:
         file, content = directory / "archive.tar", directory / "content"
         content.mkdir()
@@ -57,16 +57,16 @@ async def unpacked(chunks: AsyncIterator[bytes], near: Path) -> AsyncIterator[Pa
                     out.write(chunk)
             await run_to_completion(partial(_extract, file, content))
         except OSError as error:
-            raise disk_error(error, "the archive", near) from error
+            raise disk_error(error, "the archive", parent) from error
         file.unlink()
         yield content
     finally:
         remove_partial(directory)
 
 
-def clear_leftovers(near: Path) -> None:
+def clear_leftovers(parent: Path) -> None:
     """Remove the temporary files of interrupted loads."""
-    for directory in near.glob(f"{_PREFIX}*"):
+    for directory in parent.glob(f"{_PREFIX}*"):
         remove_partial(directory)
 
 

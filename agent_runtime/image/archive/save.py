@@ -11,18 +11,18 @@ from pyswarm.proto.errors import InvalidReference
 _CHUNK_BYTES = 1 << 20
 
 
-def save_images(catalogue: Catalogue, layers: LayerStore, wanted: Sequence[str]) -> Iterator[bytes]:
+def save_images(catalogue: Catalogue, layers: LayerStore, references: Sequence[str]) -> Iterator[bytes]:
     """Yield an archive of images, in chunks of any size. Blocks. Raises NotFound, WrongDigest."""
     names: dict[str, list[str]] = {}
-    for each in wanted:
-        for digest, name in _images_of(catalogue, each):
+    for reference in references:
+        for digest, name in _images_of(catalogue, reference):
             names.setdefault(digest, []).extend([name] if name else [])
     images: list[ImageToSave] = []
     chains: dict[str, str] = {}
     sizes: dict[str, int] = {}
-    for digest, given in names.items():
+    for digest, image_names in names.items():
         info = catalogue.info(digest)
-        images.append(ImageToSave(catalogue.config_of(digest), info.diff_ids, tuple(sorted(set(given)))))
+        images.append(ImageToSave(catalogue.config_of(digest), info.diff_ids, tuple(sorted(set(image_names)))))
         chains.update(zip(info.diff_ids, info.chains, strict=True))
         sizes.update({diff_id: layers.recipes.sizes(diff_id)[0] for diff_id in info.diff_ids})
     for file in files_of(images, sizes):
@@ -35,19 +35,19 @@ def save_images(catalogue: Catalogue, layers: LayerStore, wanted: Sequence[str])
     yield END
 
 
-def _images_of(catalogue: Catalogue, wanted: str) -> Iterator[tuple[str, str]]:
+def _images_of(catalogue: Catalogue, name_or_id: str) -> Iterator[tuple[str, str]]:
     """Yield pairs of manifest digest and name to save it under. A repository without a tag may match several images."""
     try:
-        reference = parse_reference(wanted)
-        is_repository = not reference.digest and not wanted.endswith(f":{reference.tag}")
+        reference = parse_reference(name_or_id)
+        is_repository = not reference.digest and not name_or_id.endswith(f":{reference.tag}")
     except InvalidReference:
         is_repository = False
     if is_repository and (tagged := catalogue.references.tagged(reference.name)):
         for name in tagged:
             yield catalogue.find(name)[0], name
         return
-    digest, named = catalogue.find(catalogue.pinned(wanted) or wanted)
-    name, at, _ = named.partition("@")
+    digest, stored_name = catalogue.find(catalogue.pinned(name_or_id) or name_or_id)
+    name, at, _ = stored_name.partition("@")
     # An image pulled by digest alone has no tag to be saved with.
     yield digest, name if not at or ":" in name.rpartition("/")[2] else ""
 

@@ -33,10 +33,9 @@ _RECHECK_SECONDS = 3600.0
 
 
 class ImageCollector:
-    """`used_at` holds the time of each image's last use, by id. `in_use` returns the ids that containers use or are
-    about to.
+    """`used_at` maps image IDs to their last use. `in_use` returns the IDs that containers use or are about to use.
 
-    `kept` is the agent's file of the images that the cluster needs here. `on_removed` is called with each removed id.
+    `kept` is the agent's file of the images that the cluster needs here. `on_removed` is called with each removed ID.
     """
 
     def __init__(
@@ -60,37 +59,37 @@ class ImageCollector:
 
     async def forecast(self, disk: DiskUsage, mark_percent: int) -> pb.ImageGcPlan:
         """Return which images would be removed and why the others would stay, without contacting any registry."""
-        cached, sizes = await self._cached(), await self._sizes()
+        cached, sizes = await self._build_layers(), await self._sizes()
         images, now = list(self._candidates()), self._clock.now()
         evictions = eviction_order([*images, cached], sizes, now=now)
         to_evict = {eviction.image.id for eviction in evictions}
-        stays = {each.id: retention_reason(each, now=now) or "its layers are needed anyway" for each in images}
+        reasons = {item.id: retention_reason(item, now=now) or "its layers are needed anyway" for item in images}
         return pb.ImageGcPlan(
             mark_percent=mark_percent,
             used_bytes=disk.used_bytes,
             free_bytes=disk.free_bytes,
-            turns=[pb.ImageGcCandidate(id=each.image.id, frees_bytes=each.frees) for each in evictions],
-            stays={image: reason for image, reason in stays.items() if image not in to_evict},
-            used_at={each.id: each.used_at for each in images},
+            turns=[pb.ImageGcCandidate(id=item.image.id, frees_bytes=item.frees) for item in evictions],
+            stays={image: reason for image, reason in reasons.items() if image not in to_evict},
+            used_at={item.id: item.used_at for item in images},
         )
 
     async def free_space(self, disk: DiskUsage, mark_percent: int) -> None:
         """Remove images until disk usage is below the threshold, or none is removable. Raises ResourceExhausted."""
         # Images removed during a pull are only deleted when it ends. Until then the disk looks fuller than it is.
-        wanted = 0 if self._store.has_garbage else bytes_to_free(disk, mark_percent)
-        before = self._clock.monotonic() - _RECHECK_SECONDS
-        self._refusals = {key: refusal for key, refusal in self._refusals.items() if refusal[0] > before}
-        while wanted > 0:
-            cached, sizes = await self._cached(), await self._sizes()
+        remaining = 0 if self._store.has_garbage else bytes_to_free(disk, mark_percent)
+        cutoff = self._clock.monotonic() - _RECHECK_SECONDS
+        self._refusals = {key: refusal for key, refusal in self._refusals.items() if refusal[0] > cutoff}
+        while remaining > 0:
+            cached, sizes = await self._build_layers(), await self._sizes()
             to_evict = select_evictions(
-                eviction_order([*self._candidates(), cached], sizes, now=self._clock.now()), wanted
+                eviction_order([*self._candidates(), cached], sizes, now=self._clock.now()), remaining
             )
             if not to_evict:
                 return
             if not all([eviction.image.is_copy or await self._is_in_registry(eviction.image) for eviction in to_evict]):
                 continue  # choose other images instead
             # While the registries were queried, an image may have been used or tagged.
-            current = {each.id: each for each in self._candidates()}
+            current = {candidate.id: candidate for candidate in self._candidates()}
             removed = [eviction for eviction in to_evict if current.get(eviction.image.id) == eviction.image]
             if not removed:
                 return
@@ -98,7 +97,7 @@ class ImageCollector:
             for image, frees in ((eviction.image, eviction.frees) for eviction in removed):
                 log.info("removed an image to free disk space", image=image.id, sources=image.sources, bytes=frees)
                 self._on_removed(image.id)
-                wanted -= frees
+                remaining -= frees
 
     async def _is_in_registry(self, image: Candidate) -> bool:
         for source in image.sources:
@@ -127,7 +126,7 @@ class ImageCollector:
         for image_id, manifests in _by_id(catalogue).items():
             names = sorted(name for names in manifests.values() for name in names)
             pinned = [parse_reference(name) for name in names if "@" in name]
-            sources = {f"{each.name}@{each.digest}" for each in pinned}
+            sources = {f"{ref.name}@{ref.digest}" for ref in pinned}
             sources.update(source for digest in manifests for source in origins.of(digest).digests)
             reason = next(
                 filter(None, (image_retention_reason(digest, [*names, *sources], kept) for digest in manifests)), ""
@@ -147,11 +146,11 @@ class ImageCollector:
                 refusal=refusals[0] if refusals and all(refusals) else "",
             )
 
-    async def _cached(self) -> Candidate:
+    async def _build_layers(self) -> Candidate:
         """Return the layers of running builds and of the build cache, as one pseudo-image."""
         holds = self._store.writer.holds
-        stacks = await run_to_completion(lambda: {held.stack for _, held, _ in holds.all() if held}, takes_long=True)
-        stacks.update(stack for held in holds.active.values() for stack in held)
+        stacks = await run_to_completion(lambda: {step.stack for _, step, _ in holds.all() if step}, takes_long=True)
+        stacks.update(stack for step in holds.active.values() for stack in step)
         return Candidate("", tuple({chain for stack in stacks for chain in chain_ids(stack)}), needed_by="a build")
 
     async def _sizes(self) -> Mapping[str, int]:

@@ -46,11 +46,11 @@ class LayerHolds:
         except (FileNotFoundError, msgspec.DecodeError):
             return None
 
-    def write(self, key: str, held: CachedStep) -> None:
+    def write(self, key: str, step: CachedStep) -> None:
         """Raises ResourceExhausted."""
         try:
             self._directory.mkdir(mode=0o700, exist_ok=True)
-            (self._directory / key).write_bytes(msgspec.json.encode(held))
+            (self._directory / key).write_bytes(msgspec.json.encode(step))
         except OSError as error:
             raise disk_error(error, "the build cache", self._directory) from error
 

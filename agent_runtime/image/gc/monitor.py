@@ -56,13 +56,13 @@ class ImageGcMonitor:
         return await self._collector.forecast(self._disk_usage(), self._threshold_percent)
 
     def _record_use(self) -> None:
-        known, now, used = self._store.writer.catalogue, self._clock.now(), self._in_use()
+        catalogue, now, used = self._store.writer.catalogue, self._clock.now(), self._in_use()
         self._inventory.wanted_images.clear()
-        ids = {digest: known.info(digest).listed.id for digest in known.references.digests()}
-        for gone in self._used_at.keys() - ids.values():
-            del self._used_at[gone]
+        ids = {digest: catalogue.info(digest).listed.id for digest in catalogue.references.digests()}
+        for removed_id in self._used_at.keys() - ids.values():
+            del self._used_at[removed_id]
         self._used_at |= dict.fromkeys(used, now)
-        known.references.origins.used([digest for digest, image in ids.items() if image in used], now)
+        catalogue.references.origins.used([digest for digest, image in ids.items() if image in used], now)
 
     def _in_use(self) -> set[str]:
         return {entry.record.created.image_id for entry in self._inventory} | self._inventory.wanted_images

@@ -1,7 +1,7 @@
 """Image garbage collection policy: which images to remove from a full disk, and why the others stay. Pure.
 
 Only images that can be fetched again are removed: either the cluster delivered the image for a task, or its registry
-confirms just beforehand that it has this exact image. `gc_tuning.py` carries out the decisions.
+confirms just beforehand that it has this exact image. `collector.py` carries out the decisions.
 """
 
 from collections import Counter
@@ -68,18 +68,18 @@ def eviction_order(images: Sequence[Candidate], layer_bytes: Mapping[str, int], 
 
     An image whose layers all belong to images that stay is left out, since removing it would free nothing.
     """
-    removable, held = [], set[str]()
+    removable, retained = [], set[str]()
     for image in images:
         if retention_reason(image, now=now):
-            held.update(image.chains)
+            retained.update(image.chains)
         else:
             removable.append(image)
     users = Counter(chain for image in removable for chain in image.chains)
     evictions = []
-    for image in sorted(removable, key=lambda each: (each.used_at, each.id)):
-        if unheld := [chain for chain in image.chains if chain not in held]:
-            users.subtract(unheld)
-            evictions.append(Eviction(image, sum(layer_bytes.get(chain, 0) for chain in unheld if not users[chain])))
+    for image in sorted(removable, key=lambda candidate: (candidate.used_at, candidate.id)):
+        if freeable := [chain for chain in image.chains if chain not in retained]:
+            users.subtract(freeable)
+            evictions.append(Eviction(image, sum(layer_bytes.get(chain, 0) for chain in freeable if not users[chain])))
     return evictions
 
 
@@ -88,12 +88,12 @@ def bytes_to_free(disk: DiskUsage, mark_percent: int) -> int:
     return disk.above(max(0, mark_percent - SLACK_PERCENT)) if mark_percent and disk.above(mark_percent) else 0
 
 
-def select_evictions(evictions: Sequence[Eviction], wanted_bytes: int) -> list[Eviction]:
-    """Return the shortest prefix that frees `wanted_bytes`, or all evictions if they do not suffice."""
+def select_evictions(evictions: Sequence[Eviction], target_bytes: int) -> list[Eviction]:
+    """Return the shortest prefix that frees `target_bytes`, or all evictions if they do not suffice."""
     selected = []
     for eviction in evictions:
-        if wanted_bytes <= 0:
+        if target_bytes <= 0:
             break
         selected.append(eviction)
-        wanted_bytes -= eviction.frees
+        target_bytes -= eviction.frees
     return selected

@@ -42,15 +42,7 @@ AUFS_METADATA = ".wh..wh."
 
 _PAX_XATTR = "SCHILY.xattr."
 _SMALL_FILE_BYTES = 1 << 17
-_BAD_ENTRY_ERRNOS = (
-    errno.ENAMETOOLONG,
-    errno.ENOTDIR,
-    errno.EISDIR,
-    errno.EINVAL,
-    errno.ELOOP,
-    errno.EPERM,
-    errno.EEXIST,
-)
+_ENTRY_ERRNOS = (errno.ENAMETOOLONG, errno.ENOTDIR, errno.EISDIR, errno.EINVAL, errno.ELOOP, errno.EPERM, errno.EEXIST)
 """Errors that indicate an invalid archive entry rather than a disk failure."""
 
 
@@ -97,7 +89,7 @@ def extract(
             writer.finish()
             return directories.implied
     except OSError as error:
-        if error.errno not in _BAD_ENTRY_ERRNOS:
+        if error.errno not in _ENTRY_ERRNOS:
             raise
         raise BadLayer(f"the archive has an entry that cannot be created: {error}") from error
 
@@ -119,21 +111,19 @@ class _Writer:
         self._prefix = prefix
         self._recorder = recorder
         self._times: dict[tuple[str, ...], int] = {}
-        """Modification times of directories, in nanoseconds. They are set last, since writing into a directory changes
-        its time.
-        """
+        """Directories' modification times in nanoseconds. Set last, since writing into a directory changes its time."""
 
     def finish(self) -> None:
         self._directories.reset()
         for path in reversed(self._times):
-            # Later entries may have replaced some.
+            # A later entry may have replaced the directory.
             with suppress(FileNotFoundError, BadLayer):
                 _set_time(self._directory, list(path), self._times[path])
 
     def _write_directory(self, entry: tarfile.TarInfo, location: EntryLocation) -> None:
         make_directory(location.parent, location.name)
-        with opened_directory(location.parent, location.name) as made:
-            _set_metadata(entry, made)
+        with opened_directory(location.parent, location.name) as directory:
+            _set_metadata(entry, directory)
         self._directories.implied.discard(location.path)
 
     def _write_file(self, entry: tarfile.TarInfo, location: EntryLocation) -> None:
@@ -215,8 +205,8 @@ class _LayerWriter(_Writer):
             return
         location = self._directories.locate(parts)
         if location.name == OPAQUE:
-            with opened_directory(location.parent, ".") as hiding:
-                set_opaque(hiding)
+            with opened_directory(location.parent, ".") as directory:
+                set_opaque(directory)
         elif location.name.startswith(AUFS_METADATA):
             return
         elif location.name.startswith(WHITEOUT):
@@ -270,8 +260,8 @@ class _LayerWriter(_Writer):
         if name in ("", ".", ".."):
             raise BadLayer("a whiteout in the layer has an empty name")
         if is_directory(location.parent, name):
-            with opened_directory(location.parent, name) as hiding:
-                set_opaque(hiding)
+            with opened_directory(location.parent, name) as directory:
+                set_opaque(directory)
             self._directories.implied.discard((*location.path[:-1], name))
             return
         with suppress(FileExistsError):
@@ -288,10 +278,10 @@ class _FileWriter(_Writer):
         self._copying = copying
 
     def take(self, entry: tarfile.TarInfo) -> None:
-        named = parts_of(entry.name)
-        if not named:
+        relative = parts_of(entry.name)
+        if not relative:
             return  # the destination itself is left unchanged
-        parts = [*self._prefix, *named]
+        parts = [*self._prefix, *relative]
         if entry.isdir():
             self._times[tuple(parts)] = _nanoseconds(entry)
         self._directories.reset()
@@ -314,7 +304,7 @@ class _FileWriter(_Writer):
 
 
 def _refuse_mount_point(location: EntryLocation) -> None:
-    """From outside a container's mount namespace, the kernel would delete a mount point and detach its mount."""
+    """Raise EBUSY for a mount point. From outside its mount namespace, the kernel would delete and detach it."""
     flags = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
     try:
         os.close(openat2(location.parent, location.name, flags, resolve=n.RESOLVE_NO_XDEV))

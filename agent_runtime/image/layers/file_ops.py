@@ -35,8 +35,8 @@ def make_directory(parent: int, name: str) -> None:
 
     A directory that replaces a whiteout of its own layer is opaque: the whiteout was meant to hide the lower layers.
     """
-    hides = is_whiteout(parent, name)
-    if hides:
+    replaces_whiteout = is_whiteout(parent, name)
+    if replaces_whiteout:
         os.unlink(name, dir_fd=parent)
     try:
         os.mkdir(name, 0o755, dir_fd=parent)
@@ -45,7 +45,7 @@ def make_directory(parent: int, name: str) -> None:
             raise
         return
     change_mode(parent, name, 0o755)  # the daemon's umask must not affect the image
-    if hides:
+    if replaces_whiteout:
         with opened_directory(parent, name) as descriptor:
             set_opaque(descriptor)
 

@@ -34,11 +34,11 @@ def inherit(layer: int, implied: Collection[Path], below: Sequence[str]) -> bool
     Return whether anything but times was changed. Raises OSError.
     """
     changed = False
-    with ExitStack() as opened:
+    with ExitStack() as cleanup:
         layers = []
         for directory in reversed(below):
             layers.append(os.open(directory, _DIRECTORY))
-            opened.callback(os.close, layers[-1])
+            cleanup.callback(os.close, layers[-1])
         stack = _Stack(layer, layers)
         for path in sorted(implied):
             changed |= _inherit_one(layer, path, stack)
@@ -50,27 +50,27 @@ def _inherit_one(layer: int, path: Path, stack: "_Stack") -> bool:
     if not visible:
         return False
     try:
-        ours = _open(layer, path)
+        target = _open(layer, path)
     except OSError as error:
         if error.errno not in _NO_DIRECTORY:
             raise
         return False  # a later entry has replaced it
     try:
-        theirs = _open(visible[0], path)
+        source = _open(visible[0], path)
         try:
-            wanted, mtime_ns = _read_metadata(theirs), os.fstat(theirs).st_mtime_ns
+            metadata, mtime_ns = _read_metadata(source), os.fstat(source).st_mtime_ns
         finally:
-            os.close(theirs)
-        differs = _read_metadata(ours) != wanted
+            os.close(source)
+        differs = _read_metadata(target) != metadata
         if differs:
-            os.fchown(ours, wanted.owner, wanted.group)
-            os.fchmod(ours, wanted.mode)
-            for name, value in wanted.attributes.items():
-                os.setxattr(ours, name, value)
-        os.utime(ours, ns=(mtime_ns, mtime_ns))
+            os.fchown(target, metadata.owner, metadata.group)
+            os.fchmod(target, metadata.mode)
+            for name, value in metadata.attributes.items():
+                os.setxattr(target, name, value)
+        os.utime(target, ns=(mtime_ns, mtime_ns))
         return differs
     finally:
-        os.close(ours)
+        os.close(target)
 
 
 class _Stack:

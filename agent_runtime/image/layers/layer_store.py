@@ -1,6 +1,4 @@
-"""Store of unpacked layers, keyed by chain id. A layer is staged in a temporary directory and renamed once it is
-verified.
-"""
+"""Store of unpacked layers, keyed by chain id. A layer is staged, verified and then renamed into place."""
 
 import bz2
 import errno
@@ -123,7 +121,7 @@ class StagedLayer:
 
     @property
     def directory(self) -> Path:
-        """The directory for its files, which does not exist yet."""
+        """The directory for the layer's files, which does not exist yet."""
         return self._staging
 
     def pack(self, chunks: Callable[[int], Iterable[tuple[bytes, str, int]]]) -> str:
@@ -158,8 +156,8 @@ class StagedLayer:
             with directory_descriptor(self._staging) as descriptor:
                 with ReplacedFiles(self._staging.with_name(f"{self._staging.name}-replaced")) as replaced:
                     with self._recipe.open("wb") as out:
-                        unverified = "" if is_verified else diff_id
-                        self._implied = _extract(archive, descriptor, RecipeWriter(out), replaced, unverified)
+                        expected_id = "" if is_verified else diff_id
+                        self._implied = _extract(archive, descriptor, RecipeWriter(out), replaced, expected_id)
                     if replaced:
                         with self._recipe.open("rb") as stale:
                             self._recipe.unlink()
@@ -176,13 +174,13 @@ class StagedLayer:
         If the layer already exists, from a version that wrote no recipes, it gets what it lacks: its recipe, and the
         directory metadata inherited from lower layers.
         """
-        is_there = self._store.has(chain_id)
+        exists = self._store.has(chain_id)
         try:
-            with directory_descriptor(self._store.path(chain_id) if is_there else self._staging) as descriptor:
-                if inherit(descriptor, self._implied, [str(self._store.path(each)) for each in below]):
+            with directory_descriptor(self._store.path(chain_id) if exists else self._staging) as descriptor:
+                if inherit(descriptor, self._implied, [str(self._store.path(chain)) for chain in below]):
                     syncfs(descriptor)
             self._recipe.rename(self._store.recipes.path(diff_id))
-            if not is_there:
+            if not exists:
                 self._rename_into_place(chain_id)
         except OSError as error:
             raise disk_error(error, "a layer", self._staging.parent) from error
@@ -192,7 +190,7 @@ class StagedLayer:
         entry for every directory but the root. Raises OSError.
         """
         with directory_descriptor(self._staging) as descriptor:
-            inherit(descriptor, [()], [str(self._store.path(each)) for each in chains[:-1]])
+            inherit(descriptor, [()], [str(self._store.path(chain)) for chain in chains[:-1]])
             syncfs(descriptor)
         self._rename_into_place(chains[-1])
 
@@ -291,23 +289,23 @@ class _ZstdFrames:
 
     def _frames(self) -> Iterator[bytes]:
         while first_byte := self._file.read(1):
-            magic = first_byte + self._take(3)
+            magic = first_byte + self._read_exactly(3)
             if magic in _ZSTD_SKIPPABLE:
-                size = int.from_bytes(self._take(4), "little")
+                size = int.from_bytes(self._read_exactly(4), "little")
                 for start in range(0, size, _COMPRESSED_CHUNK):
-                    self._take(min(_COMPRESSED_CHUNK, size - start))
+                    self._read_exactly(min(_COMPRESSED_CHUNK, size - start))
                 continue
-            header = magic + self._take(1)
-            yield header + self._take(zstandard.frame_header_size(header) - len(header))
+            header = magic + self._read_exactly(1)
+            yield header + self._read_exactly(zstandard.frame_header_size(header) - len(header))
             is_last = False
             while not is_last:
-                fields = int.from_bytes(block_header := self._take(3), "little")
+                fields = int.from_bytes(block_header := self._read_exactly(3), "little")
                 is_last, is_repeated_byte = bool(fields & 1), fields >> 1 & 3 == 1
-                yield block_header + self._take(1 if is_repeated_byte else fields >> 3)
+                yield block_header + self._read_exactly(1 if is_repeated_byte else fields >> 3)
             has_checksum = header[-1] & 4
-            yield self._take(4 if has_checksum else 0)
+            yield self._read_exactly(4 if has_checksum else 0)
 
-    def _take(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         data = b""
         while len(data) < size:
             if not (chunk := self._file.read(size - len(data))):
@@ -323,9 +321,9 @@ class _GzipReader(io.RawIOBase):
         from isal import igzip_lib
 
         self._file = file
-        self._begin = partial(igzip_lib.IgzipDecompressor, flag=igzip_lib.DECOMP_GZIP)
-        self._broken = cast("type[Exception]", igzip_lib.IsalError)
-        self._inflater = self._begin()
+        self._new_inflater = partial(igzip_lib.IgzipDecompressor, flag=igzip_lib.DECOMP_GZIP)
+        self._error_type = cast("type[Exception]", igzip_lib.IsalError)
+        self._inflater = self._new_inflater()
 
     def readable(self) -> bool:
         return True
@@ -346,12 +344,12 @@ class _GzipReader(io.RawIOBase):
                 data = self._inflater.unused_data or self._file.read(_COMPRESSED_CHUNK)
                 if not data:
                     return b""
-                self._inflater = self._begin()
+                self._inflater = self._new_inflater()
             elif self._inflater.needs_input and not (data := self._file.read(_COMPRESSED_CHUNK)):
                 raise BadLayer("the layer's archive is truncated")
             try:
                 out = self._inflater.decompress(data, max_bytes)
-            except self._broken as error:
+            except self._error_type as error:
                 raise BadLayer(f"failed to decompress the archive: {error}") from error
             if out:
                 return out

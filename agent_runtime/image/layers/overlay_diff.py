@@ -40,53 +40,53 @@ class Change(NamedTuple):
     is_opaque: bool = False
 
 
-def changes(upper: int, below: Sequence[str] = (), points: Collection[str] | None = None) -> list[Change]:
+def changes(upper: int, below: Sequence[str] = (), mount_points: Collection[str] | None = None) -> list[Change]:
     """Return the changes in a directory, sorted by bytes, with each directory before its contents.
 
-    `below` are the lower layers, lowest first. `points` are its container's mount points, or None if it does not belong
+    `below` are the lower layers, lowest first. `mount_points` are its container's mount points, or None if it does not belong
     to a container. Raises OSError, FailedPrecondition.
     """
-    walk = _Walk(points)
+    walk = _Walk(mount_points)
     with opened_directory(upper, ".") as top:
-        walk.content(top, "", below[::-1], is_hiding=False)
+        walk.content(top, "", below[::-1], in_opaque=False)
     return walk.changes
 
 
 class _Walk:
-    def __init__(self, points: Collection[str] | None) -> None:
+    def __init__(self, mount_points: Collection[str] | None) -> None:
         self.changes: list[Change] = []
-        self._links = {f"etc/{name}": target for name, target in LINKS.items()} if points is not None else {}
+        self._links = {f"etc/{name}": target for name, target in LINKS.items()} if mount_points is not None else {}
         self._runtime_paths = (
-            {point.strip("/") for point in (*points, *_RUNTIME_FILES)} if points is not None else set()
+            {point.strip("/") for point in (*mount_points, *_RUNTIME_FILES)} if mount_points is not None else set()
         )
         self._runtime_ancestors = {
             "/".join(path.split("/")[:n]) for path in self._runtime_paths for n in range(1, path.count("/") + 2)
         }
 
-    def content(self, directory: int, path: str, below: Sequence[str], *, is_hiding: bool) -> None:
+    def content(self, directory: int, path: str, below: Sequence[str], *, in_opaque: bool) -> None:
         """`below` is the same directory in each lower layer where it is visible, uppermost first."""
         if path.count("/") >= DEPTH_MAX:
             raise FailedPrecondition(
                 f"directories are nested more than {DEPTH_MAX} deep", remedy="Reduce the nesting depth."
             )
         names = set(os.listdir(directory))
-        hidden = {*_visible_names(below)} - names if is_hiding else set()
+        hidden = {*_visible_names(below)} - names if in_opaque else set()
         for name in sorted(names | hidden, key=os.fsencode):
             if name in hidden:
                 self.changes.append(Change(path + name, ChangeKind.HIDDEN))
                 continue
             # A running container may have removed or replaced it meanwhile.
             with suppress(FileNotFoundError, NotADirectoryError):
-                self._take(directory, name, path + name, below, is_hiding)
+                self._visit(directory, name, path + name, below, in_opaque)
 
-    def _take(self, directory: int, name: str, path: str, below: Sequence[str], is_hiding: bool) -> None:
+    def _visit(self, directory: int, name: str, path: str, below: Sequence[str], in_opaque: bool) -> None:
         status = os.stat(name, dir_fd=directory, follow_symlinks=False)
-        former, directories = _lookup(below, name)
-        kind = ChangeKind.ADDED if former is None else ChangeKind.CHANGED
+        lower, directories = _lookup(below, name)
+        kind = ChangeKind.ADDED if lower is None else ChangeKind.CHANGED
         if not stat.S_ISDIR(status.st_mode):
             is_runtime_link = kind is ChangeKind.ADDED and stat.S_ISLNK(status.st_mode) and path in self._links
             if _is_whiteout(status):
-                kind = ChangeKind.IGNORED if former is None else ChangeKind.DELETED
+                kind = ChangeKind.IGNORED if lower is None else ChangeKind.DELETED
             elif (
                 stat.S_ISSOCK(status.st_mode)
                 or path in self._runtime_paths
@@ -95,18 +95,18 @@ class _Walk:
                 kind = ChangeKind.IGNORED
             self.changes.append(Change(path, kind))
             return
-        at = len(self.changes)
+        index = len(self.changes)
         with opened_directory(directory, name) as inner:
             # Some kernels mark every new directory opaque. Ignore that where it hides nothing, or identical files would
             # give different layers.
-            is_opaque = bool(directories) and not is_hiding and _is_opaque(inner)
+            is_opaque = bool(directories) and not in_opaque and _is_opaque(inner)
             self.changes.append(Change(path, kind, is_opaque))
-            self.content(inner, f"{path}/", directories, is_hiding=is_hiding or is_opaque)
-        if path in self._runtime_ancestors and not is_opaque and not (is_hiding and former):
-            untouched = (0, 0, stat.S_IFDIR | 0o755) if former is None else _owner_and_mode(former)
-            is_as_made = _owner_and_mode(status) == untouched or (former is None and path in self._runtime_paths)
-            if is_as_made and all(each.kind is ChangeKind.IGNORED for each in self.changes[at + 1 :]):
-                self.changes[at] = Change(path, ChangeKind.IGNORED)
+            self.content(inner, f"{path}/", directories, in_opaque=in_opaque or is_opaque)
+        if path in self._runtime_ancestors and not is_opaque and not (in_opaque and lower):
+            original = (0, 0, stat.S_IFDIR | 0o755) if lower is None else _owner_and_mode(lower)
+            is_unchanged = _owner_and_mode(status) == original or (lower is None and path in self._runtime_paths)
+            if is_unchanged and all(change.kind is ChangeKind.IGNORED for change in self.changes[index + 1 :]):
+                self.changes[index] = Change(path, ChangeKind.IGNORED)
 
 
 def _lookup(below: Sequence[str], name: str) -> tuple[os.stat_result | None, list[str]]:

@@ -41,7 +41,7 @@ class _Packer:
         status = os.fstat(item)
         if stat.S_ISSOCK(status.st_mode):
             return  # tar cannot hold sockets
-        entry = _entry(item, status, name)
+        entry = tar_entry(item, status, name)
         if stat.S_ISREG(status.st_mode) and status.st_nlink > 1:
             first = self._first_names.setdefault((status.st_dev, status.st_ino), name)
             if first != name:
@@ -54,13 +54,13 @@ class _Packer:
             yield from self._content(item, name, depth)
 
     def _content(self, directory: int, name: str, depth: int) -> Iterator[bytes]:
-        for each in _names(directory):
+        for child_name in _names(directory):
             try:
-                child = os.open(each, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
+                child = os.open(child_name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
             except FileNotFoundError:
                 continue  # it was removed meanwhile
             try:
-                yield from self.pack(child, f"{name}/{each}", depth + 1)
+                yield from self.pack(child, f"{name}/{child_name}", depth + 1)
             finally:
                 os.close(child)
 
@@ -73,7 +73,7 @@ def _names(directory: int) -> list[str]:
         os.close(readable)
 
 
-def _entry(item: int, status: os.stat_result, name: str) -> tarfile.TarInfo:
+def tar_entry(item: int, status: os.stat_result, name: str) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(name)
     entry.type = _KINDS[stat.S_IFMT(status.st_mode)]
     entry.mode, entry.uid, entry.gid = stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid
@@ -94,12 +94,12 @@ def _regular(item: int, entry: tarfile.TarInfo) -> Iterator[bytes]:
             value = os.getxattr(file, _CAPABILITY).decode("utf-8", "surrogateescape")
             entry.pax_headers = {f"SCHILY.xattr.{_CAPABILITY}": value}
         yield _header(entry)
-        left = entry.size
-        while left:
-            data = os.read(file, min(left, _READ_BYTES))
+        remaining = entry.size
+        while remaining:
+            data = os.read(file, min(remaining, _READ_BYTES))
             if not data:
                 raise FailedPrecondition(f"{entry.name} was truncated while it was copied", remedy="Copy it again.")
-            left -= len(data)
+            remaining -= len(data)
             yield data
         yield bytes(-entry.size % tarfile.BLOCKSIZE)
     finally:

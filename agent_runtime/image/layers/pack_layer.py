@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from pyswarm.agent_runtime.image.layers.extract import OPAQUE, WHITEOUT
 from pyswarm.agent_runtime.image.layers.overlay_diff import OPAQUE_MARK, Change, ChangeKind
+from pyswarm.agent_runtime.image.layers.pack_files import tar_entry
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.proto.errors import FailedPrecondition
@@ -21,10 +22,6 @@ _READ_BYTES = 1 << 20
 _USTAR_HEADER = struct.Struct("100s48s8sc100s255s")
 """Name; mode, owner, size and time; checksum; type; link target; magic, and fields that stay empty."""
 _USTAR_CONSTANT_SUM = sum(b" " * 8 + tarfile.REGTYPE + tarfile.POSIX_MAGIC)
-_TYPES = {
-    stat.S_IFREG: tarfile.REGTYPE, stat.S_IFDIR: tarfile.DIRTYPE, stat.S_IFLNK: tarfile.SYMTYPE,
-    stat.S_IFIFO: tarfile.FIFOTYPE, stat.S_IFCHR: tarfile.CHRTYPE, stat.S_IFBLK: tarfile.BLKTYPE,
-}  # fmt: skip
 
 
 class TarChunk(NamedTuple):
@@ -105,27 +102,19 @@ def _item(
 
 
 def _entry(item: int, status: os.stat_result, name: str, latest: int | None) -> tarfile.TarInfo:
-    entry = tarfile.TarInfo(name)
-    entry.type = _TYPES[stat.S_IFMT(status.st_mode)]
-    entry.mode, entry.uid, entry.gid = stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid
+    entry = tar_entry(item, status, name)
     seconds = max(0, status.st_mtime_ns // 10**9)
     entry.mtime = seconds if latest is None else min(seconds, latest)
-    if entry.isreg():
-        entry.size = status.st_size
-    elif entry.issym():
-        entry.linkname = os.readlink("", dir_fd=item)
-    elif entry.ischr() or entry.isblk():
-        entry.devmajor, entry.devminor = os.major(status.st_rdev), os.minor(status.st_rdev)
     return entry
 
 
 def _content(file: int, entry: tarfile.TarInfo) -> Iterator[TarChunk]:
-    left = entry.size
-    while left:
-        data = os.read(file, min(left, _READ_BYTES))
+    remaining = entry.size
+    while remaining:
+        data = os.read(file, min(remaining, _READ_BYTES))
         if not data:
             raise FailedPrecondition(f"/{entry.name} was truncated while it was read", remedy="Pause its writer.")
-        left -= len(data)
+        remaining -= len(data)
         yield TarChunk(data)
     yield TarChunk(bytes(-entry.size % tarfile.BLOCKSIZE))
 

@@ -17,9 +17,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 LINKS_FOLLOWED_MAX = 40
 DEPTH_MAX = 256
-"""Maximum nesting of directories. Linux limits a path's length but not a tree's depth; a deeper tree could not be
-removed.
-"""
+"""Maximum nesting of directories. Linux does not limit a tree's depth, but a deeper tree could not be removed."""
 
 _DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
@@ -116,7 +114,7 @@ class _Walk:
         self._root = root
         self._opened: list[tuple[str, int]] = []
         """The directories from the root to here, and their names."""
-        self._left: list[int] = []
+        self._to_close: list[int] = []
         """Descriptors of directories that were left through `..`."""
         self.implied: set[tuple[str, ...]] = set()
 
@@ -129,30 +127,30 @@ class _Walk:
         return tuple(name for name, _ in self._opened)
 
     def close(self) -> None:
-        for descriptor in (*self._left, *(descriptor for _, descriptor in self._opened)):
+        for descriptor in (*self._to_close, *(descriptor for _, descriptor in self._opened)):
             os.close(descriptor)
-        self._left, self._opened = [], []
+        self._to_close, self._opened = [], []
 
     def rewind_to_common_parent(self, parts: list[str]) -> list[str]:
         """Go up to the deepest directory shared with the path `parts`, and return the rest of that path."""
         shared = 0
         while shared < min(len(parts), len(self._opened)) and parts[shared] == self._opened[shared][0]:
             shared += 1
-        self._left += [descriptor for _, descriptor in self._opened[shared:]]
+        self._to_close += [descriptor for _, descriptor in self._opened[shared:]]
         del self._opened[shared:]
-        while self._left:
-            os.close(self._left.pop())
+        while self._to_close:
+            os.close(self._to_close.pop())
         return parts[shared:]
 
     def go(self, parts: list[str], *, create: bool) -> None:
-        waiting, links = deque(parts), 0
-        while waiting:
-            part = waiting.popleft()
+        pending, links = deque(parts), 0
+        while pending:
+            part = pending.popleft()
             if part in ("", "."):
                 continue
             if part == "..":
                 if self._opened:
-                    self._left.append(self._opened.pop()[1])
+                    self._to_close.append(self._opened.pop()[1])
                 continue
             if self._enter(part, create=create):
                 if len(self._opened) >= DEPTH_MAX:
@@ -163,9 +161,9 @@ class _Walk:
                 raise BadLayer("too many symbolic links on a path in the layer")
             target = os.readlink(part, dir_fd=self.current)
             if target.startswith("/"):
-                self._left += [descriptor for _, descriptor in self._opened]
+                self._to_close += [descriptor for _, descriptor in self._opened]
                 self._opened = []
-            waiting.extendleft(reversed(target.split("/")))
+            pending.extendleft(reversed(target.split("/")))
 
     def _enter(self, name: str, *, create: bool) -> bool:
         """Enter a directory, creating it if needed. Return False for a symlink."""

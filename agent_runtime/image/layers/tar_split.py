@@ -34,9 +34,10 @@ SKIPPABLE_MAGIC = 0x184D2A50
 CHUNK_BYTES = 1 << 20
 
 
-def damaged(diff_id: str, why: str) -> WrongDigest:
+def damaged(diff_id: str, reason: str) -> WrongDigest:
     return WrongDigest(
-        f"layer {diff_id} is damaged on this node's disk: {why}", remedy="Remove the image, and pull or load it again."
+        f"layer {diff_id} is damaged on this node's disk: {reason}",
+        remedy="Remove the image, and pull or load it again.",
     )
 
 
@@ -67,12 +68,12 @@ class RecipeStore:
 
     def sizes(self, diff_id: str) -> tuple[int, int]:
         """Return the size of a layer's archive and that of the files in it. Raises NotFound."""
-        with self._opened(diff_id) as file:
+        with self._open_recipe(diff_id) as file:
             file.seek(-SIZES.size, io.SEEK_END)
             _, _, archive, files = SIZES.unpack(file.read())
             return archive, files
 
-    def _opened(self, diff_id: str) -> IO[bytes]:
+    def _open_recipe(self, diff_id: str) -> IO[bytes]:
         try:
             return self.path(diff_id).open("rb")
         except FileNotFoundError as error:
@@ -87,7 +88,7 @@ class RecipeStore:
         The caller must hash it, since files may be corrupt. Raises NotFound without a recipe, and WrongDigest if data
         is missing.
         """
-        with self._opened(diff_id) as file:
+        with self._open_recipe(diff_id) as file:
             directory = os.open(layer, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
                 yield from _archive(file, directory)
@@ -109,8 +110,13 @@ def records(recipe: IO[bytes]) -> Iterator[tuple[bytes, str, int, int]]:
     """Yield each record's literal bytes, and the file name, offset and size of its extent. Raises EOFError."""
     source = io.BufferedReader(zstandard.ZstdDecompressor().stream_reader(recipe), CHUNK_BYTES)
     while head := source.read(RECORD.size):
-        plain, name, offset, size = RECORD.unpack(_exactly(head, RECORD.size))
-        yield _exactly(source.read(plain), plain), os.fsdecode(_exactly(source.read(name), name)), offset, size
+        literal_size, name_size, offset, size = RECORD.unpack(_exactly(head, RECORD.size))
+        yield (
+            _exactly(source.read(literal_size), literal_size),
+            os.fsdecode(_exactly(source.read(name_size), name_size)),
+            offset,
+            size,
+        )
 
 
 def read_extent(layer: int, name: str, offset: int, size: int) -> Iterator[bytes]:
