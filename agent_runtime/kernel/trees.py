@@ -9,7 +9,7 @@ import os
 import stat
 import tempfile
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 
@@ -21,9 +21,12 @@ else:
     HAS_NATIVE = True
 
 
+def directory_descriptor(directory: Path) -> AbstractContextManager[int]:
+    return closing_descriptor(os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
+
+
 @contextmanager
-def directory_descriptor(directory: Path) -> Iterator[int]:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def closing_descriptor(descriptor: int) -> Iterator[int]:
     try:
         yield descriptor
     finally:

@@ -39,7 +39,7 @@ from pyswarm.agent_runtime.oci.launch import Child, clone, set_from_outside, ste
 from pyswarm.agent_runtime.oci.messages import timestamp
 from pyswarm.agent_runtime.oci.prepare import OpenDescriptors, host_id_of, open_all, rootfs_path, with_cgroup_mounts
 from pyswarm.agent_runtime.oci.rootless import without_user_namespace
-from pyswarm.agent_runtime.oci.state import Container, StateRoot, make_fifo
+from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import CREATED, CREATING, oci_state, owner
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 
@@ -141,8 +141,8 @@ def create(root: StateRoot, options: CreateOptions, warn: Callable[[str], None])
                 cgroup.make(resources)
             for warning in cgroup.ignored(resources):
                 warn(f"config.json: linux.resources.{warning}")
-            make_fifo(directory / "go")
-            make_fifo(directory / "report")
+            os.mkfifo(directory / "go", 0o600)
+            os.mkfifo(directory / "report", 0o600)
             root.save_config(options.id, spec)
             created = _Creator(root, options, spec, container, cgroup, stack, undo, warn).create()
         undo.pop_all()

@@ -3,6 +3,7 @@
 The child writes one byte to `sync` at each point, and reports a failed operation on the report FIFO.
 """
 
+import errno
 import os
 import select
 import socket
@@ -23,8 +24,6 @@ from pyswarm.agent_runtime.kernel.syscalls import syscall, unshare
 from pyswarm.agent_runtime.oci.prepare import open_namespace, write_id_maps
 from pyswarm.agent_runtime.oci.state import ProgramStep
 from pyswarm.proto.errors import FailedPrecondition
-
-_ENOENT, _EACCES, _ENOTDIR, _EISDIR = 2, 13, 20, 21
 
 
 class StartFailed(FailedPrecondition):
@@ -152,15 +151,15 @@ def explain_report(data: bytes, steps: Sequence[ProgramStep], process: Process, 
         raise StartFailed(f'process.args: "{name}": executable file not found in $PATH', 127)
     step = steps[index - first]
     reason = os.strerror(error_number)
-    if step.label == FIND_LABEL and "/" not in name and error_number != _EACCES:
+    if step.label == FIND_LABEL and "/" not in name and error_number != errno.EACCES:
         raise StartFailed(f'process.args: "{name}": executable file not found in $PATH', 127)
     if step.call != "execve" and step.label != FIND_LABEL:
         raise StartFailed(f"config.json: {step.field}: cannot {step.label}: {reason}", 1)
-    if error_number == _ENOENT:
+    if error_number == errno.ENOENT:
         reason = "no such file or directory in the rootfs (or its interpreter is missing)"
-    if error_number == _EISDIR:
+    if error_number == errno.EISDIR:
         reason = "permission denied: it is a directory"
-    exit_code = 127 if error_number in (_ENOENT, _ENOTDIR) else 126
+    exit_code = 127 if error_number in (errno.ENOENT, errno.ENOTDIR) else 126
     # In lower case: Docker looks for "permission denied" to choose its own exit code.
     raise StartFailed(f'process.args: cannot execute "{name}": {reason.lower()}', exit_code)
 

@@ -80,18 +80,14 @@ def _run(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--no-subreaper", action="store_true", help=argparse.SUPPRESS)
 
 
-def _only_id(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("id")
-
-
 def _start(parser: argparse.ArgumentParser) -> None:
     """Execute the program of a created container."""
-    _only_id(parser)
+    parser.add_argument("id")
 
 
 def _state(parser: argparse.ArgumentParser) -> None:
     """Show the state of a container."""
-    _only_id(parser)
+    parser.add_argument("id")
 
 
 def _kill(parser: argparse.ArgumentParser) -> None:
@@ -104,7 +100,7 @@ def _kill(parser: argparse.ArgumentParser) -> None:
 def _delete(parser: argparse.ArgumentParser) -> None:
     """Remove a stopped container."""
     parser.add_argument("--force", "-f", action="store_true", help="kill it first; ignore a missing container")
-    _only_id(parser)
+    parser.add_argument("id")
 
 
 def _exec(parser: argparse.ArgumentParser) -> None:
@@ -140,17 +136,17 @@ def _events(parser: argparse.ArgumentParser) -> None:
     """Show a container's resource usage and OOM events."""
     parser.add_argument("--interval", default="5s")
     parser.add_argument("--stats", action="store_true", help="show the statistics once and exit")
-    _only_id(parser)
+    parser.add_argument("id")
 
 
 def _pause(parser: argparse.ArgumentParser) -> None:
     """Suspend all processes of a container."""
-    _only_id(parser)
+    parser.add_argument("id")
 
 
 def _resume(parser: argparse.ArgumentParser) -> None:
     """Resume a paused container."""
-    _only_id(parser)
+    parser.add_argument("id")
 
 
 def _update(parser: argparse.ArgumentParser) -> None:
@@ -158,7 +154,7 @@ def _update(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--resources", "-r", default="", help="file with a resources object, - for standard input")
     for name in commands.UPDATE_FLAGS:
         parser.add_argument(f"--{name}", default=None)
-    _only_id(parser)
+    parser.add_argument("id")
 
 
 def _list(parser: argparse.ArgumentParser) -> None:

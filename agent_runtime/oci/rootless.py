@@ -60,8 +60,7 @@ def enter_new(spec: Spec) -> NoReturn:
     """Re-execute as root of a new user namespace with the ID mappings of `spec`. Raises SwarmError."""
     if not any(ns.type == "user" and not ns.path for ns in spec.linux.namespaces):
         raise InvalidConfig(
-            "linux.namespaces",
-            "a rootless container needs a new user namespace: `spec --rootless` writes one",
+            "linux.namespaces", "a rootless container needs a new user namespace: `spec --rootless` writes one"
         )
     for name, mappings, caller_id in (
         ("uidMappings", spec.linux.uid_mappings, os.getuid()), ("gidMappings", spec.linux.gid_mappings, os.getgid()),

@@ -196,7 +196,3 @@ def _decode_claim(container_id: str, content: bytes) -> Container:
         return msgspec.json.decode(content, type=Container)
     except msgspec.DecodeError:
         return Container(id=container_id, bundle="", rootfs="", pid=0, start_ticks=0, created="", cgroup="")
-
-
-def make_fifo(path: Path) -> None:
-    os.mkfifo(path, 0o600)

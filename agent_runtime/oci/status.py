@@ -1,6 +1,7 @@
 """A container's status, read from the kernel, and the OCI state object."""
 
 import os
+import pwd
 from pathlib import Path
 from typing import Any
 
@@ -53,8 +54,6 @@ def full_state(root: StateRoot, container: Container) -> dict[str, Any]:
 
 def owner() -> str:
     """Return the calling user's name, as `list` shows it."""
-    import pwd
-
     try:
         return pwd.getpwuid(os.getuid()).pw_name
     except KeyError:

@@ -8,12 +8,11 @@ import errno
 import os
 import stat
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from weakref import WeakValueDictionary
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import openat2
+from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 
 _BENEATH = n.RESOLVE_BENEATH | n.RESOLVE_NO_SYMLINKS | n.RESOLVE_NO_XDEV
 _IGNORED_ERRORS = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EXDEV})
@@ -31,7 +30,7 @@ def apply_group(directory: str, group: int) -> None:
     """
     with _locks_lock:
         lock = _locks.setdefault(directory, threading.Lock())
-    with lock, _closing(os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
+    with lock, closing_descriptor(os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
         status = os.fstat(root)
         if _is_up_to_date(status, group):
             return
@@ -49,10 +48,10 @@ def _change_entries(root: int, path: str, group: int) -> list[str]:
     if directory is None:
         return []
     subdirectories = []
-    with _closing(directory), os.scandir(directory) as entries:
+    with closing_descriptor(directory), os.scandir(directory) as entries:
         for entry in entries:
             if (file := _open(directory, entry.name, os.O_PATH)) is not None:
-                with _closing(file):
+                with closing_descriptor(file):
                     if stat.S_ISDIR(_change(file, group)):
                         subdirectories.append(f"{path}/{entry.name}")
     return subdirectories
@@ -90,11 +89,3 @@ def _open(directory: int, path: str, flags: int) -> int | None:
 def _path_of(descriptor: int) -> str:
     """fchmod and fchown reject an O_PATH descriptor, and a normal open of a FIFO or socket would block or fail."""
     return f"/proc/self/fd/{descriptor}"
-
-
-@contextmanager
-def _closing(descriptor: int) -> Iterator[int]:
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)

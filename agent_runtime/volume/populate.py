@@ -10,14 +10,14 @@ A mounted volume may be on a server: other nodes may write to it concurrently, a
 import errno
 import os
 import shutil
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_attributes, copy_directory
 from pyswarm.agent_runtime.kernel.syscalls import openat2, syncfs, syscall
-from pyswarm.agent_runtime.kernel.trees import directory_descriptor
+from pyswarm.agent_runtime.kernel.trees import closing_descriptor, directory_descriptor
 from pyswarm.proto.errors import FailedPrecondition
 
 DEFAULT_MARK: Final = "pyswarm-image"
@@ -26,14 +26,6 @@ DEFAULT_MARK: Final = "pyswarm-image"
 _OPEN_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 _NOT_PERMITTED_ERRORS = frozenset({errno.EPERM, errno.EACCES, errno.EROFS, errno.EOPNOTSUPP, errno.EINVAL})
-
-
-class _Descriptor:
-    def __init__(self, number: int) -> None:
-        self.number = number
-
-    def close(self) -> None:
-        os.close(self.number)
 
 
 def needs_populating(directory: Path, mark: str) -> bool:
@@ -60,7 +52,7 @@ def populate_mounted(directory: Path, rootfs: int, target: str, *, mark: str) ->
         source = openat2(rootfs, target.lstrip("/") or ".", _OPEN_FLAGS, resolve=_IN_ROOT)
     except FileNotFoundError:
         return
-    with closing(_Descriptor(source)):
+    with closing_descriptor(source):
         if os.listdir(source):
             _copy(source, staging, target, mark)
         _copy_root_attributes(source, directory)  # moving the files has changed its times
@@ -77,10 +69,10 @@ def finish_move(directory: Path, mark: str) -> bool:
     complete = _complete_copy(directory, mark)
     if not _is_real_directory(complete):
         return False
-    with closing(_Descriptor(os.open(complete, _OPEN_FLAGS | os.O_NOFOLLOW))) as source:
-        for name in os.listdir(source.number):
+    with closing_descriptor(os.open(complete, _OPEN_FLAGS | os.O_NOFOLLOW)) as source:
+        for name in os.listdir(source):
             try:
-                _move_without_replacing(source.number, directory / name)
+                _move_without_replacing(source, directory / name)
             except OSError as error:
                 if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):  # else a container or another node was faster
                     raise
@@ -120,10 +112,10 @@ def _copy(source: int, staging: Path, target: str, mark: str) -> None:
     """Copy to a temporary directory, then move into place, so that a failed copy leaves nothing."""
     try:
         staging.mkdir(mode=0o700)
-        with closing(_Descriptor(os.open(staging, _OPEN_FLAGS | os.O_NOFOLLOW))) as tree:
-            copy_directory(source, ".", tree.number, keep_own=True)
+        with closing_descriptor(os.open(staging, _OPEN_FLAGS | os.O_NOFOLLOW)) as tree:
+            copy_directory(source, ".", tree, keep_own=True)
             _copy_root_attributes(source, staging.parent)
-            syncfs(tree.number)
+            syncfs(tree)
         move_into_volume(staging, staging.parent, mark)
     except OSError as error:
         with suppress(FileNotFoundError):

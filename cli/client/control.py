@@ -44,8 +44,7 @@ class ControlClient:
     # -- the cluster
 
     async def info(self) -> pb.Info:
-        response: pb.Info = await self._stub.GetInfo(pb.GetInfoRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        return response
+        return await self._stub.GetInfo(pb.GetInfoRequest(), timeout=CALL_TIMEOUT_SECONDS)
 
     async def cluster(self, *, with_tokens: bool = True) -> Cluster:
         """Return the cluster object. Reading its join tokens is recorded in the audit log."""
@@ -73,10 +72,7 @@ class ControlClient:
 
     async def raft_status(self) -> raft_pb2.RaftStatusResponse:
         """Return the Raft status. Any manager answers, even without a quorum."""
-        response: raft_pb2.RaftStatusResponse = await self._raft.GetStatus(
-            raft_pb2.RaftStatusRequest(), timeout=CALL_TIMEOUT_SECONDS
-        )
-        return response
+        return await self._raft.GetStatus(raft_pb2.RaftStatusRequest(), timeout=CALL_TIMEOUT_SECONDS)
 
     async def rotate_data_key(self) -> int:
         """Rotate the key that encrypts this manager's files; return how many older keys are retained."""
@@ -180,13 +176,7 @@ class ControlClient:
         stack: str = "",
     ) -> TaskList:
         request = pb.ListTasksRequest(service_ids=service_ids, node_ids=node_ids, ids=ids, stack=stack)
-        response = await self._stub.ListTasks(request, timeout=CALL_TIMEOUT_SECONDS)
-        return TaskList(
-            tuple(from_message(message, Task) for message in response.tasks),
-            {message.id: from_message(message, Revision) for message in response.revisions},
-            {message.id: from_message(message, Node) for message in response.nodes},
-            {message.id: from_message(message, Service) for message in response.services},
-        )
+        return decode_task_list(await self._stub.ListTasks(request, timeout=CALL_TIMEOUT_SECONDS))
 
     # -- secrets and configs
 
@@ -217,8 +207,7 @@ class ControlClient:
     async def rotate_payload(self, kind: str, name: str, data: bytes) -> pb.RotatePayloadResponse:
         """Create a new version of a secret or config and switch the services to it."""
         request = pb.RotatePayloadRequest(kind=kind, name=name, data=data)
-        response: pb.RotatePayloadResponse = await self._stub.RotatePayload(request, timeout=CALL_TIMEOUT_SECONDS)
-        return response
+        return await self._stub.RotatePayload(request, timeout=CALL_TIMEOUT_SECONDS)
 
     async def prune_payloads(self, kind: str, *, everything: bool) -> list[str]:
         request = pb.PrunePayloadsRequest(kind=kind, everything=everything)
@@ -283,8 +272,7 @@ class ControlClient:
         request = _apply_request(name, services, secrets, configs, networks, policy, prune)
         request.leaves_networks = leaves_networks
         with explaining_unknown_stack_fields(name):
-            response: pb.StackPlan = await self._stub.PlanStack(request, timeout=CALL_TIMEOUT_SECONDS)
-        return response
+            return await self._stub.PlanStack(request, timeout=CALL_TIMEOUT_SECONDS)
 
     async def rollback_stack(self, name: str) -> list[StackChange]:
         response = await self._stub.RollbackStack(pb.RollbackStackRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
@@ -297,8 +285,7 @@ class ControlClient:
     async def explain(self, name: str) -> pb.Explanation:
         """Explain the current state of the task, service or node with this name."""
         _check_name(name, "task, service or node")
-        response: pb.Explanation = await self._stub.Explain(pb.ExplainRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
-        return response
+        return await self._stub.Explain(pb.ExplainRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
 
     # -- streams: these last as long as the caller reads them
 
@@ -306,10 +293,8 @@ class ControlClient:
         """Yield the backup's metadata, then its chunks."""
         async for message in self._stub.Backup(pb.BackupRequest()):
             if message.HasField("facts"):
-                metadata = message.facts
-                yield BackupMetadata(
-                    metadata.cluster_id, metadata.version, metadata.created_at, metadata.server_version
-                )
+                facts = message.facts
+                yield BackupMetadata(facts.cluster_id, facts.version, facts.created_at, facts.server_version)
             else:
                 yield message.piece
 
@@ -341,6 +326,15 @@ class ControlClient:
     ) -> AsyncIterator[logs_pb2.LogMessage]:
         request = logs_pb2.SubscribeLogsRequest(service_ids=service_ids, task_ids=task_ids, options=options)
         return aiter(self._logs.SubscribeLogs(request))
+
+
+def decode_task_list(response: Any) -> TaskList:
+    return TaskList(
+        tuple(from_message(message, Task) for message in response.tasks),
+        {message.id: from_message(message, Revision) for message in response.revisions},
+        {message.id: from_message(message, Node) for message in response.nodes},
+        {message.id: from_message(message, Service) for message in response.services},
+    )
 
 
 def _decode_for_update(message: Any, record: type[R]) -> R:

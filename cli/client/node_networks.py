@@ -45,15 +45,9 @@ async def live_containers(settings: Settings) -> Sequence[LiveContainer]:
         stub = cast("runtime_pb2_grpc.RuntimeAsyncStub", runtime_pb2_grpc.RuntimeStub(channel))
         response = await stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
     return [
-        LiveContainer(
-            container.id,
-            name_of(container),
-            container.pid,
-            own_address(container.config),
-            _built_in_of(container.config),
-        )
-        for container in response.containers
-        if container.state != pb.STOPPED and (container.pid or not container.config.restartable)
+        LiveContainer(item.id, name_of(item), item.pid, own_address(item.config), _built_in_of(item.config))
+        for item in response.containers
+        if item.state != pb.STOPPED and (item.pid or not item.config.restartable)
     ]
 
 
@@ -77,9 +71,8 @@ async def until_link(container: LiveContainer, address: str, *, is_there: bool) 
         state = "does not have" if is_there else "still has"
         raise OutcomeUnknown(
             f"the change is stored, but after {LINK_SECONDS:g} seconds {container.name} {state} {address}",
-            remedy=(
-                "The change is applied once this node receives it. Check that its worker is running: `pyswarm info`."
-            ),
+            remedy="The change is applied once this node receives it. Check that its worker is running: "
+            "`pyswarm info`.",
         ) from error
 
 

@@ -2,12 +2,10 @@
 
 from typing import Any
 
-from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS
+from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, decode_task_list
 from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.model.objects import Node, Revision, Service, Task
 from pyswarm.proto.v1 import layers_pb2
 from pyswarm.proto.v1 import overview_pb2 as pb
 
@@ -22,13 +20,7 @@ async def get_overview(channel: Any, *, after_version: int = 0, all_counts: bool
 async def list_task_page(channel: Any, request: pb.ListTaskPageRequest) -> tuple[TaskList, pb.ListTaskPageResponse]:
     """Return the page's decoded tasks, and the response for its other fields."""
     response: pb.ListTaskPageResponse = await _call(channel, "ListTaskPage", request)
-    tasks = TaskList(
-        tuple(from_message(message, Task) for message in response.tasks),
-        {message.id: from_message(message, Revision) for message in response.revisions},
-        {message.id: from_message(message, Node) for message in response.nodes},
-        {message.id: from_message(message, Service) for message in response.services},
-    )
-    return tasks, response
+    return decode_task_list(response), response
 
 
 async def get_restriction(channel: Any, service_id: str) -> str:

@@ -50,9 +50,8 @@ EVENT_FILTERS = ("type", "event", "id", "name", *_BY_TYPE)
 def events(settings: Settings, since: str, until: str, filters: Sequence[str], format_: str) -> None:
     wanted = parse_filters(filters, EVENT_FILTERS)
     now = SYSTEM_CLOCK.now()
-    ends_at = parse_since(until, now=now)
-    printing = _print_events(settings, since=parse_since(since, now=now), until=ends_at, wanted=wanted, format_=format_)
-    run(printing)
+    end = parse_since(until, now=now)
+    run(_print_events(settings, since=parse_since(since, now=now), until=end, wanted=wanted, format_=format_))
 
 
 async def _print_events(settings: Settings, *, since: float, until: float, wanted: Filters, format_: str) -> None:

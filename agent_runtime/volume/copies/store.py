@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from pyswarm.agent_runtime.kernel.syscalls import syncfs
-from pyswarm.agent_runtime.kernel.trees import remove_tree, tree_bytes
+from pyswarm.agent_runtime.kernel.trees import directory_descriptor, remove_tree, tree_bytes
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume import DATA
 from pyswarm.agent_runtime.volume.volumes import Volume, Volumes, write_volume
@@ -185,11 +185,8 @@ def _create_staging(directory: Path, scratch: Path, volume: Volume, backup_id: s
 
 
 def _publish(directory: Path, path: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
+    with directory_descriptor(directory) as descriptor:
         syncfs(descriptor)
-    finally:
-        os.close(descriptor)
     if not path_exists(path):
         directory.rename(path)
     sync_directory(path.parent)

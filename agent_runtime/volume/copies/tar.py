@@ -13,6 +13,7 @@ from pyswarm.agent_runtime.builder.files.trees import in_private_mount_namespace
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import mount, syscall
+from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.descriptors import wait_until_ready
 from pyswarm.proto.errors import FailedPrecondition
@@ -100,19 +101,15 @@ def _spawn_confined(directory: Path, pipe: int, stderr: int) -> int:
 
     tar's own checks of names and links are thus not the only protection.
     """
-    root = os.open("/", os.O_PATH | os.O_CLOEXEC)
-    try:
-        tree = mounts.clone_tree(directory, recursive=False)
-        try:
-            # Private, so that a mount that the host makes later does not appear here, writable.
-            mounts.set_attributes(root, n.MOUNT_ATTR_RDONLY | n.MOUNT_ATTR_NODEV)
-            mounts.set_attributes(tree, n.MOUNT_ATTR_NODEV | n.MOUNT_ATTR_NOEXEC)
-            syscall("move_mount", tree, b"", n.AT_FDCWD, os.fsencode(directory), n.MOVE_MOUNT_F_EMPTY_PATH)
-            os.fchdir(tree)  # affects this thread only, like the mounts
-        finally:
-            os.close(tree)
-    finally:
-        os.close(root)
+    with (
+        closing_descriptor(os.open("/", os.O_PATH | os.O_CLOEXEC)) as root,
+        closing_descriptor(mounts.clone_tree(directory, recursive=False)) as tree,
+    ):
+        # Private, so that a mount that the host makes later does not appear here, writable.
+        mounts.set_attributes(root, n.MOUNT_ATTR_RDONLY | n.MOUNT_ATTR_NODEV)
+        mounts.set_attributes(tree, n.MOUNT_ATTR_NODEV | n.MOUNT_ATTR_NOEXEC)
+        syscall("move_mount", tree, b"", n.AT_FDCWD, os.fsencode(directory), n.MOVE_MOUNT_F_EMPTY_PATH)
+        os.fchdir(tree)  # affects this thread only, like the mounts
     mount("tmpfs", "/proc", "tmpfs", n.MS_RDONLY)  # its links lead into other mount namespaces
     return _spawn(_EXTRACT, 0, pipe, stderr)
 

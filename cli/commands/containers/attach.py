@@ -27,13 +27,15 @@ if sys.platform != "win32":
     )  # fmt: skip
 
 
+detach_keys_option = click.option(
+    "--detach-keys",
+    default=DEFAULT_KEYS,
+    metavar="KEYS",
+    help=f"Key sequence for detaching from the container (default {DEFAULT_KEYS})",
+)
+
 attach_options = all_of(
-    click.option(
-        "--detach-keys",
-        default=DEFAULT_KEYS,
-        metavar="KEYS",
-        help=f"Key sequence for detaching from the container (default {DEFAULT_KEYS})",
-    ),
+    detach_keys_option,
     click.option("--no-stdin", is_flag=True, help="Do not attach STDIN"),
     click.option(
         "--sig-proxy",

@@ -153,7 +153,9 @@ class _Container:
             return
         source_stat = await self._client.stat_file(self._id, source, follow=follow)
         if source_stat is None:
-            raise self._missing(source)
+            raise NotFound(
+                f"could not find the file {source} in container {self._id}", remedy="Check the path in the container."
+            )
         is_directory = stat.S_ISDIR(source_stat.mode)
         name = posixpath.basename(source.rstrip("/")) or "."
         destination = Path(os.path.realpath(target))
@@ -205,11 +207,6 @@ class _Container:
             path = posixpath.join(posixpath.dirname(path.rstrip("/")), file_stat.link)
         raise InvalidArgument(
             f"too many levels of symbolic links at {path}", remedy="Specify the file that the link points to."
-        )
-
-    def _missing(self, path: str) -> NotFound:
-        return NotFound(
-            f"could not find the file {path} in container {self._id}", remedy="Check the path in the container."
         )
 
 

@@ -12,13 +12,14 @@ from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.terminal import raw_terminal, terminal_size
 from pyswarm.cli.command_classes import Command, all_of, without_separator
+from pyswarm.cli.commands.containers.attach import detach_keys_option
 from pyswarm.cli.commands.containers.pending import find_when_started
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
 from pyswarm.cli.commands.shared import read_text
 from pyswarm.cli.flags.env_file import parse_env_file
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.common.values.detach_keys import DEFAULT_KEYS, DetachKeys, parse_keys
+from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -40,12 +41,7 @@ exec_options = all_of(
     click.option("--privileged", is_flag=True, help="Give all capabilities to the command"),
     click.option("-u", "--user", default="", metavar="USER[:GROUP]", help="Username or UID, and optionally a group"),
     click.option("-w", "--workdir", default="", metavar="DIR", help="Working directory inside the container"),
-    click.option(
-        "--detach-keys",
-        default=DEFAULT_KEYS,
-        metavar="KEYS",
-        help=f"Key sequence for detaching from the container (default {DEFAULT_KEYS})",
-    ),
+    detach_keys_option,
 )
 """Shared with `service exec`. `exec_config` takes all of their values but `detach_keys`."""
 

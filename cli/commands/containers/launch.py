@@ -210,8 +210,6 @@ async def _start_and_stream(
         name = container.spec.name
         raise Unavailable(
             f"lost the connection to this node's runtime; container {name} keeps running",
-            remedy=(
-                f"Run `pyswarm container logs --follow {name}` for its output, or `pyswarm container wait {name}` for "
-                "its exit code."
-            ),
+            remedy=f"Run `pyswarm container logs --follow {name}` for its output, or `pyswarm container wait {name}` "
+            "for its exit code.",
         ) from error

@@ -60,12 +60,8 @@ def port(settings: Settings, name: str, wanted: str) -> None:
     async def find() -> list[tuple[str, str]]:
         async with connect_containers(settings) as client, connect_standalone(settings) as standalone:
             container_id, records = await client.find(name), await standalone.records()
-        return [
-            pair
-            for one in (*records.containers, *records.tasks)
-            if one.id == container_id
-            for pair in published_ports(one)
-        ]
+        matching = [record for record in (*records.containers, *records.tasks) if record.id == container_id]
+        return [mapping for record in matching for mapping in published_ports(record)]
 
     ports = run(find())
     key = wanted if "/" in wanted else f"{wanted}/tcp"

@@ -50,10 +50,8 @@ async def push_to_cluster(settings: Settings, name: str, *, quiet: bool) -> None
             raise Unavailable(
                 f"{name} was pushed to the cluster, but has not been replicated to "
                 f"{', '.join(_pending_holders(image))} yet",
-                remedy=(
-                    "Check that the nodes can reach each other on TCP port 7947. Run `pyswarm image ls --cluster` to "
-                    "see the progress."
-                ),
+                remedy="Check that the nodes can reach each other on TCP port 7947. Run `pyswarm image ls --cluster` "
+                "to see the progress.",
             ) from error
     click.echo(image.reference)
 

@@ -153,26 +153,20 @@ def pull(settings: Settings, quiet: bool, all_tags: bool, platform: str, referen
             tags = await runtime.remote_tags(reference) if all_tags else ()
             for name in [f"{wanted.name}:{tag}" for tag in tags] if all_tags else [reference]:
                 lines = PullLines()
-                pulled = await _pull(runtime, name, platform, lines, quiet=quiet)
+                digest = await _pull(runtime, name, platform, lines, quiet=quiet)
                 if not quiet:
                     status = "Downloaded newer image" if lines.has_new_layers else "Image is up to date"
-                    click.echo(f"Digest: {pulled.digest}\nStatus: {status} for {parse_reference(name)}")
+                    click.echo(f"Digest: {digest}\nStatus: {status} for {parse_reference(name)}")
 
     run(pull_images())
     click.echo(wanted.name if all_tags else str(wanted))
 
 
-async def _pull(runtime: RuntimeClient, reference: str, platform: str, lines: PullLines, *, quiet: bool) -> StoredImage:
+async def _pull(runtime: RuntimeClient, reference: str, platform: str, lines: PullLines, *, quiet: bool) -> str:
+    """Pull an image, print the progress, and return the image's digest."""
     async for progress in runtime.pull(reference, platform=platform):
         if progress.HasField("image"):
-            image_message = progress.image
-            return StoredImage(
-                image_message.id,
-                image_message.digest,
-                tuple(image_message.references),
-                image_message.size_bytes,
-                image_message.created_at,
-            )
+            return progress.image.digest
         for line in lines.lines_for(progress.layer, progress.status, progress.current_bytes, progress.total_bytes):
             if not quiet:
                 click.echo(line)

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
@@ -87,11 +88,8 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
 
     if file is None and sys.stdin.isatty():
         raise InvalidArgument("nothing to load", remedy="Use -i FILE, or redirect an archive to standard input.")
-    if file is None:
-        loaded, lone_tags = run(load_from(sys.stdin.buffer))
-    else:
-        with Path(file).open("rb") as archive:
-            loaded, lone_tags = run(load_from(archive))
+    with nullcontext(sys.stdin.buffer) if file is None else Path(file).open("rb") as archive:
+        loaded, lone_tags = run(load_from(archive))
     for loaded_image in loaded if not quiet else ():
         for name in loaded_image.references or ():
             click.echo(f"Loaded image: {name}")

@@ -202,11 +202,7 @@ async def _restore(settings: Settings, path: Path, key: str, options: Mapping[st
         **options,
     )
     summary = restored(
-        reply["node_id"],
-        reply["services"],
-        reply["nodes"],
-        reply["removed"],
-        is_autolocked=bool(reply.get("autolock")),
+        reply["node_id"], reply["services"], reply["nodes"], reply["removed"], is_autolocked=bool(reply.get("autolock"))
     )
     backed_up = reply.get("backed_up_volumes", ())
     # Reattaching a volume that has a backup would start its service without the data.
