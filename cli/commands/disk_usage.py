@@ -91,7 +91,7 @@ async def _usage(settings: Settings) -> tuple[Usage, GcPlan | None]:
     if not response.HasField("leaving"):
         return usage, None
     gc_plan = response.leaving
-    freed_bytes = {turn.id: turn.frees_bytes for turn in gc_plan.turns}
+    freed_bytes = {candidate.id: candidate.frees_bytes for candidate in gc_plan.turns}
     return usage, GcPlan(
         gc_plan.mark_percent, gc_plan.used_bytes, gc_plan.free_bytes, freed_bytes, gc_plan.stays, gc_plan.used_at
     )

@@ -32,8 +32,8 @@ from pyswarm.common.rules.reference_resolution import (
 )
 from pyswarm.proto.v1 import control_pb2 as pb
 
-_BY_TYPE = ("node", "service", "network", "secret", "config", "stack", "task")
-EVENT_FILTERS = ("type", "event", "id", "name", *_BY_TYPE)
+_OBJECT_TYPES = ("node", "service", "network", "secret", "config", "stack", "task")
+EVENT_FILTERS = ("type", "event", "id", "name", *_OBJECT_TYPES)
 
 
 @click.command(
@@ -48,20 +48,20 @@ EVENT_FILTERS = ("type", "event", "id", "name", *_BY_TYPE)
 @format_option
 @pass_settings
 def events(settings: Settings, since: str, until: str, filters: Sequence[str], format_: str) -> None:
-    wanted = parse_filters(filters, EVENT_FILTERS)
+    parsed = parse_filters(filters, EVENT_FILTERS)
     now = SYSTEM_CLOCK.now()
     end = parse_since(until, now=now)
-    run(_print_events(settings, since=parse_since(since, now=now), until=end, wanted=wanted, format_=format_))
+    run(_print_events(settings, since=parse_since(since, now=now), until=end, filters=parsed, format_=format_))
 
 
-async def _print_events(settings: Settings, *, since: float, until: float, wanted: Filters, format_: str) -> None:
+async def _print_events(settings: Settings, *, since: float, until: float, filters: Filters, format_: str) -> None:
     seconds_left = until - SYSTEM_CLOCK.now() if until else None
     async with connect(settings) as client:
-        open_stream = partial(client.events, until=until, kinds=wanted.values("type"))
+        open_stream = partial(client.events, until=until, kinds=filters.values("type"))
         now = SYSTEM_CLOCK.now()
-        wanted = await add_current_ids(wanted, "task", partial(_task_id, client))
+        filters = await add_current_ids(filters, "task", partial(_task_id, client))
         stream = follow_events(
-            lambda at: open_stream(since=at), since=since, now=now, is_event=lambda event: bool(event.type)
+            lambda start: open_stream(since=start), since=since, now=now, is_event=lambda event: bool(event.type)
         )
         try:
             # If `until` is in the past, the manager ends the stream: it knows when it has sent everything.
@@ -69,7 +69,7 @@ async def _print_events(settings: Settings, *, since: float, until: float, wante
                 async for event in stream:
                     if not event.type:
                         _warn_about_gap(event.at, since)
-                    elif _is_wanted(event, wanted):
+                    elif _matches_filters(event, filters):
                         echo_event(cluster_event_json(event) | {"Index": event.index}, event.at, format_)
         except TimeoutError:
             pass  # `until` was reached
@@ -84,10 +84,10 @@ def _warn_about_gap(history_start: float, since: float) -> None:
         echo_stderr(f"Warning: this manager's event history starts at {rfc3339_micros(history_start)}")
 
 
-def _is_wanted(event: pb.ClusterEvent, wanted: Filters) -> bool:
+def _matches_filters(event: pb.ClusterEvent, filters: Filters) -> bool:
     """Values of one filter key are ORed, different keys are ANDed."""
     attributes = event.attributes
-    for key, values in wanted.given.items():
+    for key, values in filters.given.items():
         if key == "task" and event.type == "task":
             task = named_candidate(event.id, f"{attributes['name']}.{event.id}", nodes=[attributes.get("node", "")])
             actual = {value for value in values if any_refers_to([value], task)}
@@ -100,7 +100,7 @@ def _is_wanted(event: pb.ClusterEvent, wanted: Filters) -> bool:
         elif key == "type":
             actual = {event.type}
         else:
-            identifiers = {event.id, attributes["name"]} if key in _BY_TYPE and event.type == key else set()
+            identifiers = {event.id, attributes["name"]} if key in _OBJECT_TYPES and event.type == key else set()
             actual = identifiers | ({attributes[key]} if key in attributes else set())
         if actual.isdisjoint(values):
             return False

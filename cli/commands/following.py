@@ -32,7 +32,7 @@ def run_and_follow(command: Coroutine[Any, Any, None], *, status_command: str) -
 
 @contextmanager
 def continues_in_background() -> Iterator[None]:
-    """Mark a wait for work that continues without the CLI. After an earlier interrupt, it may not have started."""
+    """Mark a wait for work that continues without the CLI. Before this block, the work may not have started yet."""
     try:
         yield
     except asyncio.CancelledError:

@@ -50,7 +50,7 @@ def info(settings: Settings, format_: str) -> None:
 async def _info(settings: Settings) -> dict[str, Any]:
     """Query pyswarmd, and the manager if there is one. A manager's failure is reported in the result."""
     if settings.is_remote:
-        return await _manager(settings)
+        return await _query_manager(settings)
     status = await ask(settings, "status", timeout_seconds=STATUS_TIMEOUT_SECONDS)
     effective = settings_in_force(settings.paths)
     details = {**node_info(status), **await runtime_summary(settings), "Warnings": list(effective.warnings)}
@@ -64,7 +64,7 @@ async def _info(settings: Settings) -> dict[str, Any]:
         details["Error"] = "\n".join(filter(None, (problem["message"], problem["remedy"])))
     if status.get("role") == "manager":
         try:
-            cluster = await _manager(settings)
+            cluster = await _query_manager(settings)
             details |= cluster | {"Warnings": [*cluster.get("Warnings", ()), *details["Warnings"]]}
         except SwarmError as error:
             details["Error"] = error.message if not isinstance(error, Locked) else f"{error.message}. {error.remedy}"
@@ -78,18 +78,18 @@ async def _info(settings: Settings) -> dict[str, Any]:
     return details
 
 
-async def _manager(settings: Settings) -> dict[str, Any]:
+async def _query_manager(settings: Settings) -> dict[str, Any]:
     from pyswarm.cli.client.control import connect
 
     async with connect(settings) as client:
         response = await client.info()
-        cluster = await _cluster(client) if response.leader_node_id else None
+        cluster = await _read_cluster(client) if response.leader_node_id else None
         details = {} if cluster is None else network_info(cluster.spec)
         warnings = list(response.warnings)
         if cluster is not None and cluster.root_ca.external_cas:
             from pyswarm.common.clients.ca_status import external_ca_warnings
 
-            details["ExternalCAs"] = [each.url for each in cluster.root_ca.external_cas]
+            details["ExternalCAs"] = [ca.url for ca in cluster.root_ca.external_cas]
             warnings += await external_ca_warnings(client.channel)
     details |= {"Warnings": warnings} if warnings else {}
     details |= {"Context": settings.context.name} if settings.context is not None else {}
@@ -107,7 +107,7 @@ async def _manager(settings: Settings) -> dict[str, Any]:
     )
 
 
-async def _cluster(client: "ControlClient") -> "Cluster | None":
+async def _read_cluster(client: "ControlClient") -> "Cluster | None":
     """Return the cluster object, or None if no leader answers in time."""
     try:
         async with asyncio.timeout(LEADER_TIMEOUT_SECONDS):

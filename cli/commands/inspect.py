@@ -51,11 +51,11 @@ async def _service(settings: Settings, name: str) -> Json:
 
 async def _task(settings: Settings, name: str) -> Json:
     async with connect(settings) as client:
-        listed = await one_task(client, name)
-        task = listed.tasks[0]
-        used = {use.network_id for each in listed.revisions.values() for use in each.task_template.networks}
-        revision = listed.revisions.get(task.revision_id)
-        return task_json(task, revision, await NetworksClient.beside(client).by_id(used))
+        tasks = await one_task(client, name)
+        task = tasks.tasks[0]
+        network_ids = {use.network_id for rev in tasks.revisions.values() for use in rev.task_template.networks}
+        revision = tasks.revisions.get(task.revision_id)
+        return task_json(task, revision, await NetworksClient.beside(client).by_id(network_ids))
 
 
 async def _node(settings: Settings, name: str) -> Json:
@@ -84,9 +84,9 @@ _KINDS: Mapping[str, Callable[[Settings, str], Awaitable[Json]]] = {
     "secret": _secret,
     "config": _config,
 }
-"""In the order in which they are tried, which is Docker's."""
+"""The object types, in Docker's lookup order."""
 
-_ON_THIS_NODE = ("container", "image")
+_LOCAL_KINDS = ("container", "image")
 """Types that a remote manager cannot look up."""
 
 
@@ -96,7 +96,7 @@ _ON_THIS_NODE = ("container", "image")
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, format_: str, kind: str | None, names: Sequence[str]) -> None:
-    kinds = [kind] if kind else [k for k in _KINDS if not settings.is_remote or k not in _ON_THIS_NODE]
+    kinds = [kind] if kind else [k for k in _KINDS if not settings.is_remote or k not in _LOCAL_KINDS]
     objects, failures = run(run_for_each(names, lambda name: _find(settings, name, kinds)))
     echo_objects(objects, format_)
     echo_each_failure(failures)
@@ -105,19 +105,19 @@ def inspect(settings: Settings, format_: str, kind: str | None, names: Sequence[
 async def _find(settings: Settings, name: str, kinds: Sequence[str]) -> Json:
     """Return the first object with this name. Raises NotFound, or the error that prevented searching a type."""
     search_error: SwarmError | None = None
-    elsewhere: TaskNotHere | None = None
+    remote_task_error: TaskNotHere | None = None
     for kind in kinds:
         try:
             return await _KINDS[kind](settings, name)
         except TaskNotHere as error:
-            elsewhere = error
+            remote_task_error = error
         except (NotFound, InvalidReference):
             continue
         except SwarmError as error:
             # An ambiguous name is the more useful error, compared with a type that could not be searched.
             search_error = search_error if isinstance(search_error, InvalidArgument) else error
     raise (
-        elsewhere
+        remote_task_error
         or search_error
         or NotFound(f"no such object: {name}", remedy="See `pyswarm --help` for the object types that can be listed.")
     )

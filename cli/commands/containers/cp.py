@@ -108,8 +108,9 @@ def parse_copy(source: str, target: str, *, follows_link: bool, keeps_owners: bo
 
 
 def _split_argument(text: str) -> tuple[str, str]:
-    """Return (container, path); the container is "" for a local path. A local path with a colon is absolute or starts
-    with `.`.
+    """Return (container, path), with "" as the container of a local path.
+
+    A path that contains a colon is local only if it is absolute or starts with `.`.
     """
     container, colon, path = text.partition(":")
     is_local = not colon or text.startswith(("/", ".")) or os.path.isabs(text)
@@ -182,8 +183,8 @@ class _Container:
         if source == "-":
             await self._client.write_files(self._id, target, sys.stdin.buffer)
             return
-        real = os.path.realpath(source) if follow else source
-        is_directory = stat.S_ISDIR(os.lstat(real).st_mode)
+        source_path = os.path.realpath(source) if follow else source
+        is_directory = stat.S_ISDIR(os.lstat(source_path).st_mode)
         path, mode = await self._resolve_links(target)
         if mode is not None and stat.S_ISDIR(mode):
             directory = path
@@ -192,11 +193,11 @@ class _Container:
             directory, name = posixpath.split(path.rstrip("/"))
             has_parent = await self._client.stat_file(self._id, directory, follow=True) is not None
             _check_target(target, exists=mode is not None, has_parent=has_parent, source_is_directory=is_directory)
-        with TemporaryFile() as packed:
-            with tarfile.open(fileobj=packed, mode="w") as archive:
-                archive.add(real, arcname=name)
-            packed.seek(0)
-            await self._client.write_files(self._id, directory, packed)
+        with TemporaryFile() as tar_file:
+            with tarfile.open(fileobj=tar_file, mode="w") as archive:
+                archive.add(source_path, arcname=name)
+            tar_file.seek(0)
+            await self._client.write_files(self._id, directory, tar_file)
 
     async def _resolve_links(self, path: str) -> tuple[str, int | None]:
         """Follow symbolic links; return the final path and its mode, or None if it does not exist."""
@@ -227,10 +228,10 @@ async def _unpack(archive: AsyncIterator[bytes], source: str, directory: Path, *
     # GNU tar creates links last, so an archive cannot write through a link that it contains.
     owners = "--same-owner" if keeps_owners else "--no-same-owner"
     command = ("tar", "-xf", "-", "-C", str(directory), "--numeric-owner", owners)
-    with subprocess.Popen(command, stdin=subprocess.PIPE) as unpacking:  # noqa: ASYNC220 - nothing else waits
-        assert unpacking.stdin is not None, "stdin is a pipe"
-        with suppress(BrokenPipeError), unpacking.stdin as incoming:  # tar prints its own error if it stops reading
+    with subprocess.Popen(command, stdin=subprocess.PIPE) as process:  # noqa: ASYNC220 - nothing else waits
+        assert process.stdin is not None, "stdin is a pipe"
+        with suppress(BrokenPipeError), process.stdin as stdin:  # tar prints its own error if it stops reading
             async for chunk in archive:
-                incoming.write(chunk)
-    if unpacking.returncode:
+                stdin.write(chunk)
+    if process.returncode:
         raise FailedPrecondition(f"failed to extract {source} to {directory}", remedy="See tar's error above.")

@@ -35,14 +35,14 @@ _FILTERS = ("event", "container", "image", "label")
 @format_option
 @pass_settings
 def events(settings: Settings, since: str, until: str, filters: Sequence[str], format_: str) -> None:
-    wanted, now = parse_filters(filters, _FILTERS), SYSTEM_CLOCK.now()
-    begins, ends = parse_since(since, now=now), parse_since(until, now=now)
+    parsed_filters, now = parse_filters(filters, _FILTERS), SYSTEM_CLOCK.now()
+    start, end = parse_since(since, now=now), parse_since(until, now=now)
 
     async def print_events() -> None:
         async with connect_containers(settings) as client:
-            resolved = await add_current_ids(wanted, "container", client.find)
-            open_stream = partial(client.events, until=ends)
-            async for event in follow_events(lambda since: open_stream(since=since), since=begins, now=now):
+            resolved = await add_current_ids(parsed_filters, "container", client.find)
+            open_stream = partial(client.events, until=end)
+            async for event in follow_events(lambda since: open_stream(since=since), since=start, now=now):
                 if matches_filters(event_json(event), resolved):
                     echo_event(_event_row(event), event.at, format_)
 
@@ -50,7 +50,7 @@ def events(settings: Settings, since: str, until: str, filters: Sequence[str], f
 
 
 def _event_row(event: pb.ContainerEvent) -> dict[str, Any]:
-    """Return an event by Docker's field names."""
+    """Return an event with Docker's field names."""
     return {
         "Type": "container",
         "Action": event.action,

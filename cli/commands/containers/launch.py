@@ -110,8 +110,8 @@ async def _create(settings: Settings, spec: StandaloneSpec, flags: Flags) -> str
                 await _pull(runtime, image, flags)
                 created = await standalone.create(spec)
             write_id(created.container.id)
-        lacking = warnings_of(spec.container_spec.tuning, spec.limits, await runtime.kernel_lacks())
-    echo_warnings([*created.warnings, *lacking])
+        kernel_warnings = warnings_of(spec.container_spec.tuning, spec.limits, await runtime.kernel_lacks())
+    echo_warnings([*created.warnings, *kernel_warnings])
     return created.container.id
 
 
@@ -171,13 +171,15 @@ def _start_attached(settings: Settings, name: str, streams: Collection[str], *, 
     reads_input = "stdin" in streams and container.spec.container_spec.open_stdin
     _check_terminal(has_terminal and reads_input, streams)
     rows, columns = terminal_size() if has_terminal and sys.stdout.isatty() else (0, 0)
-    first = pb.AttachConfig(container=container.id, stdin=reads_input, size=pb.TerminalSize(rows=rows, columns=columns))
+    config = pb.AttachConfig(
+        container=container.id, stdin=reads_input, size=pb.TerminalSize(rows=rows, columns=columns)
+    )
 
     async def stream() -> int:
         async with connect_standalone(settings) as standalone, connect_containers(settings) as client:
             return await stream_stdio(
                 lambda inputs: _start_and_stream(standalone, container, client.attach(inputs), streams),
-                pb.ExecInput(attach=first),
+                pb.ExecInput(attach=config),
                 reads_input=reads_input,
                 sends_size=bool(rows),
                 keys=DetachKeys(keys) if has_terminal else None,
@@ -202,7 +204,7 @@ async def _start_and_stream(
         async for output in outputs:
             kind = output.WhichOneof("kind")
             if kind == "end":
-                with suppress(Unavailable):  # the worker was restarted meanwhile; the exit code is known all the same
+                with suppress(Unavailable):  # the worker was restarted meanwhile; the exit code is known anyway
                     await until_done()
             if kind not in STREAMS or kind in streams:
                 yield output

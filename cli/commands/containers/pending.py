@@ -54,7 +54,7 @@ async def find_when_started(settings: Settings, client: ContainersClient, name: 
             return FoundContainer(container.id, was_awaited=is_created)
         task_id, tasks = container.id, read_accepted_tasks(settings.paths)
     if task_id in tasks:
-        await _until_started(settings, client, tasks[task_id])
+        await _wait_until_started(settings, client, tasks[task_id])
     return FoundContainer(task_id, was_awaited=True)
 
 
@@ -76,7 +76,7 @@ class AcceptedTask(Struct, frozen=True):
         return self.status.state < TaskState.RUNNING and self.task.desired_state <= TaskState.COMPLETE
 
 
-class _Line(Struct, frozen=True):
+class _JournalEntry(Struct, frozen=True):
     id: str
     accepted: AcceptedTask | None = None
     status: TaskStatus | None = None
@@ -97,7 +97,7 @@ def read_accepted_tasks(paths: NodePaths) -> dict[str, AcceptedTask]:
     except FileNotFoundError:
         return {}
     tasks: dict[str, AcceptedTask] = {}
-    decoder = json.Decoder(_Line)
+    decoder = json.Decoder(_JournalEntry)
     for text in texts:
         with suppress(ValueError):  # the agent is writing this line, or a power cut has torn it
             line = decoder.decode(text)
@@ -111,26 +111,26 @@ def read_accepted_tasks(paths: NodePaths) -> dict[str, AcceptedTask]:
 
 
 def _accepted_id(name: str, tasks: Mapping[str, AcceptedTask]) -> str:
-    candidates = [task_candidate(each.task, None, None, former_name=each.service_name) for each in tasks.values()]
+    candidates = [task_candidate(entry.task, None, None, former_name=entry.service_name) for entry in tasks.values()]
     match = resolve(name, candidates)
     return match.id if match else ""
 
 
-async def _until_started(settings: Settings, client: ContainersClient, first: AcceptedTask) -> None:
+async def _wait_until_started(settings: Settings, client: ContainersClient, initial: AcceptedTask) -> None:
     loop = asyncio.get_running_loop()
-    deadline, task_id, has_notified = loop.time() + WAITING_SECONDS_MAX, first.task.id, False
-    accepted: AcceptedTask | None = first
+    deadline, task_id, has_notified = loop.time() + WAITING_SECONDS_MAX, initial.task.id, False
+    accepted: AcceptedTask | None = initial
     # Read the journal before querying the runtime: a task that ran in between then shows up as a container.
     while not await client.has_started(task_id):
         if accepted is None or not accepted.is_pending:
-            raise _never_started(first.name, accepted)
+            raise _never_started(initial.name, accepted)
         if loop.time() >= deadline:
             raise Unavailable(
-                f"task {first.name} has not started within {WAITING_SECONDS_MAX:g} s", remedy=_why_remedy(task_id)
+                f"task {initial.name} has not started within {WAITING_SECONDS_MAX:g} s", remedy=_why_remedy(task_id)
             )
         if not has_notified:
             has_notified = True
-            echo_stderr(f"Waiting for task {first.name} to start.")
+            echo_stderr(f"Waiting for task {initial.name} to start.")
         await asyncio.sleep(POLL_SECONDS)
         accepted = read_accepted_tasks(settings.paths).get(task_id)
 
@@ -140,9 +140,9 @@ def _never_started(name: str, accepted: AcceptedTask | None) -> SwarmError:
         return NotFound(
             f"task {name} was removed before it started", remedy="Run `pyswarm service ps` to list the service's tasks."
         )
-    why = f": {accepted.status.err}" if accepted.status.err else ""
+    detail = f": {accepted.status.err}" if accepted.status.err else ""
     return FailedPrecondition(
-        f"task {name} has no running container and will not start one{why}", remedy=_why_remedy(accepted.task.id)
+        f"task {name} has no running container and will not start one{detail}", remedy=_why_remedy(accepted.task.id)
     )
 
 

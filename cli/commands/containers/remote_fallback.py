@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 def on_container_or_task(settings: Settings, name: str, *, local: Callable[[], T], remote: Callable[[str], T]) -> T:
-    """Return `local()`, or else `remote(task)` if `name` means a task elsewhere.
+    """Return `local()`, or else `remote(task)` if `name` refers to a task on another node.
 
     `local` must look the container up before it does anything. Local containers cost no extra call or import.
     """
@@ -30,7 +30,7 @@ def on_container_or_task(settings: Settings, name: str, *, local: Callable[[], T
             error.remedy = f"{error.remedy} {_service_hint()} on a manager."
         raise
     except TaskNotHere as error:
-        if not _is_behind_relay(settings, error.node_id):
+        if not _can_relay_to(settings, error.node_id):
             raise
         task_id = error.task_id
     return remote(task_id)
@@ -55,7 +55,7 @@ def _service_hint() -> str:
     return f"If that is a service, use `pyswarm service {click.get_current_context().command.name}`"
 
 
-def _is_behind_relay(settings: Settings, node_id: str) -> bool:
+def _can_relay_to(settings: Settings, node_id: str) -> bool:
     """Whether this node is a manager, and `node_id` is another node."""
     from pyswarm.common.node.node_record import read_node_record
 

@@ -23,8 +23,8 @@ _detach_keys_option = click.option(
 
 
 def _image_and_command(command: Callable[..., Any]) -> Callable[..., Any]:
-    words = click.argument("command", metavar="[COMMAND [ARG...]]", nargs=-1, type=click.UNPROCESSED)
-    return click.argument("image", metavar="IMAGE")(words(command))
+    command_argument = click.argument("command", metavar="[COMMAND [ARG...]]", nargs=-1, type=click.UNPROCESSED)
+    return click.argument("image", metavar="IMAGE")(command_argument(command))
 
 
 @click.command(

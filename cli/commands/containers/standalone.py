@@ -22,7 +22,7 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.resources import PIDS_MAX, Resources
 
 _TASK_UPDATABLE_FIELDS: Final = {"NanoCpus", "Memory", "PidsLimit"}
-"""What can be updated directly on a task's container. Its service controls the rest."""
+"""The fields that can be updated directly on a task's container. Its service controls the rest."""
 
 
 @click.command(cls=Command, help="Restart one or more containers.")
@@ -54,9 +54,9 @@ def rename(settings: Settings, name: str, new_name: str) -> None:
 
 @click.command(cls=Command, help="List port mappings or a specific mapping for the container.")
 @click.argument("name", metavar="CONTAINER")
-@click.argument("wanted", metavar="[PORT[/PROTOCOL]]", default="")
+@click.argument("private_port", metavar="[PORT[/PROTOCOL]]", default="")
 @pass_settings
-def port(settings: Settings, name: str, wanted: str) -> None:
+def port(settings: Settings, name: str, private_port: str) -> None:
     async def find() -> list[tuple[str, str]]:
         async with connect_containers(settings) as client, connect_standalone(settings) as standalone:
             container_id, records = await client.find(name), await standalone.records()
@@ -64,9 +64,10 @@ def port(settings: Settings, name: str, wanted: str) -> None:
         return [mapping for record in matching for mapping in published_ports(record)]
 
     ports = run(find())
-    key = wanted if "/" in wanted else f"{wanted}/tcp"
-    lines = [at for inner, at in ports if inner == key] if wanted else [f"{inner} -> {at}" for inner, at in ports]
-    if wanted and not lines:
+    key = private_port if "/" in private_port else f"{private_port}/tcp"
+    if not private_port:
+        lines = [f"{private} -> {public}" for private, public in ports]
+    elif not (lines := [public for private, public in ports if private == key]):
         raise NotFound(
             f"no public port '{key}' published for {name}",
             remedy=f"Run `pyswarm port {name}` to list its published ports.",
@@ -117,12 +118,12 @@ def update(settings: Settings, /, names: Sequence[str], **flags: Any) -> None:
     echo_each_failure(run(collect_failures(names, update_and_echo)))
 
 
-async def standalone_id(settings: Settings, name: str, instead: str) -> str:
-    """Return the id of a standalone container. Raises FailedPrecondition for a task's, suggesting `instead`."""
+async def standalone_id(settings: Settings, name: str, alternative: str) -> str:
+    """Return the id of a standalone container. Raises FailedPrecondition for a task's, suggesting `alternative`."""
     async with connect_containers(settings) as client:
         container = await client.get(name)
     if not is_standalone_config(container.config):
         raise FailedPrecondition(
-            f"{name} is a task's container and cannot be started, restarted or renamed", remedy=f"Use {instead}."
+            f"{name} is a task's container and cannot be started, restarted or renamed", remedy=f"Use {alternative}."
         )
     return container.id

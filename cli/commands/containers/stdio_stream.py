@@ -103,8 +103,8 @@ async def _print_output(outputs: AsyncIterator[pb.ExecOutput]) -> int:
 
 
 async def _send_input(send: Send, keys: DetachKeys | None) -> None:
-    async for typed in standard_input():
-        data, is_detaching = keys.feed(typed) if keys else (typed, False)
+    async for chunk in standard_input():
+        data, is_detaching = keys.feed(chunk) if keys else (chunk, False)
         if data:
             await send(pb.ExecInput(data=data))
         if is_detaching:

@@ -32,15 +32,19 @@ from pyswarm.common.pki.identity import key_id_of
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
 
-_HERE = "pyswarm.cli.commands.contexts"
+_PACKAGE = "pyswarm.cli.commands.contexts"
 
 
 @click.group(
     cls=CommandGroup,
     lazy={
-        "create": Lazy(f"{_HERE}.create:create", "Create a context from an invitation, over ssh, or from credentials."),
-        "update": Lazy(f"{_HERE}.update:update", "Change the trusted root, the addresses or the tunnel of a context."),
-        "export": Lazy(f"{_HERE}.export:export", "Write a context's key and certificate for the Docker CLI."),
+        "create": Lazy(
+            f"{_PACKAGE}.create:create", "Create a context from an invitation, over ssh, or from credentials."
+        ),
+        "update": Lazy(
+            f"{_PACKAGE}.update:update", "Change the trusted root, the addresses or the tunnel of a context."
+        ),
+        "export": Lazy(f"{_PACKAGE}.export:export", "Write a context's key and certificate for the Docker CLI."),
     },
     help="Manage contexts: the clusters that this machine can reach, each with the key of a user.",
 )

@@ -1,6 +1,4 @@
-"""Options of `pyswarm build`. `run_build.py` runs the build; it is imported lazily, so that other commands
-start fast.
-"""
+"""Options of `pyswarm build`. `run_build.py` runs the build, and is imported lazily to keep other commands fast."""
 
 from typing import Any
 
@@ -103,7 +101,7 @@ def _warn_ignored(_: click.Context, option: click.Parameter, value: tuple[str, .
 @unsupported_option("--squash", remedy="End the Dockerfile with FROM scratch and COPY --from=STAGE / /.", is_flag=True)
 @click.argument("context", metavar="PATH|URL|-")
 @pass_settings
-def build(settings: Settings, /, **given: Any) -> None:
+def build(settings: Settings, /, **options: Any) -> None:
     from pyswarm.cli.commands.images.run_build import BuildOptions, run_build
 
-    run_build(settings, BuildOptions(**given))
+    run_build(settings, BuildOptions(**options))

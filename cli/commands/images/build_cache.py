@@ -42,8 +42,8 @@ def disk_usage(settings: Settings, format_: str, no_trunc: bool) -> None:
         cache_rows(records, now=SYSTEM_CLOCK.now(), no_trunc=no_trunc), CACHE_COLUMNS, format_=format_, quiet=False
     )
     if not format_:
-        click.echo(f"Reclaimable:\t{size(unshared_bytes(each for each in records if not each.is_in_use))}")
-        click.echo(f"Total:\t\t{size(sum(each.size_bytes for each in records))}")
+        click.echo(f"Reclaimable:\t{size(unshared_bytes(record for record in records if not record.is_in_use))}")
+        click.echo(f"Total:\t\t{size(sum(record.size_bytes for record in records))}")
 
 
 @builder.command("prune", help="Remove build cache. Without --all, steps whose layers belong to an image are kept.")
@@ -66,11 +66,11 @@ def disk_usage(settings: Settings, format_: str, no_trunc: bool) -> None:
 )
 @pass_settings
 def prune(settings: Settings, everything: bool, filters: Sequence[str], force: bool, keep: str) -> None:
-    wanted = parse_filters(filters, BUILD_CACHE_FILTERS, choices={"type": _KINDS})
-    request = build_cache_request(wanted, everything=everything, keep_bytes=parse_bytes(keep), now=SYSTEM_CLOCK.now())
+    parsed = parse_filters(filters, BUILD_CACHE_FILTERS, choices={"type": _KINDS})
+    request = build_cache_request(parsed, everything=everything, keep_bytes=parse_bytes(keep), now=SYSTEM_CLOCK.now())
     if not force:
-        which = "all build cache" if everything else "all build cache that no image uses"
-        click.confirm(f"This will remove {which}. Continue?", abort=True, err=True)
+        description = "all build cache" if everything else "all build cache that no image uses"
+        click.confirm(f"This will remove {description}. Continue?", abort=True, err=True)
     click.echo(f"Total reclaimed space: {size(run(prune_cache(settings, request)))}")
 
 
@@ -80,7 +80,7 @@ async def cache_records(settings: Settings) -> Sequence[pb.BuildCacheRecord]:
         async with runtime_channel(settings) as channel:
             return (await builder_of(channel).ListBuildCache(pb.ListBuildCacheRequest())).records
     except OlderRuntime:
-        return ()  # it has never built
+        return ()  # a runtime that old has no build cache
 
 
 async def prune_cache(settings: Settings, request: pb.PruneBuildCacheRequest) -> int:
@@ -89,7 +89,7 @@ async def prune_cache(settings: Settings, request: pb.PruneBuildCacheRequest) ->
         async with runtime_channel(settings) as channel:
             removed = (await builder_of(channel).PruneBuildCache(request)).records
     except OlderRuntime:
-        return 0  # it has never built
+        return 0  # a runtime that old has no build cache
     if removed:
-        click.echo("\n".join(["Deleted build cache objects:", *(each.id for each in removed), ""]))
+        click.echo("\n".join(["Deleted build cache objects:", *(record.id for record in removed), ""]))
     return unshared_bytes(removed)

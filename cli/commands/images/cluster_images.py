@@ -18,7 +18,7 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 
 PUSH_TIMEOUT_SECONDS = 90.0
-"""Timeout for the image holders, plus two seconds per megabyte. A failed holder has been replaced by then."""
+"""Base timeout for replication; two seconds per megabyte are added. It allows for replacing a failed image holder."""
 
 
 @asynccontextmanager

@@ -45,12 +45,12 @@ async def _get_container(settings: Settings, name: str) -> runtime_pb2.Container
 @click.argument("container")
 @pass_settings
 def diff(settings: Settings, container: str) -> None:
-    async def listed() -> pb.FileChanges:
+    async def list_changes() -> pb.FileChanges:
         message = await _get_container(settings, container)
         async with runtime_channel(settings) as channel:
             return await builder_of(channel).ListChanges(runtime_pb2.ContainerId(id=message.id))
 
-    for change in run(listed()).changes:
+    for change in run(list_changes()).changes:
         path = change.path.decode(errors="surrogateescape")
         click.echo(f"{'CAD'[change.kind]} {escape_line(path)}")
 
@@ -68,19 +68,19 @@ def commit(
 ) -> None:
     request = pb.CommitContainerRequest(name=name, author=author, comment=message, changes=changes, no_pause=not pause)
 
-    async def committed() -> pb.BuildResult:
+    async def commit_container() -> pb.BuildResult:
         inspected = await _get_container(settings, container)
         request.id = inspected.id
         if is_standalone_config(inspected.config):
             async with open_unix_channel(settings.paths.worker_socket) as channel:
                 local = local_pb2_grpc.LocalStub(channel)
-                wanted = local_pb2.ContainerSelector(container=inspected.id)
-                standalone = await local.GetOwnContainer(wanted, timeout=CALL_TIMEOUT_SECONDS)
+                selector = local_pb2.ContainerSelector(container=inspected.id)
+                standalone = await local.GetOwnContainer(selector, timeout=CALL_TIMEOUT_SECONDS)
             request.config_json = json.dumps(committed_config(standalone.spec)).encode()
         async with runtime_channel(settings) as channel:
             return await builder_of(channel).CommitContainer(request)
 
-    click.echo(run(committed()).image_id)
+    click.echo(run(commit_container()).image_id)
 
 
 @click.command(cls=Command, help="Export a container's filesystem as a tar archive. Mounts are not included.")
@@ -99,8 +99,8 @@ def export(settings: Settings, file: str | None, container: str) -> None:
         raise InvalidArgument(
             "refusing to write an archive to a terminal", remedy="Use -o FILE, or redirect the output."
         )
-    with ExitStack() as opened:
-        run(export_to(sys.stdout.buffer if file is None else opened.enter_context(open_atomic(Path(file)))))
+    with ExitStack() as stack:
+        run(export_to(sys.stdout.buffer if file is None else stack.enter_context(open_atomic(Path(file)))))
 
 
 @click.command(
@@ -122,10 +122,10 @@ def import_image(
         while not address and (data := archive.read(CHUNK_BYTES)):
             yield pb.ImportImageInput(data=data)
 
-    async def imported(archive: BinaryIO) -> pb.BuildResult:
+    async def import_archive(archive: BinaryIO) -> pb.BuildResult:
         async with runtime_channel(settings, starts=True) as channel:
             return await builder_of(channel).ImportImage(inputs(archive))
 
-    with ExitStack() as opened:
-        archive = sys.stdin.buffer if address or source == "-" else opened.enter_context(Path(source).open("rb"))
-        click.echo(run(imported(archive)).image_id)
+    with ExitStack() as stack:
+        archive = sys.stdin.buffer if address or source == "-" else stack.enter_context(Path(source).open("rb"))
+        click.echo(run(import_archive(archive)).image_id)

@@ -66,26 +66,28 @@ def login(
         raise InvalidArgument("--format requires --list", remedy="Add that flag, or remove this one.")
     address = DEFAULT_REGISTRY if registry is None else registry
     if is_listing:
-        _reject_with("--list", {**credentials, "--machine-identity": machine_identity, "a registry": registry})
+        _reject_conflicts("--list", {**credentials, "--machine-identity": machine_identity, "a registry": registry})
         _list(settings, cluster=cluster, format_=format_)
     elif machine_identity:
-        _reject_with("--machine-identity", {**credentials, "--cluster": cluster})
+        _reject_conflicts("--machine-identity", {**credentials, "--cluster": cluster})
         host = normalize_registry(address)
         use_machine_identity(settings.paths.registry_logins, [host], client_id=client_id)
         click.echo(f"This node will log in to {host} with its machine identity.")
     elif cluster:
         host = parse_registry(address)
-        run(_log_in_cluster(settings, host, _ask(username, password, password_stdin=password_stdin)))
+        run(_log_in_cluster(settings, host, _read_credentials(username, password, password_stdin=password_stdin)))
     else:
-        _log_in_node(settings, normalize_registry(address), _ask(username, password, password_stdin=password_stdin))
+        _log_in_node(
+            settings, normalize_registry(address), _read_credentials(username, password, password_stdin=password_stdin)
+        )
 
 
-def _reject_with(flag: str, others: Mapping[str, object]) -> None:
-    if given := [name for name, value in others.items() if value]:
-        raise InvalidArgument(f"{flag} cannot be combined with {given[0]}", remedy="Use only one of them.")
+def _reject_conflicts(flag: str, others: Mapping[str, object]) -> None:
+    if conflicts := [name for name, value in others.items() if value]:
+        raise InvalidArgument(f"{flag} cannot be combined with {conflicts[0]}", remedy="Use only one of them.")
 
 
-def _ask(username: str, password: str, *, password_stdin: bool) -> Login:
+def _read_credentials(username: str, password: str, *, password_stdin: bool) -> Login:
     if password_stdin and (password or not username):
         raise InvalidArgument(
             "--password-stdin requires --username and cannot be used with --password",
@@ -104,30 +106,30 @@ def _ask(username: str, password: str, *, password_stdin: bool) -> Login:
 def _log_in_node(settings: Settings, host: str, credentials: Login) -> None:
     file = settings.paths.registry_logins
     logins = read_logins(file)
-    is_checked = is_served(settings.paths.runtime_socket)
-    if is_checked:
-        run(_check(settings, host, credentials))
+    is_verified = is_served(settings.paths.runtime_socket)
+    if is_verified:
+        run(_verify_login(settings, host, credentials))
     logins.setdefault("auths", {})[login_key(host)] = {"auth": credentials.password}
     logins.get(MACHINE_IDENTITY, {}).pop(host.lower(), None)  # it would take precedence
     write_logins(file, logins)
     click.echo(
         "Login Succeeded"
-        if is_checked
+        if is_verified
         else f"Saved the login for {host} without verifying it: this node's runtime is not running."
     )
 
 
-async def _check(settings: Settings, registry: str, credentials: Login) -> None:
+async def _verify_login(settings: Settings, registry: str, credentials: Login) -> None:
     async with connect_runtime(settings) as runtime:
         await runtime.check_login(registry, credentials.password)
 
 
 async def _log_in_cluster(settings: Settings, host: str, credentials: Login) -> None:
     async with connect(settings) as client:
-        is_checked = await client.set_registry_login(host, credentials)
+        is_verified = await client.set_registry_login(host, credentials)
     click.echo(
         "Login Succeeded"
-        if is_checked
+        if is_verified
         else f"Saved the login for {host} without verifying it: the leader's runtime is not running."
     )
 

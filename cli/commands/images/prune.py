@@ -28,11 +28,11 @@ from pyswarm.proto.errors import SwarmError
 @prune_filter_option
 @pass_settings
 def prune(settings: Settings, everything: bool, force: bool, filters: Sequence[str]) -> None:
-    wanted = parse_filters(filters, IMAGE_FILTERS)
+    parsed_filters = parse_filters(filters, IMAGE_FILTERS)
     if not force:
-        which = "all unused images" if everything else "all dangling images"
-        click.confirm(f"This will remove {which}. Continue?", abort=True, err=True)
-    freed, failures = run(remove_images(settings, wanted, everything=everything))
+        description = "all unused images" if everything else "all dangling images"
+        click.confirm(f"This will remove {description}. Continue?", abort=True, err=True)
+    freed, failures = run(remove_images(settings, parsed_filters, everything=everything))
     click.echo(f"Total reclaimed space: {size(freed)}")
     echo_each_failure(failures)
 
@@ -42,13 +42,13 @@ async def remove_images(settings: Settings, filters: Filters, *, everything: boo
     freed, lines = 0, ["Deleted Images:"]
     failures: list[SwarmError] = []
     async with connect_containers(settings) as containers, connect_runtime(settings) as runtime:
-        used, images = await containers.used_images(), await runtime.image_details()
-        kept = read_kept_images(settings.paths.kept_images_file)
+        used_ids, images = await containers.used_images(), await runtime.image_details()
+        held_images = read_kept_images(settings.paths.kept_images_file)
         filters = filters.adding("dangling", "false" if everything else "true")
-        for image in select_images(images, filters, used_ids=used, kept=kept, now=SYSTEM_CLOCK.now()):
+        for image in select_images(images, filters, used_ids=used_ids, kept=held_images, now=SYSTEM_CLOCK.now()):
             try:
-                # An id with several names needs force. With one name, a container created meanwhile still protects the
-                # image.
+                # Removing an id with several names needs force. Without force, a container created meanwhile still
+                # protects the image.
                 untagged, deleted = await runtime.remove(image.id, force=len(image.references) > 1)
             except SwarmError as error:
                 failures.append(error)

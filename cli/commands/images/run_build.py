@@ -74,15 +74,15 @@ class BuildOptions:
 
 def run_build(settings: Settings, options: BuildOptions) -> None:
     outputs = flags.outputs_of(options.outputs)
-    request, pushes = _request(options, outputs), options.push or any(each.pushes for each in outputs)
+    request, pushes = _request(options, outputs), options.push or any(out.pushes for out in outputs)
     if pushes and not request.tags:
         raise InvalidArgument("cannot push an image without a tag", remedy="Add --tag REGISTRY/NAME.")
     offered = _collect_inputs(options, request)
     mode = "quiet" if options.quiet else options.progress
     display = _ProgressDisplay(("tty" if sys.stderr.isatty() else "plain") if mode == "auto" else mode)
     with ExitStack() as files:
-        archives = {each: files.enter_context(_archive(each)) for each in outputs if each.destination}
-        file_archives = [archive for each, archive in archives.items() if each.kind != "docker"]
+        archives = {out: files.enter_context(_archive(out)) for out in outputs if out.destination}
+        file_archives = [archive for out, archive in archives.items() if out.kind != "docker"]
         result = run(_build(settings, request, offered, display, file_archives))
         for output, archive in archives.items():
             if output.kind == "local":
@@ -99,7 +99,7 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
         Path(options.metadata_file).write_text(
             json.dumps({key: text for key, text in metadata.items() if text}, indent=2)
         )
-    if options.quiet and result.image_id and all(each.destination != "-" for each in outputs):
+    if options.quiet and result.image_id and all(out.destination != "-" for out in outputs):
         click.echo(result.image_id)
 
 
@@ -110,10 +110,10 @@ def _archive(output: flags.Output) -> AbstractContextManager[IO[bytes]]:
 
 
 def _request(options: BuildOptions, outputs: Sequence[flags.Output]) -> pb.BuildRequest:
-    kinds = {each.kind for each in outputs}
+    kinds = {item.kind for item in outputs}
     limits = map(parse_ulimit, options.ulimits)
     return pb.BuildRequest(
-        tags=(*options.tags, *(name for each in outputs for name in each.names)),
+        tags=(*options.tags, *(name for item in outputs for name in item.names)),
         target=options.target,
         arguments=flags.arguments_of(options.arguments, os.environ),
         labels=dict(text.partition("=")[::2] for text in options.labels),
@@ -123,7 +123,7 @@ def _request(options: BuildOptions, outputs: Sequence[flags.Output]) -> pb.Build
         pull=options.pull,
         network=options.network if options.network in ("none", "host") else "",
         allows_host_network=bool(options.allow),
-        extra_hosts=[extra_host(each) for text in options.hosts for each in text.split(",")],
+        extra_hosts=[extra_host(item) for text in options.hosts for item in text.split(",")],
         shm_bytes=parse_bytes(options.shm_size),
         ulimits=[types.Ulimit(name=limit.name, soft=limit.soft, hard=limit.hard) for limit in limits],
         limits=types.Resources(memory_bytes=parse_bytes(options.memory)),
@@ -198,7 +198,7 @@ class _ProgressDisplay:
         self.mode = mode
         self._lines = BuildLines()
         self._warnings: list[str] = []
-        self._drawn = 0
+        self._drawn_lines = 0
 
     def update(self, output: pb.BuildOutput) -> None:
         if output.warning:
@@ -214,10 +214,10 @@ class _ProgressDisplay:
         size = shutil.get_terminal_size() if not sys.stderr.isatty() else os.get_terminal_size(sys.stderr.fileno())
         columns, rows = size.columns or 80, size.lines or 24
         frame = self._lines.tty_frame(SYSTEM_CLOCK.now(), columns=columns, rows=rows, has_ended=has_ended)
-        up = f"\x1b[{self._drawn}A" if self._drawn else ""
+        up = f"\x1b[{self._drawn_lines}A" if self._drawn_lines else ""
         lines = "".join(f"{escape_line(line)[: columns - 1]}\x1b[K\n" for line in frame)
         write_raw(sys.stderr, f"{up}{lines}\x1b[J")
-        self._drawn = len(frame)
+        self._drawn_lines = len(frame)
 
     def end(self) -> None:
         if self.mode == "tty":
@@ -246,10 +246,10 @@ async def _build(
 
     try:
         async with asyncio.TaskGroup() as tasks:
-            building = tasks.create_task(build_image(settings, request, offered, on_output))
-            while display.mode == "tty" and not (await asyncio.wait([building], timeout=_FRAME_SECONDS))[0]:
+            build_task = tasks.create_task(build_image(settings, request, offered, on_output))
+            while display.mode == "tty" and not (await asyncio.wait([build_task], timeout=_FRAME_SECONDS))[0]:
                 display.draw()
-        return building.result()
+        return build_task.result()
     finally:
         display.end()
 

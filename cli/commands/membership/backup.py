@@ -33,7 +33,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 RESTORE_TIMEOUT_SECONDS = 120.0
 SMALL_FILE_BYTES_MAX = 64 * 1024
-"""For keys and credentials."""
+"""The size limit for key files and credentials files."""
 
 
 @click.command(cls=Command, help="Back up the cluster state to an encrypted FILE. The cluster keeps running.")

@@ -41,8 +41,13 @@ def ca(
     detach: bool,
     quiet: bool,
 ) -> None:
-    of_rotate = {"ca-cert": ca_cert, "ca-key": ca_key, "external-ca": external_ca or None, "cert-expiry": cert_expiry}
-    for name, value in of_rotate.items():
+    rotate_flags = {
+        "ca-cert": ca_cert,
+        "ca-key": ca_key,
+        "external-ca": external_ca or None,
+        "cert-expiry": cert_expiry,
+    }
+    for name, value in rotate_flags.items():
         if value is not None and not rotate:
             raise click.UsageError(f"--{name} needs --rotate")
     if rotate + abort + watch > 1:

@@ -1,4 +1,4 @@
-"""What `pyswarm ca --rotate`, `--force`, `--abort` and `--watch` do. Each action returns the rotation's status."""
+"""Implement `pyswarm ca --rotate`, `--force`, `--abort` and `--watch`. Each action returns the rotation's status."""
 
 import sys
 from collections.abc import Awaitable, Callable, Sequence

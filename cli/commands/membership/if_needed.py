@@ -17,7 +17,7 @@ _MISMATCH_REMEDY = 'Pass the values that the node already has, or use "pyswarm l
 
 
 def is_given(option: str) -> bool:
-    """False also if the command has no such option."""
+    """Whether the user passed the option. False if the command has no such option."""
     return click.get_current_context().get_parameter_source(option) not in (None, ParameterSource.DEFAULT)
 
 
@@ -26,8 +26,8 @@ def check_existing_node(settings: Settings, options: Mapping[str, Any]) -> NodeR
     node = read_node_record(settings.paths.node_file)
     if node is None:
         raise FailedPrecondition("this node has just left its cluster", remedy="Run the command again.")
-    wanted = {name: options.get(name) for name in ("advertise_addr", "listen_addr", "data_path_addr") if is_given(name)}
-    check_flags_match({name.replace("_", "-"): (getattr(node, name), value) for name, value in wanted.items() if value})
+    flags = {name: options.get(name) for name in ("advertise_addr", "listen_addr", "data_path_addr") if is_given(name)}
+    check_flags_match({name.replace("_", "-"): (getattr(node, name), value) for name, value in flags.items() if value})
     if is_given("runtime"):
         _check_runtime_matches(node, options.get("engine_address", ""))
     labels = dict(node.labels)
@@ -38,8 +38,8 @@ def check_existing_node(settings: Settings, options: Mapping[str, Any]) -> NodeR
 
 
 def _check_runtime_matches(node: NodeRecord, engine_address: str) -> None:
-    actual, wanted = ("docker" if address else "native" for address in (node.engine_address, engine_address))
-    check_flags_match({"runtime": (actual, wanted)})
+    actual, requested = ("docker" if address else "native" for address in (node.engine_address, engine_address))
+    check_flags_match({"runtime": (actual, requested)})
     if is_given("docker_socket"):
         sockets = node.engine_address.removeprefix("unix://"), engine_address.removeprefix("unix://")
         check_flags_match({"docker-socket": sockets})
@@ -47,10 +47,10 @@ def _check_runtime_matches(node: NodeRecord, engine_address: str) -> None:
 
 def check_flags_match(by_flag: Mapping[str, tuple[object, object]]) -> None:
     """Raise FailedPrecondition unless the actual and the requested value are equal for each flag."""
-    for flag, (actual, wanted) in by_flag.items():
-        if actual != wanted:
+    for flag, (actual, requested) in by_flag.items():
+        if actual != requested:
             raise FailedPrecondition(
-                f"This node is already part of a cluster, with --{flag} {actual or 'unset'} instead of {wanted}.",
+                f"This node is already part of a cluster, with --{flag} {actual or 'unset'} instead of {requested}.",
                 remedy=_MISMATCH_REMEDY,
             )
 
@@ -58,12 +58,12 @@ def check_flags_match(by_flag: Mapping[str, tuple[object, object]]) -> None:
 async def check_connected(settings: Settings, *, wait_seconds: float) -> None:
     """Raise FailedPrecondition if this node still cannot reach its managers after `wait_seconds`."""
     now = asyncio.get_running_loop().time
-    ends_at = now() + wait_seconds
+    deadline = now() + wait_seconds
     while True:
         problem = (await ask(settings, "status", timeout_seconds=REPLY_TIMEOUT_SECONDS)).get("trouble", {})
         if not problem.get("message"):
             return
-        if now() >= ends_at:
+        if now() >= deadline:
             raise FailedPrecondition(
                 f"This node is already part of the cluster, but: {problem['message']}", remedy=problem.get("remedy")
             )

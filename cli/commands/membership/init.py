@@ -205,7 +205,7 @@ async def _check_existing_manager(settings: Settings, options: dict[str, Any]) -
             "This node is already part of a cluster, as a worker.", remedy='Use "pyswarm leave" to leave it first.'
         )
     now = asyncio.get_running_loop().time
-    ends_at = now() + FIRST_SESSION_SECONDS
+    deadline = now() + FIRST_SESSION_SECONDS
     while True:
         try:
             async with connect(Settings(settings.paths)) as client:
@@ -216,7 +216,7 @@ async def _check_existing_manager(settings: Settings, options: dict[str, Any]) -
             return node.node_id
         except Unavailable:
             # After a boot, this command may run before the manager and its peers are up.
-            if now() >= ends_at:
+            if now() >= deadline:
                 raise
             await asyncio.sleep(1.0)
     pools = ",".join(options.get("default_addr_pools", ()))
@@ -266,7 +266,7 @@ async def _force_new_cluster(
 async def _apply_after_recovery(
     settings: Settings, node_id: str, changes: dict[str, Any], availability: Availability | None
 ) -> None:
-    """Version 0 means any: the new leader is still updating both objects, though not their specs."""
+    """Apply the new settings. Version 0 skips the version check, as the new leader is still updating both objects."""
     from msgspec.structs import replace
 
     from pyswarm.cli.client.control import connect
