@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.docker_api import networks as shown
+from pyswarm.common.docker_api import networks as docker_networks
 from pyswarm.common.docker_api.container_body.endpoints import endpoint_of
 from pyswarm.common.docker_api.container_state import name_of
 from pyswarm.common.docker_api.prune import (
@@ -38,13 +38,13 @@ routes = Routes()
 @routes.on("GET", "/networks")
 @routes.on("GET", "/networks/")
 async def list_networks(request: Request) -> Response:
-    filters = request.filters(*shown.LIST_FILTERS)
+    filters = request.filters(*docker_networks.LIST_FILTERS)
     networks, used = await local_networks(request.node)
     if filters.exact("scope", "swarm"):
         stored, in_use = await cluster_networks(request.node, required=filters.values("scope") == ("swarm",))
         networks, used = networks + stored, used | in_use
-    matching = shown.matching_networks(networks, filters, used=used)
-    return json_response([shown.network_json(network, NetworkViewUpdate(), {}) for network in matching])
+    matching = docker_networks.matching_networks(networks, filters, used=used)
+    return json_response([docker_networks.network_json(network, NetworkViewUpdate(), {}) for network in matching])
 
 
 @routes.on("GET", "/networks/{name}")
@@ -52,13 +52,13 @@ async def inspect(request: Request) -> Response:
     node = request.node
     network, view = await find_network(node, request.name, scope=request.text("scope"), with_view=True)
     attached = await _containers_on(node, network) if node.has_local_access else {}
-    return json_response(shown.network_json(network, view, attached, verbose=request.flag("verbose")))
+    return json_response(docker_networks.network_json(network, view, attached, verbose=request.flag("verbose")))
 
 
 @routes.on("POST", "/networks/create", precondition=403)
 async def create(request: Request) -> Response:
     node, (spec, is_of_cluster) = request.node, new_network(await request.json(typed=True))
-    if spec.name in shown.PREDEFINED:
+    if spec.name in docker_networks.PREDEFINED:
         raise HttpError(
             403, f"{spec.name} is a pre-defined network and cannot be created", remedy="Choose another name."
         )
@@ -140,11 +140,11 @@ async def prune(request: Request) -> Response:
     return json_response({"NetworksDeleted": names or None})
 
 
-async def _containers_on(node: Node, network: Network) -> shown.Json:
+async def _containers_on(node: Node, network: Network) -> docker_networks.Json:
     records = await node.local.ListOwnContainers(local_pb2.ListOwnContainersRequest(without_as_sent=True))
     containers = (await node.runtime.ListContainers(runtime_pb2.ListContainersRequest())).containers
     live = {container.id: name_of(container) for container in containers if is_up(container)}
-    return shown.containers_on(network, records, live, shown_id)
+    return docker_networks.containers_on(network, records, live, shown_id)
 
 
 async def _connect_task(request: Request, id: str, endpoint: StandaloneEndpoint) -> None:

@@ -46,7 +46,7 @@ class UserNode(Node):
         return self._root.record()
 
     async def managers(self) -> Managers:
-        """Never use a worker's pool, which presents the node's certificate. The node may have been demoted meanwhile."""
+        """Never use a worker's pool, which presents the node's certificate: this node may have been demoted."""
         self.require_manager()
         return self._local_manager
 

@@ -54,11 +54,11 @@ class ServiceRules:
         self._volumes = VolumeRules(rights.scope, snapshot, self._dependents, self._is_restricted)
 
     def of_write(self, old: Service | None, new: Service) -> Iterator[Refusal]:
-        """Yield why the operator may not create a service, or change one that is visible."""
+        """Yield the refusals for creating a service, or for changing one that is visible to the operator."""
         if new.as_sent != storable_as_sent(self._rights, new.as_sent) and new.as_sent != (old and old.as_sent):
             yield Refusal("service", new.spec.name, "as_sent", "storing request fields needs an admin", "Leave it out.")
         if old is not None:
-            yield from self._of_automatic_rollback(new)
+            yield from self._rollback_refusals(new)
             if _only_scales_or_restarts(old, new):
                 return
             if refusals := list(self.of_touching(old)):
@@ -87,7 +87,7 @@ class ServiceRules:
             yield Refusal(kind, name, "", message, f"Ask an admin, or use another {kind}.")
 
     def restrictions(self, spec: ServiceSpec, allocated_ports: Sequence[PortConfig] = ()) -> list[Refusal]:
-        """Return why the operator could not write this spec. Its references may be resolved or not."""
+        """Return the reasons why the operator could not write this spec. Its references need not be resolved."""
         ports = dict.fromkeys((*spec.endpoint_spec.ports, *allocated_ports))
         findings = [
             ("endpoint_spec.ports", f"{node_port_clause(port)} and needs an admin", "Publish another port.")
@@ -96,7 +96,7 @@ class ServiceRules:
         ]
         if (scope := self._rights.scope) is not None:
             findings += [*_port_findings(scope, ports), *_name_findings(scope, self._snapshot, spec)]
-            findings += [*self._references(scope, spec), *_host_findings(scope, spec)]
+            findings += [*self._reference_findings(scope, spec), *_host_findings(scope, spec)]
         return [*elevations(spec), *(Refusal("service", spec.name, *finding) for finding in findings)]
 
     def _find_restricted_use(self, kind: Referent, name: str) -> str:
@@ -140,22 +140,22 @@ class ServiceRules:
                 return restrictions[0]._replace(message=f"in tasks that still run, {restrictions[0].message}")
         return None
 
-    def _of_automatic_rollback(self, service: Service) -> Iterator[Refusal]:
+    def _rollback_refusals(self, service: Service) -> Iterator[Refusal]:
         """An operator can make tasks fail, and the leader would then write the previous spec on its own authority."""
         previous = service.previous_spec
         may_roll_back = (
             service.spec.update_config.failure_action is FailureAction.ROLLBACK
             and service.update_status.state in IN_PROGRESS
         )
-        if may_roll_back and previous and _at_scale_of(previous, service.spec) != service.spec:
+        if may_roll_back and previous and _with_scale_of(previous, service.spec) != service.spec:
             for cause in self.restrictions(previous)[:1]:
                 yield cause._replace(
                     message=f"its update may roll back automatically to a spec in which {cause.message}",
                     remedy="Wait until the update has completed, or ask an admin.",
                 )
 
-    def _references(self, scope: Scope, spec: ServiceSpec) -> Iterator[Finding]:
-        """A reference to another stack's object gets the same answer as one to an object that does not exist."""
+    def _reference_findings(self, scope: Scope, spec: ServiceSpec) -> Iterator[Finding]:
+        """A reference to another stack's object is refused in the same way as a reference to a missing object."""
         snapshot = self._snapshot
         payloads: list[tuple[str, str, str, Payload | None]] = []
         for secret in secrets_of(spec.task_template):
@@ -189,19 +189,19 @@ class ServiceRules:
         """Return the ports that this cluster uses instead of the default ones."""
         cluster, statuses = self._snapshot.cluster, (node.manager_status for node in self._snapshot.managers())
         texts = (status.addr.rpartition(":")[2] for status in statuses if status is not None)
-        firsts = [(int(text), "tcp") for text in texts if text.isdecimal()]
+        base_ports = [(int(text), "tcp") for text in texts if text.isdecimal()]
         if cluster is not None and cluster.spec.data_path_port:
-            firsts.append((cluster.spec.data_path_port, "udp"))
-        return {(number + offset, protocol) for number, protocol in firsts for offset in (0, 1)} - NODE_PORTS
+            base_ports.append((cluster.spec.data_path_port, "udp"))
+        return {(number + offset, protocol) for number, protocol in base_ports for offset in (0, 1)} - NODE_PORTS
 
 
 def _only_scales_or_restarts(old: Service, new: Service) -> bool:
     is_paused_or_resumed = new.spec == old.spec and new.update_status != old.update_status
-    has_new_login = not {each.login for each in new.logins} <= {each.login for each in old.logins}
-    return _at_scale_of(new.spec, old.spec) == old.spec and not is_paused_or_resumed and not has_new_login
+    has_new_login = not {s.login for s in new.logins} <= {s.login for s in old.logins}
+    return _with_scale_of(new.spec, old.spec) == old.spec and not is_paused_or_resumed and not has_new_login
 
 
-def _at_scale_of(spec: ServiceSpec, other: ServiceSpec) -> ServiceSpec:
+def _with_scale_of(spec: ServiceSpec, other: ServiceSpec) -> ServiceSpec:
     """Return `spec` with the scaling and the restart counter of `other`. A service's kind of mode never changes."""
     template = replace(spec.task_template, force_update=other.task_template.force_update)
     mode = other.mode if spec.mode.name == other.mode.name else spec.mode

@@ -20,7 +20,7 @@ SEARCH_STEPS_MAX: Final = 2_000_000
 """The limit on values times characters. Above it, the commands are hidden without a search."""
 
 _HEADER: Final = re.compile(r"""--header '([^:\s]*+):[^']*+(?:'"'"'[^']*+)*'""")
-"""As a manifest's `preStop.httpGet` is translated (cli/kubernetes/pod/lifecycle.py), quoted by `shlex`."""
+"""Matches a header of a translated `preStop.httpGet` (cli/kubernetes/pod/lifecycle.py), as quoted by `shlex`."""
 
 _TOKEN: Final = re.compile(r"\S+")
 _OPTION_NAME: Final = re.compile(r"[\w.-]++=")
@@ -29,33 +29,35 @@ _WORD_CHARACTER: Final = re.compile(r"[\w.]")
 
 def without_substituted_values(container: ContainerSpec, placeholder: str) -> ContainerSpec:
     """Return the container with `placeholder` in its command, arguments, probes, hook and subpaths. `env` stays."""
-    written = {entry.partition("=")[2] for entry in container.env}
+    raw_values = {entry.partition("=")[2] for entry in container.env}
     # Nodes fill placeholders into variables but not into commands, so only the former have their braces escaped.
-    values = (written | {value.replace(LITERAL_BRACES, "{{") for value in written}) - {""}
+    values = (raw_values | {value.replace(LITERAL_BRACES, "{{") for value in raw_values}) - {""}
     hook = tuple(_HEADER.sub(lambda m: f"--header '{m[1]}: {placeholder}'", word) for word in container.pre_stop)
     texts = (*container.command, *container.args, *container.healthcheck.test, *container.readiness.test, *hook)
     characters = sum(len(text) + 1 for text in (*texts, *(mount.subpath for mount in container.mounts)))
     is_searchable = len(values) * characters <= SEARCH_STEPS_MAX
 
-    def hidden(*words: str) -> tuple[str, ...]:
-        return tuple(_hidden(word, values, placeholder) if is_searchable else word and placeholder for word in words)
+    def hide(*words: str) -> tuple[str, ...]:
+        return tuple(
+            _hide_values(word, values, placeholder) if is_searchable else word and placeholder for word in words
+        )
 
-    def hidden_probe(probe: HealthConfig) -> HealthConfig:
+    def hide_probe(probe: HealthConfig) -> HealthConfig:
         is_command = probe.test[:1] in (("CMD",), ("CMD-SHELL",))
-        return replace(probe, test=(probe.test[0], *hidden(*probe.test[1:]))) if is_command else probe
+        return replace(probe, test=(probe.test[0], *hide(*probe.test[1:]))) if is_command else probe
 
     return replace(
         container,
-        command=hidden(*container.command),
-        args=hidden(*container.args),
-        pre_stop=hidden(*hook),
-        healthcheck=hidden_probe(container.healthcheck),
-        readiness=hidden_probe(container.readiness),
-        mounts=tuple(replace(mount, subpath=hidden(mount.subpath)[0]) for mount in container.mounts),
+        command=hide(*container.command),
+        args=hide(*container.args),
+        pre_stop=hide(*hook),
+        healthcheck=hide_probe(container.healthcheck),
+        readiness=hide_probe(container.readiness),
+        mounts=tuple(replace(mount, subpath=hide(mount.subpath)[0]) for mount in container.mounts),
     )
 
 
-def _hidden(word: str, values: Collection[str], placeholder: str) -> str:
+def _hide_values(word: str, values: Collection[str], placeholder: str) -> str:
     """Replace the whole word around each value, except a leading `NAME=`: `--(hidden)-port` would be a hint."""
     spans = [span for value in values if value in word for span in _occurrences(word, value)]
     if not spans:
@@ -77,7 +79,7 @@ def _occurrences(word: str, value: str) -> Iterator[tuple[int, int]]:
     while start >= 0:
         end = start + len(value)
         neighbours = word[max(0, start - 1) : start] + word[end : end + 1]
-        counts = len(value) > SHORT_VALUE_CHARACTERS or not _WORD_CHARACTER.search(neighbours)
-        if counts:
+        is_match = len(value) > SHORT_VALUE_CHARACTERS or not _WORD_CHARACTER.search(neighbours)
+        if is_match:
             yield start, end
-        start = word.find(value, end if counts else start + 1)
+        start = word.find(value, end if is_match else start + 1)

@@ -65,7 +65,7 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
     yield from (stack for stack in snapshot.stacks() if scope.has_stack(stack.id))
     yield from (home for home in snapshot.all(VolumeHome) if scope.has_service(snapshot, home.id.rpartition(".")[0]))
     yield from (volume for volume in snapshot.all(ManagedVolume) if scope.has_volume(snapshot, volume.name))
-    yield from (each for each in snapshot.all(Attachment) if each.container_id in tasks)
+    yield from (attachment for attachment in snapshot.all(Attachment) if attachment.container_id in tasks)
     yield from (image for image in snapshot.all(ClusterImage) if image.id in images or image.name in images)
 
 

@@ -32,7 +32,7 @@ class _User(NamedTuple):
 
 
 class VolumeRules:
-    """The rules for one operator and one snapshot. `is_restricted` is true of what that operator may not change."""
+    """The rules for one operator and one snapshot. `is_restricted` tells which dependents are off limits to them."""
 
     def __init__(
         self,
@@ -45,19 +45,19 @@ class VolumeRules:
         self._snapshot = snapshot
         self._dependents = dependents
         self._is_restricted = is_restricted
-        self._why_not_mountable = cache(self._find_why_not_mountable)
+        self._mount_refusal = cache(self._find_mount_refusal)
 
     def of_new_mounts(self, old: Service | None, spec: ServiceSpec) -> Iterator[Refusal]:
-        """Yield why the operator may not give a service the mounts that it does not have yet."""
+        """Yield the refusals for the mounts that `spec` adds to a service."""
         mounted: defaultdict[str, list[VolumeUse]] = defaultdict(list)
         for volume in volumes_used(old.spec) if old is not None else ():
             mounted[volume.name].append(volume)
         for volume in volumes_used(spec):
-            is_new = not any(each.covers(volume) for each in mounted[volume.name])
-            if is_new and (reason := self._why_not_mountable(volume)):
+            is_new = not any(use.covers(volume) for use in mounted[volume.name])
+            if is_new and (reason := self._mount_refusal(volume)):
                 yield Refusal("service", spec.name, "mounts", reason, _REMEDY)
 
-    def _find_why_not_mountable(self, volume: VolumeUse) -> str:
+    def _find_mount_refusal(self, volume: VolumeUse) -> str:
         if any(volume.may_be(prefix) for prefix in self._colliding_prefixes):
             return f"the name of volume {volume.name} also belongs to another stack"
         users = list(self._users(volume))
@@ -65,9 +65,9 @@ class VolumeRules:
         if not is_template(volume.name) and self._has_mount(users, volume, Need.NOW):
             return ""
         for user in users:
-            if self._is_restricted(user.dependent) and (who := self._describe(user, volume)):
-                return f"{who} uses the volume {volume.name}, so mounting it needs an admin"
-        return "" if self._scope is None else self._why_foreign(self._scope, volume, users)
+            if self._is_restricted(user.dependent) and (description := self._describe(user, volume)):
+                return f"{description} uses the volume {volume.name}, so mounting it needs an admin"
+        return "" if self._scope is None else self._ownership_refusal(self._scope, volume, users)
 
     def _users(self, volume: VolumeUse) -> Iterator[_User]:
         for dependent, use in self._dependents.of_volume(volume):
@@ -78,19 +78,19 @@ class VolumeRules:
     def _has_mount(self, users: Sequence[_User], volume: VolumeUse, need: Need) -> bool:
         """Whether a spec that the operator controls gives all the access of this mount."""
         return any(
-            each.dependent.need is need and each.use.covers(volume) and not self._is_restricted(each.dependent)
-            for each in users
+            user.dependent.need is need and user.use.covers(volume) and not self._is_restricted(user.dependent)
+            for user in users
         )
 
     def _describe(self, user: _User, volume: VolumeUse) -> str:
-        """Describe a restricted user of the volume; "" if it does not keep the operator from the volume."""
+        """Describe a restricted user of the volume; "" if that user does not block the operator's mount."""
         scope = self._scope
         if scope is None or elevations(user.spec):
             return "an elevated service"
         if scope.has_dependent(self._snapshot, user.dependent):
             return f"the restricted service {user.spec.name}"
         if not scope.has_name(user.use.prefix):
-            return ""  # such as {{.Node.Hostname}}, which would close every volume
+            return ""  # such as {{.Node.Hostname}}, which would block every volume
         # A backup service must not keep a stack from being removed and deployed again.
         owners = recorded_owners(self._snapshot, volume.name)
         is_guest = bool(owners) and all(
@@ -99,10 +99,10 @@ class VolumeRules:
         )
         return "" if is_guest else "a service outside your stacks"
 
-    def _why_foreign(self, scope: Scope, volume: VolumeUse, users: Sequence[_User]) -> str:
+    def _ownership_refusal(self, scope: Scope, volume: VolumeUse, users: Sequence[_User]) -> str:
         names = [volume.name]
         if "{{" in volume.name:
-            names += (each.name for each in self._known_volumes if each.may_be(volume))
+            names += (use.name for use in self._known_volumes if use.may_be(volume))
         for name in names:
             owners = owning_stacks(self._snapshot, name)
             if not all(map(scope.has_stack, owners)):

@@ -43,7 +43,7 @@ from pyswarm.proto.model.objects import (
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import ManagedVolume
 
-_ASK: Final = "Ask an admin. `pyswarm whoami` shows your role and scope."
+_ASK_ADMIN: Final = "Ask an admin. `pyswarm whoami` shows your role and scope."
 
 
 class PlanCheck:
@@ -54,7 +54,7 @@ class PlanCheck:
         self._snapshot = snapshot
         self._changes = changes
         created = (change.object for change in changes if isinstance(change, Create))
-        created_ids = {each.id for each in created if isinstance(each, Secret | Config | Network)}
+        created_ids = {obj.id for obj in created if isinstance(obj, Secret | Config | Network)}
         self._services = ServiceRules(rights, snapshot, created_ids)
         self._is_reserved_stack = cache(partial(is_reserved_stack, snapshot))
 
@@ -69,13 +69,13 @@ class PlanCheck:
         )
         old = self._snapshot.get(kind, id)
         if self._rights.role < UserRole.OPERATOR:
-            yield Refusal("", "", "", "a viewer may not change anything", _ASK)
+            yield Refusal("", "", "", "a viewer may not change anything", _ASK_ADMIN)
         elif old is None and not isinstance(change, Create):
             return  # it was removed meanwhile, so the store rejects an update, and a delete does nothing
         elif _follows_from_routes(old, new):
             return
         elif isinstance(old, Labelled) and self._rights.scope is not None and not self._rights.scope.owns(old):
-            yield Refusal("", "", "", f"this would change a {kind} outside your stacks", _ASK)
+            yield Refusal("", "", "", f"this would change a {kind} outside your stacks", _ASK_ADMIN)
         else:
             yield from self._by_kind(kind, old, new)
 
@@ -121,10 +121,10 @@ class PlanCheck:
             case Node() as before, Node() as after:
                 yield from self._of_node(before, after)
             case _:
-                yield Refusal("", "", "", f"this change to a {kind} needs an admin", _ASK)
+                yield Refusal("", "", "", f"this change to a {kind} needs an admin", _ASK_ADMIN)
 
     def of_membership(self, old: Labelled | None, new: Labelled) -> Iterator[Refusal]:
-        """Yield why an object may not be given its name and its stack."""
+        """Yield the refusals for an object's name and stack label."""
         scope, stack, kind, name = self._rights.scope, stack_of(new), KIND_OF[type(new)].name, new.spec.name
         base = new.spec.labels.get(VERSION_OF_LABEL, "") if isinstance(new, Secret | Config) else ""
         if scope is not None and base and not self._owns_versions(kind, base):
@@ -162,13 +162,13 @@ class PlanCheck:
         for spec in new.networks:
             existing = self._snapshot.named(Network, spec.name)
             if existing is not None and spec not in recorded:
-                given = set(network_refusals(self._rights, self._snapshot, existing.spec))
-                yield from (each for each in network_refusals(self._rights, self._snapshot, spec) if each not in given)
+                granted = set(network_refusals(self._rights, self._snapshot, existing.spec))
+                yield from (r for r in network_refusals(self._rights, self._snapshot, spec) if r not in granted)
 
     def _of_moved_task(self, task: Task) -> Iterator[Refusal]:
         service = self._snapshot.service(task.service_id)
         if service is None or not self._rights.shows(service):
-            yield Refusal("", "", "", "this would move a task outside your stacks", _ASK)
+            yield Refusal("", "", "", "this would move a task outside your stacks", _ASK_ADMIN)
         else:
             yield from self._services.of_touching(service)
 
@@ -178,10 +178,10 @@ class PlanCheck:
             new.spec, availability=old.spec.availability, drain_timeout_seconds=old.spec.drain_timeout_seconds
         )
         if self._rights.scope is not None:
-            yield Refusal("node", name, "", "a user who is limited to stacks may not change nodes", _ASK)
+            yield Refusal("node", name, "", "a user who is limited to stacks may not change nodes", _ASK_ADMIN)
         elif replace(new, spec=spec, availability_since=old.availability_since) != old:
             message = "an operator may change its availability; its role, name and labels need an admin"
-            yield Refusal("node", name, "", message, _ASK)
+            yield Refusal("node", name, "", message, _ASK_ADMIN)
 
     def _is_revision_of_written_service(self, revision: Revision) -> bool:
         service = self._written_services.get(revision.service_id)
@@ -200,7 +200,7 @@ class PlanCheck:
 
     @cached_property
     def _mounted_volumes(self) -> set[str]:
-        return {name for each in self._written_services.values() for name, _ in named_mounts(self._snapshot, each)}
+        return {name for s in self._written_services.values() for name, _ in named_mounts(self._snapshot, s)}
 
     def _is_orphaned(self, location: VolumeHome) -> bool:
         """Removing any service also prunes the oldest volume locations of removed ones."""
@@ -210,7 +210,7 @@ class PlanCheck:
     @cached_property
     def _written_services(self) -> dict[str, Service]:
         written = (change.object for change in self._changes if isinstance(change, Create | Update))
-        return {each.id: each for each in written if isinstance(each, Service)}
+        return {obj.id: obj for obj in written if isinstance(obj, Service)}
 
     @cached_property
     def _deleted(self) -> set[tuple[str, str]]:

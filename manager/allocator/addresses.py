@@ -35,9 +35,7 @@ def full_network(task: Task) -> str:
 
 
 class _AddressPool:
-    """The allocation order of one network's addresses: one pass through all of them, then in the order they
-    were freed.
-    """
+    """The allocation order of one network's addresses: one pass through all, then in the order they were freed."""
 
     def __init__(self, snapshot: Snapshot, network: Network) -> None:
         self.network = network
@@ -55,17 +53,15 @@ class _AddressPool:
         self._first_pass: Iterator[int] = chain(range(start, span.stop), range(span.start, start))
 
     def _recover_position(self, snapshot: Snapshot, network: Network) -> int:
-        """Rebuild the quarantine from the task history; return the address at which the previous leader
-        would continue.
-        """
+        """Rebuild the quarantine from the task history, and return where the previous leader would have continued."""
         span = self.hosts.span
-        had = [(t, a) for t in tasks_on(snapshot, network.id) for a in t.addresses if address_to_int(a) in span]
-        for _, address in sorted((task.version, address) for task, address in had if task.state.is_terminal):
+        uses = [(t, a) for t in tasks_on(snapshot, network.id) for a in t.addresses if address_to_int(a) in span]
+        for _, address in sorted((task.version, address) for task, address in uses if task.state.is_terminal):
             self.quarantine(address)
-        newest = max(((task.created_at, address_to_int(address)) for task, address in had), default=None)
+        newest = max(((task.created_at, address_to_int(address)) for task, address in uses), default=None)
         return span.start if newest is None else newest[1] + 1
 
-    def is_of(self, network: Network) -> bool:
+    def belongs_to(self, network: Network) -> bool:
         """Whether this pool was made for `network`, and not for an earlier or later one with the same id."""
         return (network.created_at, network.subnets) == (self.network.created_at, self.network.subnets)
 
@@ -73,17 +69,17 @@ class _AddressPool:
         self.quarantined[address] = None
         self.quarantined.move_to_end(address)
 
-    def prepare(self, snapshot: Snapshot, wanted: int) -> int:
-        """Make `wanted` addresses ready, or all that are free; return how many are ready."""
+    def prepare(self, snapshot: Snapshot, count: int) -> int:
+        """Make `count` addresses ready, or all that are free; return how many are ready."""
         # A service or a container may have taken one since it was found.
-        while taken := [address for address in islice(self.ready, wanted) if snapshot.holder_of(address)]:
+        while taken := [address for address in islice(self.ready, count) if snapshot.holder_of(address)]:
             for address in taken:
                 del self.ready[address]
-        while len(self.ready) < wanted and (address := self._next()):
+        while len(self.ready) < count and (address := self._next()):
             # Events lag behind snapshots: an address may be allocated again before the event that frees it arrives.
             if not snapshot.holder_of(address) and address not in self.unwritten:
                 self.ready[address] = None
-        return min(wanted, len(self.ready))
+        return min(count, len(self.ready))
 
     def allocate(self, task_id: str) -> str:
         address, _ = self.ready.popitem(last=False)
@@ -113,16 +109,16 @@ class AddressTable:
     # -- the scheduler's decisions
 
     def available(
-        self, snapshot: Snapshot, references: Sequence[NetworkReference], wanted: int
+        self, snapshot: Snapshot, references: Sequence[NetworkReference], count: int
     ) -> tuple[int, NetworkReference]:
-        """Return how many tasks, up to `wanted`, can get an address on all these networks, and the scarcest network."""
+        """Return how many tasks, up to `count`, can get an address on all these networks, and the scarcest network."""
         scarcest = references[0]
         for reference in references:
             if reference.network_id not in BUILT_IN:
                 pool = self._pool(snapshot, reference.network_id)
-                if (free := 0 if pool is None else pool.prepare(snapshot, wanted)) < wanted:
-                    wanted, scarcest = free, reference
-        return wanted, scarcest
+                if (free := 0 if pool is None else pool.prepare(snapshot, count)) < count:
+                    count, scarcest = free, reference
+        return count, scarcest
 
     def allocate(self, task: Task, network_ids: Sequence[str]) -> tuple[str, ...]:
         """Allocate the addresses of one task. `available` must have counted it."""
@@ -157,10 +153,10 @@ class AddressTable:
         ids: list[str] = []
         for pool in list(self._pools_to_retry):
             # The pool stays marked until the addresses are used up, because the dequeued tasks may find no node.
-            following = list(islice(pool.waiting, pool.prepare(snapshot, len(pool.waiting))))
-            if not following:
+            next_ids = list(islice(pool.waiting, pool.prepare(snapshot, len(pool.waiting))))
+            if not next_ids:
                 del self._pools_to_retry[pool]
-            ids += following
+            ids += next_ids
         for id in ids:
             self._dequeue(id)
         return ids
@@ -185,10 +181,10 @@ class AddressTable:
         if not self._pools or claims is None:
             return
         if not isinstance(event.object, Network):
-            had = () if event.old is None else claims.of(event.old)
-            has = () if event.action == "delete" else claims.of(event.object)
-            self._free([address for address in had if address not in has])
-        elif event.action == "delete" and (pool := self._pools.get(event.object.id)) and pool.is_of(event.object):
+            old_addresses = () if event.old is None else claims.of(event.old)
+            new_addresses = () if event.action == "delete" else claims.of(event.object)
+            self._free([address for address in old_addresses if address not in new_addresses])
+        elif event.action == "delete" and (pool := self._pools.get(event.object.id)) and pool.belongs_to(event.object):
             self._drop_pool(event.object.id)
 
     # -- internals
@@ -199,7 +195,7 @@ class AddressTable:
             return None
         pool = self._pools.get(network_id)
         # The proxy's network keeps its id when it is created again, and the event of its deletion may be outstanding.
-        if pool is None or not pool.is_of(network):
+        if pool is None or not pool.belongs_to(network):
             self._drop_pool(network_id)
             pool = self._pools[network_id] = _AddressPool(snapshot, network)
             bits, prefix = _prefix_of(network)
@@ -213,12 +209,10 @@ class AddressTable:
                 del self._by_prefix[bits][prefix]
 
     def _pools_of(self, address: str) -> list[_AddressPool]:
-        """Return the pools that contain an address: two, while the deletion event of an earlier network is
-        outstanding.
-        """
+        """Return the pools that contain an address. There are two until an earlier network's deletion event arrives."""
         number = address_to_int(address)
         candidates = (pools.get(number >> bits) for bits, pools in self._by_prefix.items())
-        return [t for t in candidates if t is not None and number in t.hosts.span and number not in t.hosts.reserved]
+        return [p for p in candidates if p is not None and number in p.hosts.span and number not in p.hosts.reserved]
 
     def _clear_unwritten(self, task: Task) -> None:
         for address in task.addresses:

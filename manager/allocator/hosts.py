@@ -47,12 +47,12 @@ def _hosts(subnet: str, ip_range: str, reserved: tuple[str, ...]) -> Hosts:
 
 
 def int_to_address(number: int) -> str:
-    """As `str(IPv4Address(number))`, in a third of its time: it is done for each task that is placed."""
+    """Like `str(IPv4Address(number))`, but three times as fast. It runs for every task that is placed."""
     return f"{number >> 24}.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}"
 
 
 def address_to_int(address: str) -> int:
-    """Return the number of an address that the allocator has written."""
+    """Parse an address that the allocator has written, without validation."""
     return int.from_bytes(map(int, address.split(".")), "big")
 
 
@@ -73,7 +73,7 @@ def address_for(snapshot: Snapshot, network: Network, name: str) -> str:
 def _scattered(span: range, seed: int) -> Iterator[int]:
     """Yield each number once, with a stride derived from `seed`. A stride of one would cluster the taken numbers."""
     if size := len(span):
-        stride = next(each for each in count(1 + seed // size % size) if gcd(each, size) == 1)
+        stride = next(n for n in count(1 + seed // size % size) if gcd(n, size) == 1)
         yield from (span[-1 - (seed + step * stride) % size] for step in range(size))
 
 

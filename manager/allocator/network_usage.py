@@ -16,7 +16,7 @@ def present_networks(snapshot: Snapshot) -> Iterator[Network]:
 
 def networks_of(snapshot: Snapshot, template: TaskSpec) -> list[Network]:
     """Return the stored networks that a template names and that are still there, in its order."""
-    return [network for each in template.networks if (network := snapshot.find(Network, each.network_id)) is not None]
+    return [network for ref in template.networks if (network := snapshot.find(Network, ref.network_id)) is not None]
 
 
 def tasks_on(snapshot: Snapshot, network_id: str) -> Iterator[Task]:
@@ -24,8 +24,8 @@ def tasks_on(snapshot: Snapshot, network_id: str) -> Iterator[Task]:
     versions: dict[str, set[int]] = {}
     for revision in snapshot.found_by(Revision, "network", network_id):
         versions.setdefault(revision.service_id, set()).add(revision.spec_version)
-    for service_id, named in versions.items():
-        yield from (task for task in snapshot.tasks_of_service(service_id) if task.spec_version in named)
+    for service_id, spec_versions in versions.items():
+        yield from (task for task in snapshot.tasks_of_service(service_id) if task.spec_version in spec_versions)
 
 
 def may_still_run(snapshot: Snapshot, task: Task) -> bool:

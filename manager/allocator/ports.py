@@ -49,7 +49,7 @@ def allocate_ports(snapshot: Snapshot, spec: ServiceSpec, service: Service | Non
 
     Tasks on the network `host` listen on their node itself: nothing is published for them.
     """
-    if not spec.endpoint_spec.ports or any(each.network_id == HOST for each in spec.task_template.networks):
+    if not spec.endpoint_spec.ports or any(net.network_id == HOST for net in spec.task_template.networks):
         return ()
     service_id = service.id if service is not None else ""
     check_ports(snapshot, spec, service_id)
@@ -58,11 +58,11 @@ def allocate_ports(snapshot: Snapshot, spec: ServiceSpec, service: Service | Non
             f"service {spec.name}: a host-mode port needs a published port until all managers are upgraded",
             remedy="Set the published port, use ingress mode, or upgrade the remaining managers.",
         )
-    before = service.ports if service is not None else ()
-    previous = {(p.target_port, p.protocol): p.published_port for p in before}
+    old_ports = service.ports if service is not None else ()
+    previous = {(p.target_port, p.protocol): p.published_port for p in old_ports}
     used = {(p.published_port, p.protocol) for p in spec.endpoint_spec.ports if p.published_port}
     # Also avoid ports that another port entry of the service may keep.
-    held = {(p.published_port, p.protocol) for p in before}
+    held = {(p.published_port, p.protocol) for p in old_ports}
     free: dict[str, Iterator[int]] = {}
     ports = []
     for port in spec.endpoint_spec.ports:

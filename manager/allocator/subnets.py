@@ -32,7 +32,7 @@ _IPV6: Final = 1 << 128
 
 
 class _Span(NamedTuple):
-    """The addresses from `first` to `last`, and a description of their owner, with `{network}` for that name."""
+    """The addresses from `first` to `last`. `description` names their owner, with `{network}` as a placeholder."""
 
     first: int
     last: int
@@ -54,9 +54,9 @@ class _Spans:
         insort(self._spans, span)
 
     def overlapping(self, span: _Span) -> _Span | None:
-        """Return the last of those that overlap `span`."""
-        before = bisect_left(self._spans, (span.last + 1,)) - 1
-        return self._spans[before] if before >= 0 and self._spans[before].last >= span.first else None
+        """Return the last span that overlaps `span`."""
+        index = bisect_left(self._spans, (span.last + 1,)) - 1
+        return self._spans[index] if index >= 0 and self._spans[index].last >= span.first else None
 
 
 class SubnetAllocation(NamedTuple):
@@ -72,9 +72,9 @@ class SubnetAllocator:
         self._snapshot = snapshot
         networks = list(snapshot.all(Network))
         self._taken = _Spans(
-            _span_of_network(each.subnet, network.spec.name, is_being_removed=network.is_going)
+            _span_of_network(config.subnet, network.spec.name, is_being_removed=network.is_going)
             for network in networks
-            for each in network.subnets
+            for config in network.subnets
         )
         vnis = {network.vni for network in networks}
         self._vnis = (vni for vni in count(FIRST_VNI) if vni not in vnis)
@@ -86,12 +86,12 @@ class SubnetAllocator:
 
     def reserve(self, spec: NetworkSpec) -> None:
         """Take the subnets that `spec` names; raise AlreadyExists for one that overlaps another network's."""
-        for named in spec.subnets:
-            span = _span(parse_subnet(named.subnet), f"{named.subnet} of network {{network}}", spec.name)
+        for config in spec.subnets:
+            span = _span(parse_subnet(config.subnet), f"{config.subnet} of network {{network}}", spec.name)
             if (other := self._taken.overlapping(span)) is not None:
                 owner = other.description.replace("{network}", shown(other.network))
                 raise AlreadyExists(
-                    f"network {spec.name}: subnet {named.subnet} overlaps {owner}",
+                    f"network {spec.name}: subnet {config.subnet} overlaps {owner}",
                     remedy="Specify another subnet, or omit it to have a free one allocated.",
                 )
             self._taken.add(span)
@@ -105,22 +105,22 @@ class SubnetAllocator:
         return self._allocate(spec, self._free)
 
     def allocate_large(self, spec: NetworkSpec, *, prefix_length: int) -> SubnetAllocation:
-        """As `allocate`, with an IPv4 subnet as close to `prefix_length` as the pools allow.
+        """Like `allocate`, with an IPv4 subnet as close to `prefix_length` as the pools allow.
 
-        One above the default size takes at most a quarter of its pool. Avoiding the nodes' routes matters more than
-        size. It comes from the end of the pool, because subnets that users name, and private networks behind the
+        A larger subnet than the default takes at most a quarter of its pool. Avoiding the nodes' routes matters more
+        than size. It comes from the end of the pool, because subnets that users name, and private networks behind the
         nodes' default routes, are mostly near the start.
         """
         lengths = range(min(prefix_length, self._size), self._size + 1)
         return self._allocate(spec, (subnet for group in self._best_first(lengths) for subnet in list(group)[::-1]))
 
     def _allocate(self, spec: NetworkSpec, free: Iterator[AnySubnet]) -> SubnetAllocation:
-        named = {subnet.version: (subnet, each) for each in spec.subnets if (subnet := parse_subnet(each.subnet))}
-        subnet, requested = named.get(4) or (self._choose(free, spec), Subnet())
+        by_family = {subnet.version: (subnet, c) for c in spec.subnets if (subnet := parse_subnet(c.subnet))}
+        subnet, requested = by_family.get(4) or (self._choose(free, spec), Subnet())
         gateway = str(IPv4Address(requested.gateway) if requested.gateway else subnet[1])
         subnets = [Subnet(str(subnet), requested.ip_range, gateway, requested.aux_addresses)]
         if spec.ipv6:
-            subnet6 = named[6][0] if 6 in named else self._choose(self._free6, spec)
+            subnet6 = by_family[6][0] if 6 in by_family else self._choose(self._free6, spec)
             if subnet6.num_addresses < subnet.num_addresses:
                 raise InvalidArgument(
                     f"network {spec.name}: {subnet6} has fewer addresses than {subnet}, but needs as many",
@@ -194,9 +194,7 @@ class _Routes(NamedTuple):
 
 
 class _RoutesCache:
-    """Caches the routes until a node changes: reading 5,000 nodes takes five times as long as the rest of creating a
-    network.
-    """
+    """Caches the routes until a node changes: reading 5,000 nodes takes five times as long as the rest of a create."""
 
     def __init__(self) -> None:
         self._last: tuple[object, _Routes] | None = None

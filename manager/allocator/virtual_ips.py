@@ -16,7 +16,7 @@ def allocate_virtual_ips(snapshot: Snapshot, spec: ServiceSpec, service: Service
     """
     if not spec.task_template.networks or spec.endpoint_spec.mode == "dnsrr":
         return ()
-    previous = {each.network_id: each.address for each in service.virtual_addresses} if service is not None else {}
+    previous = {vip.network_id: vip.address for vip in service.virtual_addresses} if service is not None else {}
     addresses = []
     for network in networks_of(snapshot, spec.task_template):
         address = previous.get(network.id) or address_for(snapshot, network, spec.name)

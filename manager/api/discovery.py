@@ -46,10 +46,10 @@ class DiscoveryServicer(control_pb2_grpc.DiscoveryServicer):
             listing = await asyncio.to_thread(list_tasks, snapshot, request)
             return await encode_in_batches(
                 pb.ListTasksResponse(version=snapshot.version, alike_revisions=listing.alike_revisions),
-                tasks=(to_message(public(each), types_pb2.Task) for each in listing.tasks),
-                revisions=(to_message(public(each), types_pb2.Revision) for each in listing.revisions),
-                services=(to_message(public(each), types_pb2.Service) for each in listing.services),
-                networks=(to_message(public(each), types_pb2.Network) for each in listing.networks),
+                tasks=(to_message(public(obj), types_pb2.Task) for obj in listing.tasks),
+                revisions=(to_message(public(obj), types_pb2.Revision) for obj in listing.revisions),
+                services=(to_message(public(obj), types_pb2.Service) for obj in listing.services),
+                networks=(to_message(public(obj), types_pb2.Network) for obj in listing.networks),
             )
 
     async def ListNodes(self, request: pb.ListNodesRequest, context: Any) -> Any:

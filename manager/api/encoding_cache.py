@@ -17,13 +17,13 @@ class EncodingCache:
         self._element = element
         self._cache: dict[str, tuple[Object, bytes]] = {}
 
-    def of(self, listed: Object) -> bytes:
-        """Return an encoded response with only this object. It is reused while `listed` is the same instance."""
-        cached = self._cache.get(listed.id)
-        if cached is not None and cached[0] is listed:
+    def of(self, obj: Object) -> bytes:
+        """Return an encoded response with only this object. It is reused while `obj` is the same instance."""
+        cached = self._cache.get(obj.id)
+        if cached is not None and cached[0] is obj:
             return cached[1]
-        encoded = self._response(**{self._field: [to_message(listed, self._element)]}).SerializeToString()
-        if len(self._cache) >= CACHED_OBJECTS_MAX and listed.id not in self._cache:
+        encoded = self._response(**{self._field: [to_message(obj, self._element)]}).SerializeToString()
+        if len(self._cache) >= CACHED_OBJECTS_MAX and obj.id not in self._cache:
             del self._cache[next(iter(self._cache))]
-        self._cache[listed.id] = (listed, encoded)
+        self._cache[obj.id] = (obj, encoded)
         return encoded

@@ -31,7 +31,7 @@ async def stream_events(store: Store, request: pb.EventsRequest, clock: Clock) -
         raise InvalidArgument(f"unknown event type: {', '.join(unknown)}", remedy=f"Types are {', '.join(KINDS)}.")
     kinds = set(request.kinds) or set(KINDS)
     rights = caller_rights()
-    visible = commit_filter(rights)
+    filter_commit = commit_filter(rights)
     ends_now = 0 < request.until <= clock.now()
     history_start, subscription = _follow(store, from_the_past=request.since > 0 or ends_now)
     with subscription:
@@ -39,7 +39,7 @@ async def stream_events(store: Store, request: pb.EventsRequest, clock: Clock) -
         while not ends_now or subscription.waiting:
             commit = await anext(subscription)
             await asyncio.sleep(0)  # yield to the loop: thousands of commits may all be filtered out
-            for message in _messages(visible(commit), kinds, rights):
+            for message in _messages(filter_commit(commit), kinds, rights):
                 if message.at >= request.since and not 0 < request.until < message.at:
                     yield message
 

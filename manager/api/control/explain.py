@@ -24,7 +24,7 @@ AutoscaleStatusOf = Callable[[str], AutoscaleStatus | None]
 
 
 def no_autoscale_status(_service_id: str) -> None:
-    """Stands in where no autoscaler runs."""
+    """The default for a manager on which no autoscaler runs."""
 
 
 def explain(
@@ -63,8 +63,8 @@ def _explain(
         return explain_task(snapshot, task, commits)
     try:
         node = rights.redact(one_node(view, name))
-        own = ((version, e) for version, events in commits for e in events if e.object.id == node.id)
-        return explain_node(view, node, [(at, (replace(e, object=rights.redact(e.object)),)) for at, e in own])
+        node_events = ((version, e) for version, events in commits for e in events if e.object.id == node.id)
+        return explain_node(view, node, [(at, (replace(e, object=rights.redact(e.object)),)) for at, e in node_events])
     except NotFound:
         pass
     try:
@@ -86,7 +86,7 @@ def _masked(explanation: Explanation, rights: Rights) -> Explanation:
         state=mask(explanation.state),
         facts=tuple(map(mask, explanation.facts)),
         groups=tuple(
-            replace(group, verdicts=tuple(replace(each, refusal=mask(each.refusal)) for each in group.verdicts))
+            replace(group, verdicts=tuple(replace(v, refusal=mask(v.refusal)) for v in group.verdicts))
             for group in explanation.groups
         ),
         steps=tuple(replace(step, cause=mask(step.cause)) for step in explanation.steps),

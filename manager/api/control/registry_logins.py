@@ -1,6 +1,6 @@
 """Registry login methods of the Control service. No response contains a password or a token.
 
-Whatever needs a stored login at a registry is done by the leader's own runtime, so the login stays on that node.
+The leader's own runtime makes every registry request that needs a stored login, so the login stays on that node.
 """
 
 from collections.abc import AsyncIterator, Mapping
@@ -95,10 +95,10 @@ class RegistryLoginMethods:
         services = filter(caller_rights().shows, filter(None, map(snapshot.service_by_name, request.services)))
         refusals: list[NotFound | PermissionDenied] = []
         stored = decide.logins_for(snapshot, request.reference, services)
-        given = [request.login] if request.login.ByteSize() else []
+        supplied = [request.login] if request.login.ByteSize() else []
         # Without a login in the query, the runtime uses this node's own, if it has one.
-        first = [*given, None] if request.as_node else []
-        for login in (*first, *(to_message(each, runtime_pb2.RegistryLogin) for each in stored)):
+        first = [*supplied, None] if request.as_node else []
+        for login in (*first, *(to_message(entry, runtime_pb2.RegistryLogin) for entry in stored)):
             query = runtime_pb2.ResolveImageRequest(reference=request.reference, login=login)
             try:
                 async with self._runtime(registry) as runtime:
@@ -115,7 +115,7 @@ class RegistryLoginMethods:
 
     @asynccontextmanager
     async def _runtime(self, registry: str) -> AsyncIterator["RuntimeAsyncStub"]:
-        """Yield a stub of this node's runtime. Its connection errors must not read as the caller's own."""
+        """Yield a stub of this node's runtime. Connection errors are translated, so the caller does not misread them."""
         from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeStub
 
         no_runtime = _NoRuntime(f"cannot query registry {registry}: the leader's runtime is not running")

@@ -59,7 +59,7 @@ async def off_loop_for_templates(template_drivers: Iterable[str], validate: Call
 
 
 def create_decision(spec: SecretSpec | ConfigSpec, new_id: Callable[[], str], rights: Rights) -> Decide:
-    """Return the decision function for a unary or streamed write, as the four functions below do."""
+    """Return the decision function for a creation. Unary and streamed writes share it, and the four below."""
 
     def decide(snapshot: Snapshot) -> Plan:
         check_request(rights, snapshot, (spec,))
@@ -205,7 +205,7 @@ def _check_kind(kind: str) -> None:
 
 def _deleted_names(snapshot: Snapshot, plan: Plan) -> list[str]:
     deleted = (snapshot.get(change.kind, change.id) for change in plan.changes if isinstance(change, Delete))
-    return sorted(each.spec.name for each in deleted if isinstance(each, Secret | Config))
+    return sorted(obj.spec.name for obj in deleted if isinstance(obj, Secret | Config))
 
 
 def _one_payload(snapshot: Snapshot, kind: str, name: str, rights: Rights) -> Secret | Config:

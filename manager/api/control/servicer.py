@@ -86,7 +86,7 @@ class ControlServicer(
         runtime_socket: Path | None = None,
         autoscale_status: AutoscaleStatusOf = no_autoscale_status,
     ) -> None:
-        """`runtime_socket` is that of this node's runtime, which queries registries."""
+        """`runtime_socket` connects to this node's runtime, which queries registries."""
         self._store = store
         self._writer = writer
         self._consensus = consensus

@@ -46,7 +46,7 @@ class StackMethods:
     _clock: Clock
 
     async def ApplyStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.ApplyStackResponse:
-        return await self._write(await self._validated(request))
+        return await self._write(await self._validated_decision(request))
 
     async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.ApplyStackResponse:
         return await self._write(
@@ -60,7 +60,7 @@ class StackMethods:
         return pb.RemoveStackResponse(changes=removed.changes)
 
     async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
-        decide = await self._validated(request)
+        decide = await self._validated_decision(request)
         await self._consensus.read_barrier()
         snapshot, rights = self._store.view, caller_rights()
         with rights.masking_errors():
@@ -70,7 +70,7 @@ class StackMethods:
         # This computes a whole deploy, which is too slow for the event loop.
         return await asyncio.to_thread(_plan_message, snapshot, plan, outcome, self._clock.now(), rights)
 
-    async def _validated(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
+    async def _validated_decision(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
         drivers = [secret.spec.template_driver for secret in request.secrets]
         drivers += [config.template_driver for config in request.configs]
         return await off_loop_for_templates(drivers, lambda: self._apply_decision(request))
@@ -120,14 +120,14 @@ class StackMethods:
     async def _write(self, decide: Callable[[Snapshot], StackDecision]) -> pb.ApplyStackResponse:
         outcome: Sequence[StackChange] = ()
 
-        def decided(snapshot: Snapshot) -> Plan:
+        def decide_plan(snapshot: Snapshot) -> Plan:
             nonlocal outcome
             plan, outcome = decide(snapshot)
             return plan
 
         async with self._writer.serialized():
             with caller_rights().masking_errors():
-                version, _ = await self._writer.update(decided)
+                version, _ = await self._writer.update(decide_plan)
         return pb.ApplyStackResponse(
             changes=map(_change_message, outcome), version=version, warnings=_warnings(outcome)
         )
@@ -145,14 +145,14 @@ def _plan_message(
     affected = {c.id: c for c in outcome if c.kind == "service" and c.action != "unchanged"}
     forecasts = {f.service_id: f for f in forecast(snapshot, plan.changes, affected, now=now)}
     return pb.StackPlan(
-        services=[_planned(snapshot, after, affected[id], forecasts[id], rights) for id in affected],
+        services=[_planned_service(snapshot, after, affected[id], forecasts[id], rights) for id in affected],
         others=[_change_message(c) for c in outcome if c.id not in affected],
         version=snapshot.version,
         warnings=_warnings(outcome),
     )
 
 
-def _planned(
+def _planned_service(
     snapshot: Snapshot, after: Snapshot, change: StackChange, prediction: ServicePreview, rights: Rights
 ) -> pb.PlannedService:
     specs = changed_specs(snapshot, after, change.id)

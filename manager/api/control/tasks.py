@@ -60,14 +60,14 @@ def list_tasks(snapshot: Snapshot, request: pb.ListTasksRequest) -> TaskListing:
     revisions = {id: snapshot.revision(id) for id in sorted({task.revision_id for task in tasks})}
     nodes = {id: snapshot.node(id) for id in sorted({task.node_id for task in tasks})}
     services = {id: snapshot.service(id) for id in sorted({task.service_id for task in tasks})}
-    known = [revision for revision in revisions.values() if revision is not None]
+    existing = [revision for revision in revisions.values() if revision is not None]
     return TaskListing(
         tasks,
-        known,
+        existing,
         [node for node in nodes.values() if node is not None],
         [service for service in services.values() if service is not None],
-        networks_with(snapshot, (use.network_id for revision in known for use in revision.task_template.networks)),
-        [revision.id for revision in known if _runs_current_spec(revision, services.get(revision.service_id))],
+        networks_with(snapshot, (use.network_id for revision in existing for use in revision.task_template.networks)),
+        [revision.id for revision in existing if _runs_current_spec(revision, services.get(revision.service_id))],
     )
 
 
@@ -80,12 +80,12 @@ def _runs_current_spec(revision: Revision, service: Service | None) -> bool:
 
 
 def _requested_tasks(snapshot: Snapshot, request: pb.ListTasksRequest) -> list[Task]:
-    wanted = tuple(request.ids)
+    prefixes = tuple(request.ids)
     if request.service_ids or request.stack:
         services = in_stack(find_services(snapshot, request.service_ids), request.stack)
         tasks = [task for service in services for task in snapshot.tasks_of_service(service.id)]
     elif request.node_ids:
         tasks = [task for node in find_nodes(snapshot, request.node_ids) for task in snapshot.tasks_of_node(node.id)]
     else:
-        return find_tasks(snapshot, wanted) if wanted else list(snapshot.tasks())
-    return [task for task in tasks if task.id.startswith(wanted)] if wanted else tasks
+        return find_tasks(snapshot, prefixes) if prefixes else list(snapshot.tasks())
+    return [task for task in tasks if task.id.startswith(prefixes)] if prefixes else tasks

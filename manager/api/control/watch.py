@@ -34,13 +34,13 @@ async def watch_events(store: Store, request: pb.WatchRequest) -> AsyncIterator[
         VersionTooOld: the history after `after_version` has been compacted.
         Overrun: the caller does not keep up.
     """
-    selectors, visible = selectors_of(request), commit_filter(caller_rights())
+    selectors, filter_commit = selectors_of(request), commit_filter(caller_rights())
     version, subscription = _follow(store, selectors, request.after_version)
     with subscription:
         yield pb.WatchEvents(version=version)
         while commits := await subscription.next_batch():
             for version, same_version in groupby(commits, key=attrgetter("version")):
-                events = [event for commit in same_version for event in _matching(visible(commit), request)]
+                events = [event for commit in same_version for event in _matching(filter_commit(commit), request)]
                 if events:
                     yield pb.WatchEvents(version=version, events=events)
 
@@ -80,11 +80,11 @@ def _follow(store: Store, selectors: frozenset[Selector], after_version: int) ->
 
 def _matching(commit: Commit, request: pb.WatchRequest) -> Iterable[pb.WatchEvent]:
     for event in commit.events:
-        if _is_wanted(event.object, commit.snapshot, request):
+        if _matches_request(event.object, commit.snapshot, request):
             yield pb.WatchEvent(action=event.action, kind=event.kind, id=event.object.id)
 
 
-def _is_wanted(subject: Object, snapshot: Snapshot, request: pb.WatchRequest) -> bool:
+def _matches_request(subject: Object, snapshot: Snapshot, request: pb.WatchRequest) -> bool:
     """Apply the request's full filter. The selectors cover only one of its conditions, and never the stack."""
     service_id = subject.id if isinstance(subject, Service) else subject.service_id if isinstance(subject, Task) else ""
     if request.service_id and service_id != request.service_id:

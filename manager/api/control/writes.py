@@ -77,9 +77,7 @@ class WriteMethods:
     async def _write_batched(
         self, writes: Sequence[pb.ClusterWrite], decisions: Sequence[Decide]
     ) -> list[pb.WriteResult]:
-        """Commit a prefix of `decisions` as one entry and return its results; empty if the first must be
-        written alone.
-        """
+        """Commit a prefix of `decisions` as one entry. Return its results, or none if the first must be written alone."""
         gathered = gather(self._store.view, decisions)
         if len(gathered.plans) < 2:
             return []
@@ -88,8 +86,8 @@ class WriteMethods:
         except (Conflict, EntryTooLarge, NotUpgradedYet):
             return []
         except PermissionDenied:
-            # Each gets its own answer. Gathering the rest again after each one would take quadratic time.
-            return [await self._write_alone(writes[at], decisions[at]) for at in range(len(gathered.plans))]
+            # Each write needs its own result. Gathering the rest again after each one would take quadratic time.
+            return [await self._write_alone(writes[i], decisions[i]) for i in range(len(gathered.plans))]
         return [pb.WriteResult(id=_written_id(plan), version=version) for plan in gathered.plans]
 
     async def _write_alone(self, write: pb.ClusterWrite, decide: Decide) -> pb.WriteResult:
@@ -107,12 +105,12 @@ class WriteMethods:
 
 def _depends_on_others(write: pb.ClusterWrite) -> bool:
     """Whether a write depends on other objects and must be serialized (`Writer.serialized`)."""
-    what = write.WhichOneof("what")
-    if what == "update_service":
+    operation = write.WhichOneof("what")
+    if operation == "update_service":
         return update_depends_on_others(write.update_service)
-    if what == "create_service":
+    if operation == "create_service":
         return spec_depends_on_others(write.create_service.spec)
-    return what in ("remove_secret", "remove_config")
+    return operation in ("remove_secret", "remove_config")
 
 
 def update_depends_on_others(request: pb.UpdateServiceRequest) -> bool:
@@ -148,7 +146,7 @@ def service_create_decision(request: pb.CreateServiceRequest, new_id: NewId, clo
     """Return the decision function for a unary or streamed service creation. Raises InvalidArgument."""
     spec = as_requested(from_message(request.spec, ServiceSpec))
     validate_service_spec(spec)
-    as_sent, logins = _as_sent_in(request, rights), logins_in(request.logins)
+    as_sent, logins = _request_as_sent(request, rights), logins_in(request.logins)
 
     def decide(snapshot: Snapshot) -> Plan:
         check_request(rights, snapshot, (spec,))
@@ -168,7 +166,7 @@ def service_update_decision(request: pb.UpdateServiceRequest, clock: Clock, righ
             if request.removes_newer_fields or not has_stripped_task_volume(spec):
                 raise
             return partial(_refuse_stripped_spec, request.id, spec, rights, error)
-    as_sent, logins = _as_sent_in(request, rights), logins_in(request.logins)
+    as_sent, logins = _request_as_sent(request, rights), logins_in(request.logins)
 
     def decide(snapshot: Snapshot) -> Plan:
         service = one_service(snapshot, request.id, rights.shows)
@@ -199,7 +197,7 @@ def _refuse_stripped_spec(id: str, spec: ServiceSpec, rights: Rights, error: Inv
     raise error
 
 
-def _as_sent_in(request: pb.CreateServiceRequest | pb.UpdateServiceRequest, rights: Rights) -> AsSent | None:
+def _request_as_sent(request: pb.CreateServiceRequest | pb.UpdateServiceRequest, rights: Rights) -> AsSent | None:
     return storable_as_sent(rights, from_message(request.as_sent, AsSent)) if request.HasField("as_sent") else None
 
 

@@ -1,4 +1,4 @@
-"""The Audit service: query the audit log, and record what is served outside the leader's store."""
+"""The Audit service: query the audit log, and record requests that do not go through the leader's store."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -99,7 +99,7 @@ class AuditServicer(audit_pb2_grpc.AuditServicer):
         if log is None:
             raise InvalidArgument(f"there is no audit log {request.log!r}", remedy=f"Use {', '.join(logs.by_name)}.")
         # A manager that has installed a snapshot knows of records that it never received.
-        known = self._store.audit_count if log is logs.replicated else 0
+        committed = self._store.audit_count if log is logs.replicated else 0
 
         def next_spans() -> list[pb.AuditSpan] | None:
             lines = next(batches, None)
@@ -112,7 +112,7 @@ class AuditServicer(audit_pb2_grpc.AuditServicer):
                     yield pb.ReadAuditLogResponse(spans=spans)
         except OSError as error:
             raise Unavailable(f"failed to read {error.filename}: {error.strerror}", remedy="Check the disk.") from error
-        last, now = max(last, known), self._clock.now()
+        last, now = max(last, committed), self._clock.now()
         end = pb.AuditSpan(first=last + 1, last=last, first_at=now, last_at=now)
         yield pb.ReadAuditLogResponse(spans=[end], write_error=log.write_error)
 

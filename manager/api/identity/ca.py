@@ -214,9 +214,9 @@ class CAServicer(_Issuer, ca_pb2_grpc.CAServicer):
 class LocalCAServicer(_Issuer, ca_pb2_grpc.LocalCAServicer):
     """Issues certificates to this host's administrator, for calling another manager (`pyswarm --host`)."""
 
-    def __init__(self, *, node_id: str, **parts: Any) -> None:
+    def __init__(self, *, node_id: str, **kwargs: Any) -> None:
         """`node_id` is this manager's."""
-        super().__init__(**parts)
+        super().__init__(**kwargs)
         self._node_id = node_id
 
     async def CertifyAdministrator(
@@ -262,9 +262,9 @@ class CAStatusServicer(ca_pb2_grpc.CAStatusServicer):
 
     async def CheckExternalCAs(self, request: pb.CheckExternalCAsRequest, context: Any) -> pb.CheckExternalCAsResponse:
         """Callers that arrive during a check share its result, so they cannot flood the CAs."""
-        before = self._latest
+        previous = self._latest
         async with self._checking:
-            if self._latest is before and (cluster := self._store.view.cluster) is not None:
+            if self._latest is previous and (cluster := self._store.view.cluster) is not None:
                 problems = await self._signer.check(cluster.root_ca)
                 self._latest = pb.CheckExternalCAsResponse(
                     external_cas=[

@@ -114,7 +114,7 @@ def rotation_status(root_ca: RootCA, snapshot: Snapshot) -> pb.RootRotationStatu
     status.nodes = sum(not node.status.has_left for node in snapshot.nodes()) - len(skipped)
     status.waiting_nodes = len(waits)
     status.skipped_nodes.extend(sorted(map(display_name, skipped)))
-    for node, wait in nsmallest(WAITS_MAX, waits, key=lambda each: (not each[1].remedy, display_name(each[0]))):
+    for node, wait in nsmallest(WAITS_MAX, waits, key=lambda pair: (not pair[1].remedy, display_name(pair[0]))):
         status.waits.add(node_id=node.id, hostname=display_name(node), reason=wait.reason, remedy=wait.remedy)
     return status
 
@@ -134,7 +134,7 @@ def _requested_ca(request: pb.RotateRootCARequest, current: RootCA, *, now: floa
         certificate = self_signed_root(key, now=now, serial=x509.random_serial_number())
         return RootCA(certificate_pem=certificate_to_pem(certificate), key_pem=key_to_pem(key))
     external_cas = [
-        replace(from_message(each.external_ca, ExternalCA), key_pem=each.key_pem) for each in request.external_cas
+        replace(from_message(ca.external_ca, ExternalCA), key_pem=ca.key_pem) for ca in request.external_cas
     ]
     key_file = request.key_pem.encode() or None
     stored = (*current.external_cas, *(current.rotation.external_cas if current.rotation else ()))

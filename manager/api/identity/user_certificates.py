@@ -70,7 +70,7 @@ class UserBootstrapServicer(users_pb2_grpc.UserBootstrapServicer):
         except PermissionDenied as error:
             log.warning("user certificate refused", key=key.id, reason=error.message, peer=current_caller().peer)
             raise
-        # Sign first: an external CA that is down must not use the invitation up.
+        # Sign first: an external CA that is down must not consume the invitation.
         certificate_pem = await self._sign(user, request.key.csr_pem)
         if plan.changes:
             async with self._writer.serialized():
@@ -93,7 +93,7 @@ class UserBootstrapServicer(users_pb2_grpc.UserBootstrapServicer):
 def _enrollment(
     snapshot: Snapshot, key: UserKey, invitation: InvitationToken | None, *, now: float
 ) -> tuple[User, Plan]:
-    """Return whose key this is, and the plan that registers it; an empty one if it is registered."""
+    """Return the key's user and a plan that registers the key. The plan is empty if it is already registered."""
     holder = holder_of(snapshot, key.id)
     invited = None if invitation is None else holder_of(snapshot, invitation.secret_digest)
     if holder is not None and invited is None:
@@ -109,7 +109,7 @@ def _enrollment(
             "the invitation is for another cluster, or the root CA was rotated since", remedy=NEW_INVITATION_REMEDY
         )
     plan = redeem_invitation(snapshot, invitation.secret_digest, key, now=now)
-    assert invited is not None, "it could be redeemed"
+    assert invited is not None, "a redeemable invitation has a holder"
     check_not_expired(invited, now=now)
     return invited, plan
 
