@@ -121,7 +121,7 @@ class NodeNetwork:
         self._is_started = True
         if (views := self._views) is not None:
             await self._run_logging_errors(lambda: self._side.mesh.converge(views))
-        await self._detach_all_except({*expected, *(each.id for each in own)})
+        await self._detach_all_except({*expected, *(sandbox.id for sandbox in own)})
 
     async def run(self) -> None:
         """Restore the rules and the mesh periodically, and probe the nodes that use Docker Engine, until cancelled."""

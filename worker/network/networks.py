@@ -66,32 +66,32 @@ class Networks:
         is_in_cluster: bool = True,
         is_usable: asyncio.Event | None = None,
     ) -> None:
-        self._machine = NodeNetwork.of_node(paths, settings, data_path, has_tasks=is_in_cluster)
+        self._host = NodeNetwork.of_node(paths, settings, data_path, has_tasks=is_in_cluster)
         self._overlay = Overlay(paths, data_path)
         self._dns = DnsController(paths, DnsDefaults(settings.dns, settings.dns_search))
         self._guard = Guard(data_path)
         self._prober = DataPathProber(
-            paths, data_path, on_reached=self._machine.set_reached, on_unreachable=self._avoid
+            paths, data_path, on_reached=self._host.set_reached, on_unreachable=self._set_unreachable
         )
         self._file = ViewFile(paths.network_views_file)
         self._requests: dict[str, NetworkRequest] = {}
-        self._connected = ManualConnections(self._machine, self._overlay, self._dns, self._requests)
+        self._connected = ManualConnections(self._host, self._overlay, self._dns, self._requests)
         # The guard must know a peer before its packets are accepted, and DNS must not return an unreachable address.
-        followers = (self._guard, self._overlay, self._machine, self._dns, self._connected, self._prober)
+        followers = (self._guard, self._overlay, self._host, self._dns, self._connected, self._prober)
         self._view_sync = ViewSync(self._file if is_in_cluster else None, followers)
-        self.standalone = StandaloneSandboxes(paths, self._machine, self._overlay, self._dns, self._view_sync)
+        self.standalone = StandaloneSandboxes(paths, self._host, self._overlay, self._dns, self._view_sync)
         self.is_usable = is_usable or asyncio.Event()
         """For standalone containers: set from `start` until `remove_everything`."""
         self.standalone_lock = asyncio.Lock()
         """Held while calling `standalone`."""
 
     async def start(self, expected: Mapping[NetworkRequest, Ports]) -> None:
-        """Resume where the last worker stopped: keep only what `expected` containers have, with their open ports."""
+        """Resume where the last worker stopped: keep only the `expected` containers and their open ports."""
         self._requests.update({request.id: request for request in expected})
-        await self._machine.start(
+        await self._host.start(
             {request.id: ports for request, ports in expected.items()}, self.standalone.with_namespace().values()
         )
-        await self._machine.set_reached(frozenset())
+        await self._host.set_reached(frozenset())
         await self._view_sync.start(join_update(self.standalone.present.values(), Views()))
         await self.standalone.repair()
         self.is_usable.set()
@@ -100,11 +100,9 @@ class Networks:
         """Apply the managers' updates, and repair what other programs change, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._view_sync.run(), name="follow-views")
-            group.create_task(
-                repair_on_table_deletion(self._machine.resync, self._guard.resync), name="monitor-ruleset"
-            )
-            for part in (self._guard, self._overlay, self._machine, self._dns, self._prober, self.standalone.proxy):
-                group.create_task(part.run(), name=f"keep-{type(part).__name__}")
+            group.create_task(repair_on_table_deletion(self._host.resync, self._guard.resync), name="monitor-ruleset")
+            for part in (self._guard, self._overlay, self._host, self._dns, self._prober, self.standalone.proxy):
+                group.create_task(part.run(), name=f"run-{type(part).__name__}")
 
     # -- updates from the managers, and reports to them
 
@@ -141,14 +139,14 @@ class Networks:
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
         shadowed = shadowing(self.standalone.present.values(), self.views.mesh.shares.values())
-        return (*self._view_sync.problems(), *self._machine.problems(), *shadowed, *self._prober.problems())
+        return (*self._view_sync.problems(), *self._host.problems(), *shadowed, *self._prober.problems())
 
     def conditions(self) -> tuple[NodeCondition, ...]:
         """Return NetworkUnavailable while a part of the network cannot be set up or restored, or no peer answers.
 
         Does no I/O. A single failed attempt is enough, so the caller debounces the result.
         """
-        parts = (self._guard, self._overlay, self._machine, self._dns)
+        parts = (self._guard, self._overlay, self._host, self._dns)
         repairs = (failure for part in parts for failure in part.failures.current())
         return network_conditions([*self._view_sync.failures(), *repairs, *self._prober.isolation()])
 
@@ -156,7 +154,7 @@ class Networks:
 
     @property
     def machine(self) -> NodeNetwork:
-        return self._machine
+        return self._host
 
     @property
     def requests(self) -> Mapping[str, NetworkRequest]:
@@ -165,12 +163,11 @@ class Networks:
 
     def addresses_of(self, task_id: str) -> dict[str, str]:
         """Return a task's addresses by network id, including networks that it was connected to manually."""
-        return {
-            endpoint.network_id: endpoint.address for endpoint in self._requests[task_id].addresses
-        } | self._connected.of(task_id)
+        addresses = {endpoint.network_id: endpoint.address for endpoint in self._requests[task_id].addresses}
+        return addresses | self._connected.of(task_id)
 
     def default_address(self, task_id: str) -> str:
-        on_bridge = self._machine.bridge_address_of(task_id)
+        on_bridge = self._host.bridge_address_of(task_id)
         return on_bridge[0] if on_bridge else ""
 
     def mesh_ports(self) -> set[tuple[str, int]]:
@@ -204,7 +201,7 @@ class Networks:
             has_ipv6=any(network.subnet6 for network in networks),
             may_call_out=not is_internal_only(networks),
         )
-        attached = await self._machine.attach(request.id, joining)
+        attached = await self._host.attach(request.id, joining)
         if not request.addresses:
             return Joined(str(attached.namespace), attached.address, attached.gateway)
         for number, endpoint in enumerate(request.addresses):
@@ -224,19 +221,23 @@ class Networks:
                 address=endpoint.address,
                 link=link_name(number),
             )
-        first = request.addresses[0].address
+        first_address = request.addresses[0].address
         if request.publishes:
             await asyncio.to_thread(
-                redirect_ports_to, first, namespace=attached.namespace, link=joining.link, on_link=attached.address
+                redirect_ports_to,
+                first_address,
+                namespace=attached.namespace,
+                link=joining.link,
+                on_link=attached.address,
             )
         await self._dns.admit(
             request.id,
             attached.namespace,
-            address=first,
+            address=first_address,
             dns_servers=request.dns_servers,
             dns_search=request.dns_search,
         )
-        return Joined(str(attached.namespace), first, attached.gateway, has_names=True)
+        return Joined(str(attached.namespace), first_address, attached.gateway, has_names=True)
 
     async def _join_proxy_network(self, request: NetworkRequest, endpoint: NetworkAddress, joined: Joined) -> None:
         self._settings_of(endpoint)  # raises until the network is usable
@@ -254,21 +255,21 @@ class Networks:
         self._requests.pop(container_id, None)
         await self._dns.dismiss(container_id)
         await self._overlay.detach(container_id)
-        await self._machine.detach(container_id)
+        await self._host.detach(container_id)
 
     async def check(self, ports: Ports) -> None:
         """Raise the error that `publish` would if a host process or a container uses one of the ports."""
-        self._refuse_allocated(ports)
-        await self._machine.check(ports)
+        self._check_not_allocated(ports)
+        await self._host.check(ports)
 
     async def publish(self, container_id: str, ports: Ports) -> None:
         """Open a running container's ports. Raises AlreadyExists when another process of the machine uses one."""
         if ports:
-            self._refuse_allocated(ports)
-            await self._machine.publish(container_id, ports)
+            self._check_not_allocated(ports)
+            await self._host.publish(container_id, ports)
 
     async def unpublish(self, container_id: str) -> None:
-        await self._machine.unpublish(container_id)
+        await self._host.unpublish(container_id)
 
     async def probe_socket(self, request: NetworkRequest) -> tuple[str, socket.socket]:
         """Return the address for a container's health probes, and a TCP socket that reaches it.
@@ -278,8 +279,8 @@ class Networks:
         if request.built_in == HOST:
             return LOOPBACK, socket.socket()
         if not request.addresses and gateway_link(request, ()):
-            return self._machine.address_of(request.id), socket.socket()
-        sock = await asyncio.to_thread(namespaces.within, self._machine.namespace_of(request.id), socket.socket)
+            return self._host.address_of(request.id), socket.socket()
+        sock = await asyncio.to_thread(namespaces.within, self._host.namespace_of(request.id), socket.socket)
         if request.addresses and request.addresses[0].port_map:
             exempt_from_port_maps(sock)
         return request.addresses[0].address if request.addresses else LOOPBACK, sock
@@ -288,7 +289,7 @@ class Networks:
         return has_listener(pid, ports)
 
     async def listeners(self, task_id: str, /, *, pid: int) -> Listeners | None:
-        namespace = self._machine.namespace_of(task_id)
+        namespace = self._host.namespace_of(task_id)
         try:
             return listeners_of(await asyncio.to_thread(namespaces.visit, namespace, dumps.listening_tcp_sockets))
         except OSError:  # a kernel without tcp_diag, or the task has just ended
@@ -300,8 +301,7 @@ class Networks:
     # -- teardown
 
     async def remove_everything(self) -> None:
-        """Restore the node's network to its original state, when the node leaves its cluster. `run` must not be
-        running.
+        """Restore the node's original network when it leaves its cluster. `run` must have ended.
 
         Standalone containers keep everything except the cluster's networks.
         """
@@ -318,33 +318,33 @@ class Networks:
         await self._view_sync.forget_cluster()
         await self._prober.remove_everything()
         self._file.remove()
-        await self._machine.remove_tasks()
+        await self._host.remove_tasks()
 
     async def _remove_all(self) -> None:
         for part in (self._prober, self._dns, self._overlay):
             await part.remove_everything()
         # Remove the mesh's tunnel before its guard.
-        await self._machine.converge(Views())
+        await self._host.converge(Views())
         await self._guard.remove_everything()
         self._file.remove()
         # Remove this last: pyswarmd checks its file to see whether anything is left.
-        await self._machine.remove_everything()
+        await self._host.remove_everything()
 
     async def close(self) -> None:
         """Close the kernel sockets; the configuration stays."""
-        for part in (self.standalone.proxy, self._prober, self._dns, self._overlay, self._guard, self._machine):
+        for part in (self.standalone.proxy, self._prober, self._dns, self._overlay, self._guard, self._host):
             await part.close()
 
-    async def _avoid(self, unreachable: frozenset[PeerPath]) -> None:
+    async def _set_unreachable(self, unreachable: frozenset[PeerPath]) -> None:
         in_mesh = frozenset(path for path in unreachable if path.tunnel is Tunnel.MESH)
         self._view_sync.set_unreachable(unreachable - in_mesh)
-        await self._machine.set_unreachable(frozenset(path.number for path in in_mesh))
+        await self._host.set_unreachable(frozenset(path.number for path in in_mesh))
 
-    def _refuse_allocated(self, ports: Ports) -> None:
-        wanted = {(protocol, number) for protocol, number, _ in ports}
-        for sandbox in self.standalone.present.values() if wanted else ():
+    def _check_not_allocated(self, ports: Ports) -> None:
+        requested = {(protocol, number) for protocol, number, _ in ports}
+        for sandbox in self.standalone.present.values() if requested else ():
             for port in sandbox.ports:
-                if (port.protocol, port.host_port) in wanted:
+                if (port.protocol, port.host_port) in requested:
                     raise AlreadyExists(
                         f"port {port.host_port}/{port.protocol} is in use on this node: port is already allocated",
                         remedy=f"Stop container {sandbox.name}, or publish another port.",

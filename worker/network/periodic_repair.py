@@ -9,7 +9,7 @@ from pyswarm.worker.network.health import RepairFailures
 
 log = get_logger(__name__)
 
-_NAMED_MAX = 12
+_LOGGED_ITEMS_MAX = 12
 
 
 async def repair_periodically(
@@ -45,7 +45,7 @@ async def repair_periodically(
 
 
 def run_all(*steps: Callable[[], None]) -> None:
-    """Run every step, also after one has failed, and then raise the first SwarmError or OSError."""
+    """Run every step, even after one has failed, and then raise the first SwarmError or OSError."""
     errors: list[SwarmError | OSError] = []
     for step in steps:
         try:
@@ -59,6 +59,6 @@ def run_all(*steps: Callable[[], None]) -> None:
 def log_restored(items: Sequence[str], **fields: str) -> None:
     """Log the items of kernel state that were restored, if any. `fields` identify where they are."""
     if items:
-        more = f" and {len(items) - _NAMED_MAX} more" if len(items) > _NAMED_MAX else ""
-        what = ", ".join(items[:_NAMED_MAX]) + more
-        log.warning("restored network state that another program changed", restored=what, **fields)
+        more = f" and {len(items) - _LOGGED_ITEMS_MAX} more" if len(items) > _LOGGED_ITEMS_MAX else ""
+        summary = ", ".join(items[:_LOGGED_ITEMS_MAX]) + more
+        log.warning("restored network state that another program changed", restored=summary, **fields)

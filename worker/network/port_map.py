@@ -42,12 +42,12 @@ def map_ports(port_map: Sequence[PortMapping], *, namespace: Path, link: str, ad
 
 
 def exempt_from_port_maps(sock: socket.socket) -> None:
-    """Let a socket in a task's namespace reach the task's own ports as they are."""
+    """Let a socket in a task's namespace reach the task's own ports without the port map."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, _UNMAPPED_MARK)
 
 
 def _table(port_map: Sequence[PortMapping], link: str, address: str) -> str:
-    """Not `redirect`, which sends the task's own connections to loopback, where the program may not listen."""
+    """Uses `dnat`: `redirect` would send the task's own connections to loopback, where the program may not listen."""
     family, host = ("ip", address) if ip_address(address).version == 4 else ("ip6", f"[{address}]")
     table = f"{family} pyswarm_port_map_{link}"
     rules = [
@@ -76,5 +76,5 @@ table {table} {{
 
 def _elements(port_map: Sequence[PortMapping], protocol: str) -> str:
     """An entry for one protocol overrides an entry for both."""
-    targets = {each.port: each.target_port for wanted in ("", protocol) for each in port_map if each.protocol == wanted}
+    targets = {item.port: item.target_port for name in ("", protocol) for item in port_map if item.protocol == name}
     return ", ".join(f"{port} : {target}" for port, target in sorted(targets.items()))

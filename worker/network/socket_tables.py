@@ -48,11 +48,11 @@ def has_connection(pid: int, address: str) -> bool:
 
 
 def _has_connection(path: Path, address: bytes) -> bool:
-    printed = "".join(f"{word:08X}" for (word,) in struct.iter_unpack("=I", address))
+    hex_address = "".join(f"{word:08X}" for (word,) in struct.iter_unpack("=I", address))
     try:
         with path.open() as table:
             rows = (line.split()[:4] for line in table)
-            return any(state in _TCP_SENDING and local.startswith(printed) for _, local, _, state in rows)
+            return any(state in _TCP_SENDING and local.startswith(hex_address) for _, local, _, state in rows)
     except (FileNotFoundError, ProcessLookupError):  # the process has ended, or the kernel lacks IPv6
         return False
 

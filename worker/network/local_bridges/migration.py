@@ -21,7 +21,7 @@ log = get_logger(__name__)
 
 
 def delete_routed_links(rtnl: RtnetlinkSocket, ports: Collection[BridgePort], overlay_namespace: Path) -> None:
-    """Delete the old pairs in one step: while any pair remains, the overlay would reset its connections to the others."""
+    """Delete the old pairs in one step: while any remains, the overlay would reset its connections to the others."""
     if rtnl.state(FORMER_GATEWAYS_LINK) is not None:
         rtnl.execute([rtnetlink.del_link(FORMER_GATEWAYS_LINK)], accept=GONE)
     if not ports or not namespaces.is_pinned(overlay_namespace):

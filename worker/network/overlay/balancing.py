@@ -32,7 +32,7 @@ _DRAWS = 10
 
 def balancing_chains(family: str) -> dict[str, list[str]]:
     """Return the rules of each chain that picks a backend, by the chain's name: one chain per power of two."""
-    return {balancing_chain_name(1 << bits): _draws(family, 1 << bits) for bits in range(_SLOT_BITS + 1)}
+    return {balancing_chain_name(1 << bits): _draw_rules(family, 1 << bits) for bits in range(_SLOT_BITS + 1)}
 
 
 def balancing_chain_name(backends: int) -> str:
@@ -40,7 +40,7 @@ def balancing_chain_name(backends: int) -> str:
     return f"below{1 << min((backends - 1).bit_length(), _SLOT_BITS)}"
 
 
-def _draws(ip: str, slots: int) -> list[str]:
+def _draw_rules(ip: str, slots: int) -> list[str]:
     # Random, not round-robin: services that share a counter and are called alternately would each keep one backend.
     bounds = [slots] * _DRAWS + [slots // 2] if slots > 2 else [slots]
     return [f"meta mark set numgen random mod {n} dnat to {ip} daddr . meta mark map @{BACKENDS}" for n in bounds]
@@ -55,23 +55,23 @@ class _Slots:
 
     def change(self, removed: Iterable[str], added: Iterable[str]) -> dict[int, str]:
         """Return the previous contents of the changed slots that existed before."""
-        count, before = len(self.addresses), dict[int, str]()
+        count, old_slots = len(self.addresses), dict[int, str]()
         for address in added:
             self._slot_of[address] = len(self.addresses)
             self.addresses.append(address)
         for address in removed:
             slot, last = self._slot_of.pop(address), self.addresses.pop()
-            before.setdefault(slot, address)
-            before.setdefault(len(self.addresses), last)
+            old_slots.setdefault(slot, address)
+            old_slots.setdefault(len(self.addresses), last)
             if last != address:
                 self.addresses[slot], self._slot_of[last] = last, slot
-        return {slot: address for slot, address in before.items() if slot < count}
+        return {slot: address for slot, address in old_slots.items() if slot < count}
 
 
 class Balancing:
     """Initialized from `views`. Backends keep the slots that they have in the `present` elements."""
 
-    def __init__(self, views: Views, present: Elements) -> None:
+    def __init__(self, views: Views, existing: Elements) -> None:
         self._number = views.place.number
         self._slots: dict[tuple[str, str], _Slots] = {}
         for network_id, view in views.networks.items():
@@ -80,38 +80,40 @@ class Balancing:
                 serving.setdefault(endpoint.service_id, set()).add(endpoint.address)
             for service_id, addresses in serving.items():
                 vip = _vip(view.services.get(service_id))
-                self._slots[network_id, service_id] = _Slots(_assign_slots(addresses, vip, present))
+                self._slots[network_id, service_id] = _Slots(_assign_slots(addresses, vip, existing))
 
     def elements(self, views: Views) -> Elements:
         """Return all elements for the latest views."""
         all_elements: Elements = {}
         for network_id, view in views.networks.items():
-            all_elements |= _of_network(view.settings)
+            all_elements |= _network_elements(view.settings)
             for endpoint in view.endpoints.values():
-                all_elements |= self._of_endpoint(endpoint, view.settings)
+                all_elements |= self._endpoint_elements(endpoint, view.settings)
             for service in view.services.values():
                 addresses = self._addresses(network_id, service.id)
-                all_elements |= _of_service(_vip(service), len(addresses), dict(enumerate(addresses)), view.settings)
+                all_elements |= _service_elements(
+                    _vip(service), len(addresses), dict(enumerate(addresses)), view.settings
+                )
         return all_elements
 
     def follow(self, views: Views, changes: Iterable[ViewChange]) -> tuple[Elements, Elements]:
         """Return the old and the new versions of the elements that the changes affect."""
         previous: Elements = {}
-        wanted: Elements = {}
+        desired: Elements = {}
         for change in changes:
             network = change.settings.new or change.settings.old
             assert network is not None, "a change has old or new settings"
             if change.settings.old is None:
-                wanted |= _of_network(network)
+                desired |= _network_elements(network)
             if change.settings.new is None:
-                previous |= _of_network(network)
+                previous |= _network_elements(network)
             for old, new in change.endpoints:
-                previous |= self._of_endpoint(old, network)
-                wanted |= self._of_endpoint(new, network)
-            self._follow_services(change, views.networks.get(change.id) or View(network), previous, wanted)
-        return previous, wanted
+                previous |= self._endpoint_elements(old, network)
+                desired |= self._endpoint_elements(new, network)
+            self._follow_services(change, views.networks.get(change.id) or View(network), previous, desired)
+        return previous, desired
 
-    def _follow_services(self, change: ViewChange, view: View, previous: Elements, wanted: Elements) -> None:
+    def _follow_services(self, change: ViewChange, view: View, previous: Elements, desired: Elements) -> None:
         old_vips = {service.id: _vip(delta.old) for delta in change.services if (service := delta.old or delta.new)}
         removed, added = _backends_by_service(change.endpoints)
         for service_id in sorted({*old_vips, *removed, *added}):
@@ -119,20 +121,20 @@ class Balancing:
             slots = self._slots.setdefault(key, _Slots())
             vip, count = _vip(view.services.get(service_id)), len(slots.addresses)
             old_vip = old_vips.get(service_id, vip)
-            whole = dict(enumerate(slots.addresses)) if old_vip != vip else {}
-            before = slots.change(removed.get(service_id, ()), added.get(service_id, ())) | whole
-            now = slots.addresses
-            touched = (slot for slot in (*before, *range(count, len(now))) if slot < len(now))
-            previous |= _of_service(old_vip, count, before, view.settings)
-            wanted |= _of_service(vip, len(now), {slot: now[slot] for slot in touched}, view.settings)
-            if not now:
+            all_slots = dict(enumerate(slots.addresses)) if old_vip != vip else {}
+            old_slots = slots.change(removed.get(service_id, ()), added.get(service_id, ())) | all_slots
+            backends = slots.addresses
+            changed = (slot for slot in (*old_slots, *range(count, len(backends))) if slot < len(backends))
+            previous |= _service_elements(old_vip, count, old_slots, view.settings)
+            desired |= _service_elements(vip, len(backends), {slot: backends[slot] for slot in changed}, view.settings)
+            if not backends:
                 del self._slots[key]
 
     def _addresses(self, network_id: str, service_id: str) -> list[str]:
         slots = self._slots.get((network_id, service_id))
         return slots.addresses if slots is not None else []
 
-    def _of_endpoint(self, endpoint: Endpoint | None, network: NetworkSettings) -> Elements:
+    def _endpoint_elements(self, endpoint: Endpoint | None, network: NetworkSettings) -> Elements:
         if endpoint is None:
             return {}
         elements: Elements = {}
@@ -149,21 +151,21 @@ class Balancing:
         return elements
 
 
-def _of_network(network: NetworkSettings) -> Elements:
+def _network_elements(network: NetworkSettings) -> Elements:
     names = [] if network.is_for_routes else [SAME_SUBNET]
     if not network.is_local:
         names.append(ENCRYPTED if network.is_encrypted else PLAIN)
     return {(name, f"{subnet} . {subnet}"): "" for subnet in subnets_of(network) for name in names}
 
 
-def _of_service(vip: str, count: int, slots: Mapping[int, str], network: NetworkSettings) -> Elements:
+def _service_elements(vip: str, count: int, slots: Mapping[int, str], network: NetworkSettings) -> Elements:
     if not vip or not count:
         return {}
     vips = with_ipv6(vip, network)
-    elements = {(VIPS, each): f"goto {balancing_chain_name(count)}" for each in vips}
+    elements = {(VIPS, ip): f"goto {balancing_chain_name(count)}" for ip in vips}
     for slot, address in slots.items():
-        for each, backend in zip(vips, with_ipv6(address, network), strict=True):
-            elements[_slot_key(each, slot)] = backend
+        for ip, backend in zip(vips, with_ipv6(address, network), strict=True):
+            elements[_slot_key(ip, slot)] = backend
     return elements
 
 
@@ -180,13 +182,13 @@ def _backends_by_service(deltas: Iterable[Delta[Endpoint]]) -> tuple[dict[str, l
     return removed, added
 
 
-def _assign_slots(addresses: Collection[str], vip: str, present: Elements) -> list[str]:
+def _assign_slots(addresses: Collection[str], vip: str, existing: Elements) -> list[str]:
     """Return the addresses as a list without gaps, keeping each in its current slot if that is in range."""
-    current = (present.get(_slot_key(vip, slot), "") for slot in range(len(addresses)))
+    current = (existing.get(_slot_key(vip, slot), "") for slot in range(len(addresses)))
     slot_of = {address: slot for slot, address in enumerate(current) if address in addresses}
-    kept = {slot: address for address, slot in slot_of.items()}
-    others = iter(sorted(address for address in addresses if address not in slot_of))
-    return [kept.get(slot) or next(others) for slot in range(len(addresses))]
+    by_slot = {slot: address for address, slot in slot_of.items()}
+    unassigned = iter(sorted(address for address in addresses if address not in slot_of))
+    return [by_slot.get(slot) or next(unassigned) for slot in range(len(addresses))]
 
 
 def _slot_key(vip: str, slot: int) -> tuple[str, str]:

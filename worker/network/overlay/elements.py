@@ -23,11 +23,11 @@ LOCAL_ENDPOINTS: Final = "here"
 Elements = dict[tuple[str, str], str]
 """Maps (set name, key) to the value, which is "" in a set that is not a map. The key implies the address family."""
 
-AT_ONCE = 500
+_BATCH_SIZE = 500
 """Maximum elements per transaction: libnftables needs 16 MiB to parse 10,000."""
 
-_OF_SUBNETS = (SAME_SUBNET, PLAIN, ENCRYPTED)
-_HEAD = re.compile(r"^\t(?:set|map|chain|flowtable) (\S+) \{", re.MULTILINE)
+_SUBNET_SETS = (SAME_SUBNET, PLAIN, ENCRYPTED)
+_BLOCK_HEADER = re.compile(r"^\t(?:set|map|chain|flowtable) (\S+) \{", re.MULTILINE)
 _ELEMENTS = re.compile(r"\t\telements = \{([^}]*)\}\n")
 
 
@@ -45,44 +45,44 @@ def family_of(address: str) -> str:
 
 
 def read(listing: str) -> Listing:
-    parts = _HEAD.split(listing)
+    parts = _BLOCK_HEADER.split(listing)
     elements: Elements = {}
     for name, body in zip(parts[1::2], parts[2::2], strict=True):
-        for listed in _ELEMENTS.findall(body):
-            for element in listed.split(","):
+        for block in _ELEMENTS.findall(body):
+            for element in block.split(","):
                 key, _, value = element.strip().partition(" : ")
                 elements[name, key] = value
     return Listing(frozenset(parts[1::2]), elements, _ELEMENTS.sub("", listing))
 
 
-def scripts(previous: Mapping[tuple[str, str], str], wanted: Mapping[tuple[str, str], str]) -> Iterator[str]:
-    """Yield the transactions that turn `previous` into `wanted`. Between them, no virtual IP lacks slots."""
-    removed = [key for key in previous if key not in wanted]
+def scripts(previous: Mapping[tuple[str, str], str], desired: Mapping[tuple[str, str], str]) -> Iterator[str]:
+    """Yield the transactions that turn `previous` into `desired`. Between them, no virtual IP lacks slots."""
+    removed = [key for key in previous if key not in desired]
     # Do this first, in a separate transaction: a new subnet may overlap a removed one.
-    subnets = [key for key in removed if key[0] in _OF_SUBNETS]
-    added = [key for key, value in wanted.items() if previous.get(key) != value]
+    subnets = [key for key in removed if key[0] in _SUBNET_SETS]
+    added = [key for key, value in desired.items() if previous.get(key) != value]
     rest = [
-        *(key for key in added if key[0] in _OF_SUBNETS),
-        *(key for key in added if key[0] != VIPS and key[0] not in _OF_SUBNETS),
+        *(key for key in added if key[0] in _SUBNET_SETS),
+        *(key for key in added if key[0] != VIPS and key[0] not in _SUBNET_SETS),
         *(key for key in (*added, *removed) if key[0] == VIPS),
-        *(key for key in removed if key[0] != VIPS and key[0] not in _OF_SUBNETS),
+        *(key for key in removed if key[0] != VIPS and key[0] not in _SUBNET_SETS),
     ]
     for keys in (subnets, rest):
-        for start in range(0, len(keys), AT_ONCE):
-            yield _script(keys[start : start + AT_ONCE], previous, wanted)
+        for start in range(0, len(keys), _BATCH_SIZE):
+            yield _script(keys[start : start + _BATCH_SIZE], previous, desired)
 
 
 def _script(
-    keys: Sequence[tuple[str, str]], previous: Mapping[tuple[str, str], str], wanted: Mapping[tuple[str, str], str]
+    keys: Sequence[tuple[str, str]], previous: Mapping[tuple[str, str], str], desired: Mapping[tuple[str, str], str]
 ) -> str:
     deleted: dict[tuple[str, str], list[str]] = {}
     added: dict[tuple[str, str], list[str]] = {}
     for name, key in keys:
-        where = family_of(key), name
+        target = family_of(key), name
         if (name, key) in previous:
-            deleted.setdefault(where, []).append(key)
-        if (value := wanted.get((name, key))) is not None:
-            added.setdefault(where, []).append(f"{key} : {value}" if value else key)
+            deleted.setdefault(target, []).append(key)
+        if (value := desired.get((name, key))) is not None:
+            added.setdefault(target, []).append(f"{key} : {value}" if value else key)
     return "".join(
         f"{verb} element {family} {TABLE} {name} {{ {', '.join(elements)} }}\n"
         for verb, groups in (("delete", deleted), ("add", added))

@@ -12,8 +12,8 @@ ENCRYPTED_TUNNEL: Final = "pswcrypt"
 ENCRYPTING_DEVICE: Final = "pswwg"
 
 SINK_LINK: Final = "pswvoid"
-"""The target of the default route, and so of packets for unassigned addresses. The loopback cannot serve: the kernel
-rejects IPv6 packets for it before any rule can answer them with a reset.
+"""The target of the default route, which gets the packets for unassigned addresses. The loopback cannot be used: the
+kernel rejects IPv6 packets for it before any rule can answer them with a reset.
 """
 
 VETH_PREFIX: Final = "to"
@@ -31,7 +31,7 @@ def veth_name(address: str) -> str:
 
 
 def with_ipv6(address: str, network: NetworkSettings) -> tuple[str, ...]:
-    """Return an address of a network, and its IPv6 twin if it has one."""
+    """Return an address of a network, and its IPv6 counterpart if it has one."""
     if not network.subnet6:
         return (address,)
     return address, derive_ipv6(address, subnet=network.subnet, subnet6=network.subnet6)
@@ -53,11 +53,11 @@ def tunnel_mtu(data_address: str, uplink_mtu: int, *, is_encrypted: bool) -> int
 
 
 def link_mtu(network: NetworkSettings, data_address: str, uplink_mtu: int) -> int:
-    """Return the MTU of containers' links. The network's own lowers it; a local one has no tunnel overhead."""
+    """Return the MTU of containers' links. The network's MTU can lower it; a local network has no tunnel overhead."""
     if network.is_local:
         mtu = network.mtu or uplink_mtu or DEFAULT_MTU
     else:
         # The proxy's network may become encrypted while its links exist.
-        most = tunnel_mtu(data_address, uplink_mtu, is_encrypted=network.is_encrypted or network.is_for_routes)
-        mtu = min(network.mtu or most, most)
+        max_mtu = tunnel_mtu(data_address, uplink_mtu, is_encrypted=network.is_encrypted or network.is_for_routes)
+        mtu = min(network.mtu or max_mtu, max_mtu)
     return max(mtu, IPV6_MTU_MIN) if network.subnet6 else mtu

@@ -5,7 +5,7 @@ Methods block, and are called by one thread, which is in the host's namespace.
 
 import errno
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -30,9 +30,9 @@ from pyswarm.worker.network.rtnetlink import (
 
 log = get_logger(__name__)
 
-_SETTINGS = Path("/proc/sys/net")
+_SYSCTL_ROOT = Path("/proc/sys/net")
 
-_OF_IPV4 = {
+_IPV4_SYSCTLS = {
     "ipv4/ip_forward": 1,
     "ipv4/conf/default/forwarding": 1,
     # A link uses the greater of its own value and that of `all`, which is inherited from the host.
@@ -50,7 +50,7 @@ _OF_IPV4 = {
     # Answer every packet for an unassigned address, not one per second.
     "ipv4/icmp_ratelimit": 0,
 }
-_OF_IPV6 = {
+_IPV6_SYSCTLS = {
     "ipv6/conf/all/disable_ipv6": 0,
     "ipv6/conf/default/disable_ipv6": 0,
     "ipv6/conf/all/forwarding": 1,
@@ -87,12 +87,14 @@ class OverlayNamespace:
         self.rtnl = namespaces.create_and_run(path, RtnetlinkSocket)
         self.retired = RetiredLinks(self.rtnl)
         self.namespace = namespaces.NamespaceHandle(path)
-        self.has_ipv6 = self.namespace.run((_SETTINGS / "ipv6").exists)
+        self.has_ipv6 = self.namespace.run((_SYSCTL_ROOT / "ipv6").exists)
         self.changes: list[str] = []
         """What the current comparison of links and routes has changed, for the log."""
 
     def converge(self, networks: Iterable[NetworkSettings]) -> list[Route]:
-        """Set up all but the routes, and return the routes it needs. Rules come first: they enable conntrack."""
+        """Set up everything except routes, and return the routes to add. Call it after the rules have enabled
+        conntrack.
+        """
         if not namespaces.is_pinned(self.path):
             self.namespace.pin(self.path)
             self.changes.append(f"bind mount {self.path}")
@@ -105,31 +107,34 @@ class OverlayNamespace:
         if not sink.is_up or sink.mtu != _SINK_MTU:
             self.rtnl.execute([rtnetlink.set_link(SINK_LINK, up=True, mtu=_SINK_MTU)])
             self.changes.append(f"link {SINK_LINK}")
-        own = (each for each in self.rtnl.addresses() if each.link == LOOPBACK_INDEX)
-        previous = {each.address for each in own if each.prefix_length == host_length(each.address)} - {"::1"}
-        wanted = {address for network in networks for address in with_ipv6(network.gateway, network)}
-        self._change_addresses(previous - wanted, wanted - previous)
+        on_loopback = (entry for entry in self.rtnl.addresses() if entry.link == LOOPBACK_INDEX)
+        previous = {entry.address for entry in on_loopback if entry.prefix_length == host_length(entry.address)} - {
+            "::1"
+        }
+        desired = {address for network in networks for address in with_ipv6(network.gateway, network)}
+        self._change_addresses(previous - desired, desired - previous)
         self.changes += [
-            f"lo address {address}" for address in sorted(previous ^ wanted) if self.supports_family_of(address)
+            f"lo address {address}" for address in sorted(previous ^ desired) if self.supports_family_of(address)
         ]
-        self._restore_local_routes(address for address in wanted if ":" not in address)
-        return [Route(anywhere, 0, sink.ifindex) for anywhere in (("0.0.0.0", "::") if self.has_ipv6 else ("0.0.0.0",))]
+        self._restore_local_routes(address for address in desired if ":" not in address)
+        return [Route(ip, 0, sink.ifindex) for ip in (("0.0.0.0", "::") if self.has_ipv6 else ("0.0.0.0",))]
 
     def restore_sysctls(self) -> list[str]:
         """Set the namespace-wide sysctls, and return those that differed. The kernel announces few changes."""
-        values = _OF_IPV4 | CONNTRACK_SYSCTLS | (_OF_IPV6 if self.has_ipv6 else {})
+        values = _IPV4_SYSCTLS | CONNTRACK_SYSCTLS | (_IPV6_SYSCTLS if self.has_ipv6 else {})
         return self.namespace.run(lambda: set_sysctls(values)) + _raise_conntrack_limit()
 
     def set_link_sysctls(self, link: str, *, has_ipv6: bool, **ipv4: int) -> None:
         """Enable forwarding on a link, and set its other IPv4 sysctls. Does nothing if the link was deleted."""
         values = {f"ipv4/conf/{link}/{name}": value for name, value in {"forwarding": 1, **ipv4}.items()}
         with suppress(FileNotFoundError):
-            self._set(values | ({f"ipv6/conf/{link}/disable_ipv6": 0} if has_ipv6 else {}))
+            values |= {f"ipv6/conf/{link}/disable_ipv6": 0} if has_ipv6 else {}
+            self.changes += self.namespace.run(lambda: set_sysctls(values))
 
     def follow(self, removed: Iterable[NetworkSettings], added: Iterable[NetworkSettings]) -> None:
         """Remove the gateway addresses of removed networks, and add those of new ones."""
-        previous, wanted = ({each for one in some for each in with_ipv6(one.gateway, one)} for some in (removed, added))
-        self._change_addresses(previous - wanted, wanted - previous)
+        previous, desired = ({ip for net in nets for ip in with_ipv6(net.gateway, net)} for nets in (removed, added))
+        self._change_addresses(previous - desired, desired - previous)
 
     def supports_family_of(self, address: str) -> bool:
         """Whether the kernel supports an address's family: a machine may have booted without IPv6."""
@@ -164,34 +169,31 @@ class OverlayNamespace:
     def _restore_routing_rules(self) -> None:
         for family in (socket.AF_INET, socket.AF_INET6) if self.has_ipv6 else (socket.AF_INET,):
             try:
-                present = self.rtnl.rules(family)
+                existing = self.rtnl.rules(family)
             except OSError as error:
                 if error.errno not in (errno.EOPNOTSUPP, errno.EAFNOSUPPORT):
                     raise
                 continue  # a kernel without policy routing has no rules to lose
-            wanted = (Rule(family, priority, table) for priority, table in _DEFAULT_RULES.items())
-            missing = [rule for rule in wanted if rule not in present]
+            desired = (Rule(family, priority, table) for priority, table in _DEFAULT_RULES.items())
+            missing = [rule for rule in desired if rule not in existing]
             self.rtnl.execute(list(map(rtnetlink.new_rule, missing)), accept=EXISTS)
             self.changes += [f"routing rule {rule.priority}" for rule in missing]
 
     def _restore_local_routes(self, gateways: Iterable[str]) -> None:
-        present = {route[:2] for route in self.rtnl.routes(LOCAL_TABLE, link=LOOPBACK_INDEX)}
-        missing = sorted({("127.0.0.0", 8), *((gateway, 32) for gateway in gateways)} - present)
-        self.rtnl.execute([rtnetlink.put_route(rtnetlink.local_route(*each, LOOPBACK_INDEX)) for each in missing])
+        existing = {route[:2] for route in self.rtnl.routes(LOCAL_TABLE, link=LOOPBACK_INDEX)}
+        missing = sorted({("127.0.0.0", 8), *((gateway, 32) for gateway in gateways)} - existing)
+        self.rtnl.execute([rtnetlink.put_route(rtnetlink.local_route(*prefix, LOOPBACK_INDEX)) for prefix in missing])
         self.changes += [f"local route {address}/{length}" for address, length in missing]
-
-    def _set(self, settings: Mapping[str, int]) -> None:
-        self.changes += self.namespace.run(lambda: set_sysctls(settings))
 
 
 def _raise_conntrack_limit() -> list[str]:
-    limit = _SETTINGS / "netfilter/nf_conntrack_max"
-    if 0 < (most := int(limit.read_text())) < CONNTRACK_MAX_MIN:
+    limit = _SYSCTL_ROOT / "netfilter/nf_conntrack_max"
+    if 0 < (current := int(limit.read_text())) < CONNTRACK_MAX_MIN:
         try:
             limit.write_text(str(CONNTRACK_MAX_MIN))
         except OSError as error:
             # Only the initial namespace may set this, so a node in a container keeps the host's value.
-            log.debug("failed to raise nf_conntrack_max", current=most, reason=str(error))
+            log.debug("failed to raise nf_conntrack_max", current=current, reason=str(error))
         else:
             return [f"net.netfilter.nf_conntrack_max={CONNTRACK_MAX_MIN}"]
     return []

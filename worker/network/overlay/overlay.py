@@ -50,10 +50,10 @@ class Overlay:
         self.failures = RepairFailures()
         self._path = paths.overlay_namespace
         self._data_path = data_path
-        self._encrypting = encrypting or WireGuard(paths)
-        self._machine = namespaces.NamespaceHandle()
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="overlay", initializer=self._machine.enter)
-        self._flush_thread = ThreadPoolExecutor(1, thread_name_prefix="overlay-forget")
+        self._encryption = encrypting or WireGuard(paths)
+        self._host_namespace = namespaces.NamespaceHandle()
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="overlay", initializer=self._host_namespace.enter)
+        self._flush_thread = ThreadPoolExecutor(1, thread_name_prefix="overlay-flush")
         self._removed: set[str] = set()
         self._lost: set[str] = set()
         self._has_removed_backends = asyncio.Event()
@@ -107,21 +107,21 @@ class Overlay:
     async def run(self) -> None:
         """Repair changes by other programs, and delete the conntrack entries of removed endpoints, until cancelled."""
         async with asyncio.TaskGroup() as group:
-            repairing = repair_periodically(
+            repair_loop = repair_periodically(
                 self.repair, interval_seconds=REPAIR_SECONDS, part="the overlay", failures=self.failures
             )
-            group.create_task(repairing, name="repair-overlay")
-            details = repair_periodically(
+            group.create_task(repair_loop, name="repair-overlay")
+            details_loop = repair_periodically(
                 self.repair_details,
                 interval_seconds=DETAILS_SECONDS,
                 part="the overlay's links",
                 failures=self.failures,
             )
-            group.create_task(details, name="repair-overlay-details")
-            forgetting = repair_periodically(
+            group.create_task(details_loop, name="repair-overlay-details")
+            flush_loop = repair_periodically(
                 self._flush_next, interval_seconds=FLUSH_INTERVAL_SECONDS, part="the overlay's conntrack entries"
             )
-            group.create_task(forgetting, name="delete-stale-flows")
+            group.create_task(flush_loop, name="delete-stale-flows")
 
     async def repair(self) -> None:
         """Restore now what other programs have removed or changed."""
@@ -138,10 +138,10 @@ class Overlay:
     async def close(self) -> None:
         """Close the kernel sockets; the configuration stays."""
         await self._run(self._close_router)
-        await self._run(self._encrypting.close)
+        await self._run(self._encryption.close)
         await self._run(self._flush_thread.shutdown)
         self._thread.shutdown()
-        self._machine.close()
+        self._host_namespace.close()
 
     async def _flush_next(self) -> None:
         await self._has_removed_backends.wait()
@@ -157,19 +157,19 @@ class Overlay:
 
     async def _with_router(self, work: Callable[[Router], T]) -> T | None:
         """Return the result of `work`, if the namespace exists."""
-        return await self._run(lambda: work(router) if (router := self._opened()) is not None else None)
+        return await self._run(lambda: work(router) if (router := self._open_router()) is not None else None)
 
     async def _run(self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     # -- in the overlay's thread
 
-    def _opened(self) -> Router | None:
+    def _open_router(self) -> Router | None:
         if self._router is None and (self._has_networks or namespaces.is_pinned(self._path)):
-            self._router = Router(self._path, self._data_path, self._encrypting)
+            self._router = Router(self._path, self._data_path, self._encryption)
         return self._router
 
-    def _take_routed(self, views: Views) -> Views:
+    def _set_views(self, views: Views) -> Views:
         networks = views.networks
         for id in filter(is_standalone_id, views.networks):
             networks = networks.delete(id)
@@ -177,31 +177,31 @@ class Overlay:
         return self._views
 
     def _converge(self, views: Views) -> None:
-        views = self._take_routed(views)
-        if (router := self._opened()) is None:
+        views = self._set_views(views)
+        if (router := self._open_router()) is None:
             return
         router.converge(views)
         existing = {
-            each
+            ip
             for view in views.networks.values()
             for address in view.endpoints
-            for each in with_ipv6(address, view.settings)
+            for ip in with_ipv6(address, view.settings)
         }
         with closing(router.netns.namespace.run(Conntrack)) as conntrack:
             delete_flows(conntrack, lambda address: address not in existing, is_tcp=False)
 
     def _follow(self, views: Views, changes: Changes) -> None:
-        views = self._take_routed(views)
-        if (router := self._opened()) is not None:
+        views = self._set_views(views)
+        if (router := self._open_router()) is not None:
             routed = tuple(change for change in changes.networks if not is_standalone_id(change.id))
             router.follow(views, replace(changes, networks=routed))
 
     def _attach(self, veth: OverlayVeth) -> None:
-        view, router = self._views.networks.get(veth.network_id), self._opened()
+        view, router = self._views.networks.get(veth.network_id), self._open_router()
         if view is None or router is None:
             raise NotFound(f"this node has not received network {veth.network_id} from the managers")
         network = view.settings
-        if not _is_for_containers(veth.address, subnet=network.subnet, gateway=network.gateway):
+        if not _is_assignable(veth.address, subnet=network.subnet, gateway=network.gateway):
             raise InvalidArgument(
                 f"invalid container address {veth.address!r} for network {network.name}",
                 remedy=f"Use an address in {network.subnet} other than the gateway's.",
@@ -209,8 +209,8 @@ class Overlay:
         router.attach(veth, network)
 
     def _remove(self) -> None:
-        self._take_routed(Views())
-        if (router := self._opened()) is not None:
+        self._set_views(Views())
+        if (router := self._open_router()) is not None:
             router.remove()
         self._close_router()
         namespaces.remove(self._path)
@@ -221,7 +221,7 @@ class Overlay:
             self._router = None
 
 
-def _is_for_containers(address: str, *, subnet: str, gateway: str) -> bool:
+def _is_assignable(address: str, *, subnet: str, gateway: str) -> bool:
     try:
         return IPv4Address(address) in IPv4Network(subnet) and address != gateway
     except ValueError:
@@ -238,7 +238,7 @@ def removed_backends(changes: Iterable[ViewChange]) -> tuple[set[str], set[str]]
     lost: set[str] = set()
     for change in changes:
         if (settings := change.settings.new) is not None:
-            removed.update(each for address in change.unreachable for each in with_ipv6(address, settings))
+            removed.update(ip for address in change.unreachable for ip in with_ipv6(address, settings))
         for old, new in change.endpoints:
             if old is None or change.settings.old is None or not old.service_id:
                 continue

@@ -73,10 +73,9 @@ class RemotePath:
         return [self._route(address, hop) for address, hop in hops.items() if self._netns.supports_family_of(address)]
 
     def follow(self, views: Views, changes: Changes) -> None:
-        deltas, previous, wanted = self._remotes.follow(views, changes)
-        previous, wanted = (
-            {a: hop for a, hop in each.items() if self._netns.supports_family_of(a)} for each in (previous, wanted)
-        )
+        deltas, previous, desired = self._remotes.follow(views, changes)
+        previous = {ip: hop for ip, hop in previous.items() if self._netns.supports_family_of(ip)}
+        desired = {ip: hop for ip, hop in desired.items() if self._netns.supports_family_of(ip)}
         if not self._remotes.peers:
             if deltas:
                 self.remove()
@@ -85,8 +84,8 @@ class RemotePath:
             self._set_up(views.place)
         elif deltas:
             self._follow_peers(deltas)
-        added = [self._route(address, hop) for address, hop in wanted.items() if previous.get(address) != hop]
-        removed = [self._route(address, hop) for address, hop in previous.items() if address not in wanted]
+        added = [self._route(address, hop) for address, hop in desired.items() if previous.get(address) != hop]
+        removed = [self._route(address, hop) for address, hop in previous.items() if address not in desired]
         self._netns.rtnl.execute([rtnetlink.put_route(route) for route in added])
         self._netns.rtnl.execute([rtnetlink.del_route(route) for route in removed], accept=GONE)
 
@@ -124,12 +123,12 @@ class EncryptedRemotePath(RemotePath):
         self, netns: OverlayNamespace, data_path: DataPath, tunnel: Tunnel, encrypting: EncryptionDevice
     ) -> None:
         super().__init__(netns, data_path, tunnel)
-        self._encrypting = encrypting
+        self._encryption = encrypting
         self._place = LocalNodeInfo()
 
     def remove(self) -> None:
         super().remove()
-        self._encrypting.remove(self._netns.path)
+        self._encryption.remove(self._netns.path)
 
     def restore_unannounced(self) -> None:
         """WireGuard announces no change of its key, port or peers."""
@@ -141,28 +140,28 @@ class EncryptedRemotePath(RemotePath):
         self._place = place
         self._set_up_encryption(place)
         self._set_up_tunnel(
-            place, tunnel_address(place.number), [_inside(peer) for peer in self._remotes.peers.values()]
+            place, tunnel_address(place.number), [_inner_peer(peer) for peer in self._remotes.peers.values()]
         )
 
     def _set_up_encryption(self, place: LocalNodeInfo) -> None:
         mtu = self._mtu() + tunnel_overhead_bytes(tunnel_address(place.number))
         peers = list(self._remotes.peers.values())
-        self._netns.changes += self._encrypting.converge(namespace=self._netns.path, place=place, peers=peers, mtu=mtu)
+        self._netns.changes += self._encryption.converge(namespace=self._netns.path, place=place, peers=peers, mtu=mtu)
 
     def _follow_peers(self, deltas: list[Delta[Peer]]) -> None:
-        self._encrypting.follow(deltas)
-        self._tunnel.follow([Delta(old and _inside(old), new and _inside(new)) for old, new in deltas])
+        self._encryption.follow(deltas)
+        self._tunnel.follow([Delta(old and _inner_peer(old), new and _inner_peer(new)) for old, new in deltas])
 
 
 def remote_paths(
-    netns: OverlayNamespace, data_path: DataPath, machine: RtnetlinkSocket, encrypting: EncryptionDevice
+    netns: OverlayNamespace, data_path: DataPath, host: RtnetlinkSocket, encrypting: EncryptionDevice
 ) -> tuple[RemotePath, RemotePath]:
-    """Return both paths; `machine` is a netlink socket in the namespace that has the data address."""
-    plain = Tunnel(layout.PLAIN_TUNNEL, OVERLAY_VNI, netns.rtnl, created_in=(machine, netns.path))
+    """Return both paths; `host` is a netlink socket in the namespace that has the data address."""
+    plain = Tunnel(layout.PLAIN_TUNNEL, OVERLAY_VNI, netns.rtnl, created_in=(host, netns.path))
     encrypted = Tunnel(layout.ENCRYPTED_TUNNEL, ENCRYPTED_VNI, netns.rtnl)
     return RemotePath(netns, data_path, plain), EncryptedRemotePath(netns, data_path, encrypted, encrypting)
 
 
-def _inside(peer: Peer) -> Peer:
+def _inner_peer(peer: Peer) -> Peer:
     """Return a peer with its address inside the encrypting device."""
     return replace(peer, address=tunnel_address(peer.number))

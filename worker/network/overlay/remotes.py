@@ -37,18 +37,22 @@ class Remotes:
         self._number = views.place.number
         self._data_path = data_path
         self._is_encrypted = is_encrypted
-        self._on_node: dict[int, dict[str, NetworkSettings]] = {}
+        self._endpoints_by_node: dict[int, dict[str, NetworkSettings]] = {}
         for view in views.networks.values():
             if self._carries(view.settings):
                 for endpoint in view.endpoints.values():
-                    self._on_node.setdefault(endpoint.node_number, {})[endpoint.address] = view.settings
-        self.peers = {number: peer for number in self._on_node if (peer := self._reached(number, views)) is not None}
+                    self._endpoints_by_node.setdefault(endpoint.node_number, {})[endpoint.address] = view.settings
+        self.peers = {
+            number: peer
+            for number in self._endpoints_by_node
+            if (peer := self._reachable_peer(number, views)) is not None
+        }
 
     def hops(self) -> dict[str, Hop]:
         """Return the hop for each IPv4 and IPv6 address."""
         hops: dict[str, Hop] = {}
         for number, peer in self.peers.items():
-            hops |= self._hops(peer, self._on_node[number].items())
+            hops |= self._hops(peer, self._endpoints_by_node[number].items())
         return hops
 
     def follow(self, views: Views, changes: Changes) -> RouteDiff:
@@ -72,15 +76,15 @@ class Remotes:
         self, number: int, views: Views, delta: Delta[dict[str, NetworkSettings]], difference: RouteDiff
     ) -> None:
         removed, added = delta.old or {}, delta.new or {}
-        existing = self._on_node.setdefault(number, {})
-        old, new = self.peers.pop(number, None), self._reached(number, views)
+        existing = self._endpoints_by_node.setdefault(number, {})
+        old, new = self.peers.pop(number, None), self._reachable_peer(number, views)
         difference.previous.update(self._hops(old, (removed if old == new else existing).items()))
         for address in removed:
             del existing[address]
         existing |= added
         difference.wanted.update(self._hops(new, (added if old == new else existing).items()))
         if not existing:
-            del self._on_node[number]
+            del self._endpoints_by_node[number]
             new = None
         if new is not None:
             self.peers[number] = new
@@ -90,13 +94,13 @@ class Remotes:
     def _carries(self, network: NetworkSettings) -> bool:
         return not network.is_local and network.is_encrypted == self._is_encrypted
 
-    def _reached(self, number: int, views: Views) -> Peer | None:
-        peer, own = views.peers.get(number), self._data_path
-        if peer is None or number == self._number or not own.address or not peer.address:
+    def _reachable_peer(self, number: int, views: Views) -> Peer | None:
+        peer, local = views.peers.get(number), self._data_path
+        if peer is None or number == self._number or not local.address or not peer.address:
             return None
-        if family_of(own.address) != family_of(peer.address):
+        if family_of(local.address) != family_of(peer.address):
             return None
-        return peer if not self._is_encrypted or (peer.public_key and own.public_key) else None
+        return peer if not self._is_encrypted or (peer.public_key and local.public_key) else None
 
     def _hops(self, peer: Peer | None, endpoints: Iterable[tuple[str, NetworkSettings]]) -> dict[str, Hop]:
         if peer is None:

@@ -39,18 +39,17 @@ class Router:
 
     def __init__(self, path: Path, data_path: DataPath, encrypting: EncryptionDevice) -> None:
         with ExitStack() as stack:
-            machine = stack.enter_context(RtnetlinkSocket())
+            host = stack.enter_context(RtnetlinkSocket())
             self.netns = stack.enter_context(closing(OverlayNamespace(path)))
             self._tables = stack.enter_context(closing(Tables(self.netns)))
             self._watch = stack.enter_context(closing(self.netns.namespace.run(Watch)))
             self._veths = stack.enter_context(closing(OverlayVeths(self.netns, data_path)))
-            self._remote_paths = remote_paths(self.netns, data_path, machine, encrypting)
-            self._opened = stack.pop_all()
+            self._remote_paths = remote_paths(self.netns, data_path, host, encrypting)
+            self._resources = stack.pop_all()
         self._is_in_sync = False
         self._has_isolation = False
         """Whether rules and settings have been set up. Without them a container could reach every network."""
-        self._was_touched = False
-        """Whether another program has changed links or routes."""
+        self._has_foreign_changes = False
         self._compare_at: float | None = None
         self._compare_after_seconds = COMPARE_SECONDS
 
@@ -68,10 +67,10 @@ class Router:
         }
         removed = [old for old, _ in deltas.values() if old is not None]
         added = {id: new for id, (_, new) in deltas.items() if new is not None}
-        is_other = any(old is not None and new is not None for old, new in deltas.values())
+        is_reconfigured = any(old is not None and new is not None for old, new in deltas.values())
         place = changes.place
-        has_moved = place is not None and len({each and (each.number, each.port) for each in place}) > 1
-        if not self._is_in_sync or is_other or has_moved or (added and self._veths.is_any_on(set(added))):
+        has_moved = place is not None and len({info and (info.number, info.port) for info in place}) > 1
+        if not self._is_in_sync or is_reconfigured or has_moved or (added and self._veths.is_any_on(set(added))):
             self.converge(views)
             return
         self._is_in_sync = False
@@ -98,7 +97,7 @@ class Router:
         self.netns.changes.clear()
         self.netns.changes += self.netns.restore_sysctls()
         is_due = self._compare_at is not None and time.monotonic() >= self._compare_at
-        if self._watch.causes() or self._was_touched or is_due or not namespaces.is_pinned(self.netns.path):
+        if self._watch.causes() or self._has_foreign_changes or is_due or not namespaces.is_pinned(self.netns.path):
             started = time.thread_time()
             with self._own_changes():
                 self._converge_links(views)
@@ -134,10 +133,10 @@ class Router:
         self.netns.remove()
 
     def close(self) -> None:
-        self._opened.close()
+        self._resources.close()
 
     def _converge_links(self, views: Views) -> None:
-        self._was_touched = True
+        self._has_foreign_changes = True
         networks = {id: view.settings for id, view in views.networks.items()}
         routes = self.netns.converge(networks.values())
         self._has_isolation = True
@@ -155,33 +154,32 @@ class Router:
             remote_path.remove_if_unused()
         if failures:
             raise failures[0]
-        self._was_touched = False
+        self._has_foreign_changes = False
 
-    def _converge_routes(self, wanted: list[Route]) -> None:
+    def _converge_routes(self, desired: list[Route]) -> None:
         rtnl = self.netns.rtnl
-        encrypting = rtnl.link(ENCRYPTING_DEVICE)
+        device = rtnl.link(ENCRYPTING_DEVICE)
         previous = {
             route
             for route in rtnl.routes()
-            if route.protocol != KERNEL_PROTOCOL
-            and (encrypting is None or route.link != encrypting.ifindex or route.gateway)
+            if route.protocol != KERNEL_PROTOCOL and (device is None or route.link != device.ifindex or route.gateway)
         }
-        added = [route for route in wanted if route not in previous]
+        added = [route for route in desired if route not in previous]
         replaced = {_destination(route) for route in added}
         rtnl.execute([rtnetlink.put_route(route) for route in added], accept=GONE)
-        removed = [route for route in previous.difference(wanted) if _destination(route) not in replaced]
+        removed = [route for route in previous.difference(desired) if _destination(route) not in replaced]
         rtnl.execute([rtnetlink.del_route(route) for route in removed], accept=GONE)
         self.netns.changes += [*map(describe_route, added), *(f"no {describe_route(route)}" for route in removed)]
 
     @contextmanager
     def _own_changes(self) -> Iterator[None]:
         """Keep our own changes from being mistaken for another program's."""
-        self._was_touched |= bool(self._watch.causes())
+        self._has_foreign_changes |= bool(self._watch.causes())
         try:
             yield
         finally:
             causes = self._watch.causes()
-            self._was_touched |= bool(causes - {0, self.netns.rtnl.port})
+            self._has_foreign_changes |= bool(causes - {0, self.netns.rtnl.port})
             if causes and self._compare_at is None:
                 self._compare_at = time.monotonic() + self._compare_after_seconds
 

@@ -58,7 +58,7 @@ def table(family: str) -> str:
         **{f"chain {name}": lines for name, lines in _base_chains(family).items()},
     }
     body = "".join(
-        f"\t{head} {{\n" + "".join(f"\t\t{line}\n" for line in lines) + "\t}\n" for head, lines in blocks.items()
+        f"\t{header} {{\n" + "".join(f"\t\t{line}\n" for line in lines) + "\t}\n" for header, lines in blocks.items()
     )
     return f"table {family} {TABLE} {{\n{body}}}\n"
 
@@ -66,7 +66,7 @@ def table(family: str) -> str:
 def _base_chains(ip: str) -> dict[str, list[str]]:
     family, pair, veths = _FAMILIES[ip], f"{ip} saddr . {ip} daddr", f'iifname "{VETH_PREFIX}*"'
     reset = "meta l4proto tcp reject with tcp reset"
-    foreign = f'iifname "{PLAIN_TUNNEL}" {pair} != @{PLAIN} drop'
+    drop_foreign = f'iifname "{PLAIN_TUNNEL}" {pair} != @{PLAIN} drop'
     # The IPv6 equivalent of IPv4's `rp_filter`.
     valid_source = f"ip daddr != {EMBEDDED_DNS_ADDRESS}" if ip == "ip" else "fib saddr . iif oif exists"
     chains = {
@@ -76,10 +76,10 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
             f"{veths} {valid_source} accept",
             # Their source is checked in the forward chain, unless they belong to an accepted connection.
             f'iifname "{PLAIN_TUNNEL}" {ip} daddr @{LOCAL_ENDPOINTS} accept',
-            foreign,
+            drop_foreign,
             f'iifname "{ENCRYPTED_TUNNEL}" {pair} != @{ENCRYPTED} drop',
         ],
-        "nowhere": [foreign, reset, f"reject with {family.unreachable}"],
+        "nowhere": [drop_foreign, reset, f"reject with {family.unreachable}"],
         "dealing": ["type nat hook prerouting priority -100; policy accept;", f"{ip} daddr vmap @{VIPS}"],
         "passing": [
             "type filter hook forward priority 0; policy drop;",
@@ -91,7 +91,7 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
             "meta mark set 0",
             f"ct state new ct status dnat ct mark set {BALANCED_OTHER} meta l4proto tcp ct mark set {BALANCED_TCP}",
             f"{pair} @{SAME_SUBNET} accept",
-            foreign,
+            drop_foreign,
             reset,
             f"reject with {family.prohibited}",
         ],
@@ -104,11 +104,11 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
     }
     if ip == "ip":
         dns_query = f"{veths} ip daddr {EMBEDDED_DNS_ADDRESS} meta l4proto {{ tcp, udp }} th dport 53"
-        wrapped = f'iifname "{ENCRYPTING_DEVICE}" ip daddr 240.0.0.0/4 meta l4proto udp'
+        encrypted = f'iifname "{ENCRYPTING_DEVICE}" ip daddr 240.0.0.0/4 meta l4proto udp'
         # If tracked, two queries from one port race for their entry, and one of them is lost.
-        chains["arriving"] += [f"{dns_query} notrack", f"{wrapped} notrack"]
+        chains["arriving"] += [f"{dns_query} notrack", f"{encrypted} notrack"]
         chains["entering"] += [
-            f"{each} accept" for each in (dns_query, wrapped, f"ip daddr {EMBEDDED_DNS_ADDRESS} {family.echo}")
+            f"{match} accept" for match in (dns_query, encrypted, f"ip daddr {EMBEDDED_DNS_ADDRESS} {family.echo}")
         ]
         chains["leaving"] = [
             "type filter hook output priority -300; policy accept;",

@@ -1,6 +1,6 @@
 """The overlay's tables in the kernel: set up, read back and compared, and changed element by element.
 
-How nft lists a table differs from version to version, so the listing cannot be compared with the text in rules.py.
+The format of nft's listings differs between versions, so the listing cannot be compared with the text in rules.py.
 A digest of both is kept instead, as the alias of the namespace's loopback: it lives exactly as long as the tables do.
 """
 
@@ -31,19 +31,19 @@ class Tables:
         self._balancing = Balancing(Views(), {})
         self._generation = 0
         """The expected ruleset generation if no other program changes the rules."""
-        self._is_whole = False
+        self._is_in_sync = False
 
     def converge(self, views: Views) -> bool:
         """Sync chains and elements with the views, touching only what differs. Return whether anything changed."""
-        self._generation, self._is_whole = self._filter.generation(), False
+        self._generation, self._is_in_sync = self._filter.generation(), False
         generation_before = self._generation
         try:
-            self._fill(views, self._ensure_chains())
+            self._sync_elements(views, self._ensure_chains())
         except Internal as error:
             log.warning("failed to update the overlay's rules in place: recreating them", reason=error.message)
             self._load(recreate=self._families)
-            self._fill(views, {})
-        self._is_whole = True
+            self._sync_elements(views, {})
+        self._is_in_sync = True
         return self._generation != generation_before
 
     def follow(self, views: Views, changes: Changes) -> None:
@@ -51,7 +51,7 @@ class Tables:
 
     def may_be_modified(self) -> bool:
         """Whether the last `converge` failed, or another program has changed the namespace's rules since."""
-        return not self._is_whole or self._filter.generation() != self._generation
+        return not self._is_in_sync or self._filter.generation() != self._generation
 
     def release_idle_cache(self) -> None:
         self._namespace.run(self._filter.release_idle_cache)
@@ -61,14 +61,14 @@ class Tables:
 
     def _ensure_chains(self) -> Elements:
         """Install our chains if necessary, and return the existing elements."""
-        listed = self._listed()
+        listings = self._list_tables()
         digest = self._rtnl.existing_link("lo").alias
-        if digest != self._digest(listed):
+        if digest != self._digest(listings):
             if digest:
                 log.warning("the overlay's nftables chains were modified or are from another version: replacing them")
             names = {family: elements.read(rules.table(family)).names for family in self._families}
-            listed = self._load(recreate=tuple(f for f in self._families if listed[f].names != names[f]))
-        return {key: value for listing in listed.values() for key, value in listing.elements.items()}
+            listings = self._load(recreate=tuple(f for f in self._families if listings[f].names != names[f]))
+        return {key: value for listing in listings.values() for key, value in listing.elements.items()}
 
     def _load(self, *, recreate: tuple[str, ...]) -> dict[str, Listing]:
         """Replace all chains in one transaction. The elements stay, except in the tables listed in `recreate`."""
@@ -79,30 +79,30 @@ class Tables:
                 for family in self._families
             )
         )
-        listed = self._listed()
-        self._rtnl.execute([rtnetlink.set_link("lo", alias=self._digest(listed))])
-        return listed
+        listings = self._list_tables()
+        self._rtnl.execute([rtnetlink.set_link("lo", alias=self._digest(listings))])
+        return listings
 
-    def _listed(self) -> dict[str, Listing]:
+    def _list_tables(self) -> dict[str, Listing]:
         existing = self._namespace.run(dumps.tables)
         return {
             table.family: elements.read(self._filter.run(f"list table {table}") if table in existing else "")
             for table in (Table(family, TABLE) for family in self._families)
         }
 
-    def _digest(self, listed: dict[str, Listing]) -> str:
-        return sha256("".join(rules.table(f) + listed[f].frame for f in self._families).encode()).hexdigest()
+    def _digest(self, listings: dict[str, Listing]) -> str:
+        return sha256("".join(rules.table(f) + listings[f].frame for f in self._families).encode()).hexdigest()
 
-    def _fill(self, views: Views, present: Elements) -> None:
-        self._balancing = Balancing(views, present)
-        self._change(present, self._balancing.elements(views))
+    def _sync_elements(self, views: Views, existing: Elements) -> None:
+        self._balancing = Balancing(views, existing)
+        self._change(existing, self._balancing.elements(views))
 
-    def _change(self, previous: Elements, wanted: Elements) -> None:
+    def _change(self, previous: Elements, desired: Elements) -> None:
         if "ip6" not in self._families:
-            previous, wanted = (
-                {k: v for k, v in each.items() if elements.family_of(k[1]) == "ip"} for each in (previous, wanted)
+            previous, desired = (
+                {k: v for k, v in items.items() if elements.family_of(k[1]) == "ip"} for items in (previous, desired)
             )
-        for script in elements.scripts(previous, wanted):
+        for script in elements.scripts(previous, desired):
             self._run(script)
 
     def _run(self, script: str) -> None:

@@ -31,32 +31,32 @@ def inner_requests(address: str, network: NetworkSettings, link: str, index: int
 def inner_state(address: str, network: NetworkSettings, link: str) -> LinkState:
     """Return a container's addresses on a link, and the routes to its subnets and to the DNS server."""
     addresses, neighbours, routes = [], [], []
-    for own, subnet, gateway in zip(
+    for ip, subnet, gateway in zip(
         with_ipv6(address, network), subnets_of(network), (network.gateway, _GATEWAY6), strict=False
     ):
-        first, _, length = subnet.partition("/")
-        addresses.append((own, int(length)))
+        prefix, _, length = subnet.partition("/")
+        addresses.append((ip, int(length)))
         neighbours.append(Neighbour(0, gateway, hardware_address_of(network.gateway)))
-        routes.append(Route(first, int(length), 0, gateway, is_on_link=":" not in own))
+        routes.append(Route(prefix, int(length), 0, gateway, is_on_link=":" not in ip))
     metric = dns_route_metric(link)
     # Use the local table, which is consulted first and has all other loopback addresses.
-    names = Route(
+    dns_route = Route(
         EMBEDDED_DNS_ADDRESS, 32, 0, network.gateway, is_on_link=True, source=address, table=LOCAL_TABLE, metric=metric
     )
     if not network.is_for_routes:
-        routes.append(names)
+        routes.append(dns_route)
     return LinkState(
         addresses=tuple(addresses), has_prefix_routes=False, neighbours=tuple(neighbours), routes=tuple(routes)
     )
 
 
 def outer_neighbours(address: str, network: NetworkSettings, index: int, hardware_address: str) -> list[Neighbour]:
-    return [Neighbour(index, each, hardware_address) for each in with_ipv6(address, network)]
+    return [Neighbour(index, ip, hardware_address) for ip in with_ipv6(address, network)]
 
 
 def outer_routes(address: str, network: NetworkSettings, index: int) -> list[Route]:
     """Rejections come from the gateway: a container that filters by source accepts no other address on this link."""
     return [
-        Route(each, host_length(each), index, source="" if ":" in each else network.gateway, metric=_LOCAL_METRIC)
-        for each in with_ipv6(address, network)
+        Route(ip, host_length(ip), index, source="" if ":" in ip else network.gateway, metric=_LOCAL_METRIC)
+        for ip in with_ipv6(address, network)
     ]

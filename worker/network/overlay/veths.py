@@ -58,7 +58,7 @@ class OverlayVeths:
         self._by_outer_name: dict[str, OverlayVeth] = {}
         for link in self._outer_links().values():
             if (veth := _veth_of(link)) is not None:
-                self._remember(veth)
+                self._register(veth)
 
     def networks_by_container(self) -> dict[str, frozenset[str]]:
         return {container_id: frozenset(veths) for container_id, veths in self._by_container.items()}
@@ -77,56 +77,56 @@ class OverlayVeths:
                 remedy="Boot without `ipv6.disable=1`, or keep the service off this node with a constraint.",
             )
         alias = _alias_of(veth)
-        with closing(namespaces.NamespaceHandle(namespace)) as held, held.run(RtnetlinkSocket) as inside:
-            outer, inner = self._netns.rtnl.link(veth_name(veth.address)), inside.link(veth.link)
+        with closing(namespaces.NamespaceHandle(namespace)) as ns, ns.run(RtnetlinkSocket) as inner_rtnl:
+            outer, inner = self._netns.rtnl.link(veth_name(veth.address)), inner_rtnl.link(veth.link)
             if inner is not None and (outer is None or outer.alias != alias):
-                self._netns.retired.sweep()  # it may be the other end of one of those
-                inner = inside.link(veth.link)
+                self._netns.retired.sweep()  # it may be the other end of a retired link
+                inner = inner_rtnl.link(veth.link)
             is_own = inner is not None and inner.hardware_address == veth.hardware_address
             if outer is not None and outer.alias == alias and is_own:
-                self._remember(veth)
+                self._register(veth)
                 return
-            former = self._by_container.get(veth.container_id, {}).get(veth.network_id)
-            if inner is not None and not is_own and (former is None or former.link != veth.link):
+            previous = self._by_container.get(veth.container_id, {}).get(veth.network_id)
+            if inner is not None and not is_own and (previous is None or previous.link != veth.link):
                 raise AlreadyExists(
                     f"container {veth.container_id} already has an interface {veth.link}",
                     remedy="Disconnect it from that interface's network first.",
                 )
-            if former is not None:
-                self._delete(former.address)
+            if previous is not None:
+                self._delete(previous.address)
             if outer is not None or veth.address in self._by_address:
                 self._delete(veth.address)
             try:
-                self._join(veth, network, held, inside, alias=alias)
+                self._create_pair(veth, network, ns, inner_rtnl, alias=alias)
             except OSError:
                 self._delete(veth.address)
                 raise
-        self._remember(veth)
+        self._register(veth)
 
     def detach(self, container_id: str, network_id: str) -> None:
-        """A container that loses one link keeps running, so the link must go at once. One that loses all has exited."""
+        """Delete one link at once, as its container keeps running. Deleting all links, after an exit, is deferred."""
         for veth in list(self._by_container.get(container_id, {}).values()):
             if not network_id:
                 self._netns.retired.add(veth_name(veth.address))
-                self._forget(veth.address)
+                self._unregister(veth.address)
             elif network_id == veth.network_id:
                 self._delete(veth.address)
 
     def converge(self, networks: Mapping[str, NetworkSettings]) -> list[Route]:
         """Repair the links and their neighbours, remove leftovers, and return the routes that the links need."""
         rtnl, links = self._netns.rtnl, self._outer_links()
-        known = {veth_name(address) for address in self._by_address}
-        rtnl.execute([rtnetlink.del_link(name) for name in links.keys() - known], accept=GONE)
+        registered = {veth_name(address) for address in self._by_address}
+        rtnl.execute([rtnetlink.del_link(name) for name in links.keys() - registered], accept=GONE)
         neighbours, routes = set(rtnl.neighbours()), list[Route]()
         for veth in list(self._by_address.values()):
             network = networks.get(veth.network_id)
             link = self._repair(veth, network, links.get(veth_name(veth.address)))
             if link is not None and network is not None:
-                wanted = veth_ends.outer_neighbours(veth.address, network, link.ifindex, veth.hardware_address)
-                missing = [each for each in wanted if each not in neighbours]
+                desired = veth_ends.outer_neighbours(veth.address, network, link.ifindex, veth.hardware_address)
+                missing = [entry for entry in desired if entry not in neighbours]
                 self._netns.set_link_sysctls(link.name, has_ipv6=bool(network.subnet6), rp_filter=1)
                 rtnl.execute(list(map(rtnetlink.put_neighbour, missing)), accept=GONE)
-                self._netns.changes += [f"{link.name} neighbour {each.address}" for each in missing]
+                self._netns.changes += [f"{link.name} neighbour {entry.address}" for entry in missing]
                 routes += veth_ends.outer_routes(veth.address, network, link.ifindex)
         return routes
 
@@ -149,7 +149,7 @@ class OverlayVeths:
     def _repair(self, veth: OverlayVeth, network: NetworkSettings | None, link: Link | None) -> Link | None:
         if link is not None and network is None:
             return link
-        if link is not None and network is not None and _is_whole(link, veth, network):
+        if link is not None and network is not None and _is_intact(link, veth, network):
             mtu = max(link.mtu, self._mtu(network))
             if not link.is_up or link.mtu != mtu:
                 self._netns.rtnl.execute([rtnetlink.set_link(link.name, up=True, mtu=mtu)], accept=GONE)
@@ -165,12 +165,12 @@ class OverlayVeths:
             log.warning("failed to recreate a container's veth", container=veth.container_id, reason=str(error))
         return self._netns.rtnl.link(veth_name(veth.address))
 
-    def _join(
+    def _create_pair(
         self,
         veth: OverlayVeth,
         network: NetworkSettings,
-        held: namespaces.NamespaceHandle,
-        inside: RtnetlinkSocket,
+        ns: namespaces.NamespaceHandle,
+        inner_rtnl: RtnetlinkSocket,
         *,
         alias: str,
     ) -> None:
@@ -184,22 +184,22 @@ class OverlayVeths:
             peer_address=hardware_address_of(network.gateway),
             mtu=self._mtu(network),
         )
-        inside.execute([pair])
+        inner_rtnl.execute([pair])
         rtnl.execute([rtnetlink.set_link(name, up=True)])
         if network.subnet6:
-            held.run(lambda: Path(f"/proc/sys/net/ipv6/conf/{veth.link}/disable_ipv6").write_text("0"))
-        inner, outer = inside.existing_state(veth.link), rtnl.existing_state(name)
-        inside.execute(veth_ends.inner_requests(veth.address, network, veth.link, inner.ifindex))
+            ns.run(lambda: Path(f"/proc/sys/net/ipv6/conf/{veth.link}/disable_ipv6").write_text("0"))
+        inner, outer = inner_rtnl.existing_state(veth.link), rtnl.existing_state(name)
+        inner_rtnl.execute(veth_ends.inner_requests(veth.address, network, veth.link, inner.ifindex))
         neighbours = veth_ends.outer_neighbours(veth.address, network, outer.ifindex, veth.hardware_address)
         routes = veth_ends.outer_routes(veth.address, network, outer.ifindex)
         requests = [*map(rtnetlink.put_neighbour, neighbours), *map(rtnetlink.put_route, routes)]
         rtnl.execute([*requests, rtnetlink.set_link(name, alias=alias)])
         # The outer end was set up last and sends at once; before Linux 6.8 it may take a second to report carrier.
         if not inner.has_carrier:
-            _await(lambda: inside.has_carrier(veth.link), veth)
+            _wait_until(lambda: inner_rtnl.has_carrier(veth.link), veth)
         if network.subnet6:
             address6 = routes[-1].destination
-            _await(lambda: inside.is_local_address(address6), veth)
+            _wait_until(lambda: inner_rtnl.is_local_address(address6), veth)
 
     def _mtu(self, network: NetworkSettings) -> int:
         return link_mtu(network, self._data_path.address, self._data_path.mtu)
@@ -208,7 +208,7 @@ class OverlayVeths:
         links = (link for link in self._netns.rtnl.links() if link.name.startswith(VETH_PREFIX))
         return {link.name: link for link in links if not link.name.startswith(BRIDGE_PORT_PREFIX)}
 
-    def _remember(self, veth: OverlayVeth) -> None:
+    def _register(self, veth: OverlayVeth) -> None:
         self._by_address[veth.address] = veth
         name = veth_name(veth.address)
         self._by_outer_name[name] = veth
@@ -217,29 +217,23 @@ class OverlayVeths:
 
     def _delete(self, address: str) -> None:
         self._netns.rtnl.execute([rtnetlink.del_link(veth_name(address))], accept=(errno.ENODEV,))
-        self._forget(address)
+        self._unregister(address)
 
-    def _forget(self, address: str) -> None:
+    def _unregister(self, address: str) -> None:
         if (veth := self._by_address.pop(address, None)) is not None:
             name = veth_name(address)
             del self._by_outer_name[name]
             self._container_ends.discard(name)
-            others = self._by_container[veth.container_id]
-            del others[veth.network_id]
-            if not others:
+            veths = self._by_container[veth.container_id]
+            del veths[veth.network_id]
+            if not veths:
                 del self._by_container[veth.container_id]
 
 
 def _alias_of(veth: OverlayVeth) -> str:
     for candidate in (veth, veth._replace(namespace="")):
-        if (
-            len(
-                alias := json.dumps(
-                    candidate if candidate.named_hardware_address else candidate[:-1], separators=(",", ":")
-                )
-            )
-            <= ALIAS_BYTES
-        ):
+        alias = json.dumps(candidate if candidate.named_hardware_address else candidate[:-1], separators=(",", ":"))
+        if len(alias) <= ALIAS_BYTES:
             return alias
     raise InvalidArgument(f"the ids of container {veth.container_id} and network {veth.network_id} are too long")
 
@@ -251,18 +245,15 @@ def _veth_of(link: Link) -> OverlayVeth | None:
         return None
 
 
-def _is_whole(link: Link, veth: OverlayVeth, network: NetworkSettings) -> bool:
-    return (link.alias, link.hardware_address, link.master) == (
-        _alias_of(veth),
-        hardware_address_of(network.gateway),
-        0,
-    )
+def _is_intact(link: Link, veth: OverlayVeth, network: NetworkSettings) -> bool:
+    expected = (_alias_of(veth), hardware_address_of(network.gateway), 0)
+    return (link.alias, link.hardware_address, link.master) == expected
 
 
-def _await(passes: Callable[[], bool], veth: OverlayVeth) -> None:
+def _wait_until(is_ready: Callable[[], bool], veth: OverlayVeth) -> None:
     """Wait until packets pass, since a lost one is only retransmitted after a second. A timeout is not an error."""
     deadline = time.monotonic() + _CARRIER_SECONDS
-    while not passes():
+    while not is_ready():
         if time.monotonic() >= deadline:
             log.warning(
                 "timed out waiting for a link to come up", container=veth.container_id, seconds=_CARRIER_SECONDS

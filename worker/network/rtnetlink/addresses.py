@@ -13,7 +13,7 @@ _ADDRESS, _LOCAL, _BROADCAST, _FLAGS = 1, 2, 4, 8
 _NO_DUPLICATE_DETECTION, _NO_PREFIX_ROUTE = 0x02, 0x200
 _SCOPE_LINK = 253
 
-_HEAD = struct.Struct("=BBBBI")
+_HEADER = struct.Struct("=BBBBI")
 
 
 class Address(NamedTuple):
@@ -31,8 +31,8 @@ def new_address(
     """
     family = wire.family_of(address)
     flags = (0 if has_route else _NO_PREFIX_ROUTE) | (_NO_DUPLICATE_DETECTION if family == socket.AF_INET6 else 0)
-    head = _HEAD.pack(family, prefix_length, 0, _SCOPE_LINK if is_of_link else 0, index)
-    body = head + wire.address(_LOCAL, address) + wire.address(_ADDRESS, address) + wire.number(_FLAGS, flags)
+    header = _HEADER.pack(family, prefix_length, 0, _SCOPE_LINK if is_of_link else 0, index)
+    body = header + wire.address(_LOCAL, address) + wire.address(_ADDRESS, address) + wire.number(_FLAGS, flags)
     if has_route and family == socket.AF_INET and prefix_length < 31:
         # Programs that broadcast read this attribute with getifaddrs(3).
         broadcast = int.from_bytes(socket.inet_aton(address)) | 0xFFFFFFFF >> prefix_length
@@ -47,13 +47,13 @@ def del_address(index: int, address: str, prefix_length: int) -> Request:
 
 def get_addresses(family: int, link: int) -> Request:
     """Return a dump request for the addresses of a link; 0 means all links."""
-    return _GETADDR, 0, _HEAD.pack(family, 0, 0, 0, link)
+    return _GETADDR, 0, _HEADER.pack(family, 0, 0, 0, link)
 
 
 def decode_address(body: bytes) -> Address | None:
     """Return None for an address that is neither IPv4 nor IPv6."""
-    family, prefix_length, _, _, index = _HEAD.unpack_from(body)
+    family, prefix_length, _, _, index = _HEADER.unpack_from(body)
     if family not in (socket.AF_INET, socket.AF_INET6):
         return None
-    attrs = attributes(body[_HEAD.size :])
+    attrs = attributes(body[_HEADER.size :])
     return Address(index, wire.read_address(attrs.get(_LOCAL) or attrs.get(_ADDRESS)), prefix_length)

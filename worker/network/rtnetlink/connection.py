@@ -5,7 +5,6 @@ import os
 import socket
 import time
 from collections.abc import Callable, Sequence
-from types import TracebackType
 from typing import TypeVar
 
 from pyswarm.worker.network.kernel import ethtool, netlink
@@ -41,7 +40,7 @@ _NETLINK_LEVEL, _NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_GET_STRICT_CHK = 27
 _EXT_ACK_MESSAGE = 1
 _EXT_ACK_OFFSET = 4 + netlink.HEADER.size
 
-_ANSWER_BYTES = 64 * 1024
+_RESPONSE_BYTES = 64 * 1024
 _BATCH_SIZE = 128
 """Requests in one datagram. Each may fail, and a socket's default buffer holds about 200 responses."""
 
@@ -76,19 +75,19 @@ class RtnetlinkSocket:
             raise _error(f"{number} (type {requests[number - 1][0]})", body)
 
     def link(self, name: str) -> Link | None:
-        return self._one(name, decode_link)
+        return self._get_link(name, decode_link)
 
     def existing_link(self, name: str) -> Link:
         """Raises OSError when there is no such link."""
-        return _existing(self.link(name), name)
+        return _require_link(self.link(name), name)
 
     def state(self, name: str) -> State | None:
         """Like `link`, but cheaper."""
-        return self._one(name, decode_state)
+        return self._get_link(name, decode_state)
 
     def existing_state(self, name: str) -> State:
         """Raises OSError when there is no such link."""
-        return _existing(self.state(name), name)
+        return _require_link(self.state(name), name)
 
     def has_carrier(self, name: str) -> bool:
         """Whether a link passes packets.
@@ -132,7 +131,7 @@ class RtnetlinkSocket:
         """Return the routes of one table, IPv4 and IPv6: all, or those through `link`."""
         # A kernel without IPv6 answers a request for that family with the routes of all other families.
         by_family = (self._dump(get_routes(f, table, link), decode_route) for f in _FAMILIES)
-        return list(dict.fromkeys(route for some in by_family for route in some if route.table == table))
+        return list(dict.fromkeys(route for routes in by_family for route in routes if route.table == table))
 
     def rules(self, family: int) -> list[Rule]:
         return self._dump(get_rules(family), decode_rule)
@@ -143,19 +142,17 @@ class RtnetlinkSocket:
     def __enter__(self) -> "RtnetlinkSocket":
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_exception: object) -> None:
         self.close()
 
-    def _one(self, name: str, decode: Callable[[bytes], T]) -> T | None:
+    def _get_link(self, name: str, decode: Callable[[bytes], T]) -> T | None:
         kind, flags, body = get_link(name)
         self._socket.send(netlink.message(kind, flags | netlink.REQUEST, 1, body))
-        ((kind, _, answer),) = netlink.messages(self._socket.recv(_ANSWER_BYTES))
+        ((kind, _, response),) = netlink.messages(self._socket.recv(_RESPONSE_BYTES))
         if kind != netlink.ERROR:
-            return decode(answer)
-        if netlink.error_code(answer) != errno.ENODEV:
-            raise _error(f"for {name}", answer)
+            return decode(response)
+        if netlink.error_code(response) != errno.ENODEV:
+            raise _error(f"for {name}", response)
         return None
 
     def _send_batch(self, requests: Sequence[Request], first: int) -> list[tuple[int, bytes]]:
@@ -169,7 +166,7 @@ class RtnetlinkSocket:
         )
         errors = []
         while True:
-            for kind, number, body in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
+            for kind, number, body in netlink.messages(self._socket.recv(_RESPONSE_BYTES)):
                 if kind == netlink.ERROR and netlink.error_code(body):
                     errors.append((number, body))
                 if kind == netlink.ERROR and number == last:
@@ -180,16 +177,16 @@ class RtnetlinkSocket:
         self._socket.send(netlink.message(request_type, flags | netlink.REQUEST | netlink.DUMP, 1, body))
         bodies: list[bytes] = []
         while True:
-            for kind, _, answer in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
+            for kind, _, response in netlink.messages(self._socket.recv(_RESPONSE_BYTES)):
                 if kind not in (netlink.DONE, netlink.ERROR):
-                    bodies.append(answer)
-                elif netlink.error_code(answer) in (0, errno.ENOENT):  # a table without routes does not exist
-                    return [each for each in map(decode, bodies) if each is not None]
+                    bodies.append(response)
+                elif netlink.error_code(response) in (0, errno.ENOENT):  # a table without routes does not exist
+                    return [item for item in map(decode, bodies) if item is not None]
                 else:
-                    raise _error(f"for all of type {request_type}", answer)
+                    raise _error(f"for all of type {request_type}", response)
 
 
-def _existing(link: T | None, name: str) -> T:
+def _require_link(link: T | None, name: str) -> T:
     if link is None:
         raise OSError(errno.ENODEV, f"rtnetlink request for {name}: {os.strerror(errno.ENODEV)}")
     return link

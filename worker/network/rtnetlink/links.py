@@ -15,7 +15,7 @@ _STATE_UP = 6
 _INFO_KIND, _INFO_DATA, _INFO_PORT_KIND, _INFO_PORT_DATA, _VETH_PEER = 1, 2, 4, 5, 1
 _PORT_HAIRPIN, _PORT_ISOLATED = 4, 33
 _VXLAN_ID, _VXLAN_LOCAL, _VXLAN_LEARNING, _VXLAN_PORT, _VXLAN_LOCAL6 = 1, 4, 7, 15, 17
-_OF_FAMILIES, _IPV4_SETTINGS, _ROUTE_LOCALNET = 26, 1, 26
+_AF_SPEC, _IPV4_SETTINGS, _ROUTE_LOCALNET = 26, 1, 26
 _UP = 0x1
 
 LOOPBACK_INDEX = 1
@@ -82,13 +82,15 @@ def new_veth(
 
     Its other end is `peer` in the namespace open at that descriptor, and is down.
     """
-    both = wire.number(_MTU, mtu) if mtu else b""
-    other = _link(peer) + wire.number(_NAMESPACE, peer_namespace) + both
+    mtu_attribute = wire.number(_MTU, mtu) if mtu else b""
+    peer_end = _link(peer) + wire.number(_NAMESPACE, peer_namespace) + mtu_attribute
     if peer_address:
-        other += wire.hardware(_ADDRESS, peer_address)
-    info = text(_INFO_KIND, "veth") + nested(_INFO_DATA, nested(_VETH_PEER, other))
-    own = _link(name, index=index, up=True) + (wire.hardware(_ADDRESS, address) if address else b"") + both
-    return _NEWLINK, NEW, own + nested(_INFO, info)
+        peer_end += wire.hardware(_ADDRESS, peer_address)
+    info = text(_INFO_KIND, "veth") + nested(_INFO_DATA, nested(_VETH_PEER, peer_end))
+    local_end = (
+        _link(name, index=index, up=True) + (wire.hardware(_ADDRESS, address) if address else b"") + mtu_attribute
+    )
+    return _NEWLINK, NEW, local_end + nested(_INFO, info)
 
 
 def new_vxlan(name: str, address: str, vxlan: Vxlan, *, namespace: int | None = None) -> Request:
@@ -100,12 +102,12 @@ def new_vxlan(name: str, address: str, vxlan: Vxlan, *, namespace: int | None = 
         attribute(_VXLAN_PORT, struct.pack("!H", vxlan.port)),
     )
     info = nested(_INFO, text(_INFO_KIND, "vxlan"), nested(_INFO_DATA, *data))
-    return _NEWLINK, NEW, _link(name) + wire.hardware(_ADDRESS, address) + _in(namespace) + info
+    return _NEWLINK, NEW, _link(name) + wire.hardware(_ADDRESS, address) + _in_namespace(namespace) + info
 
 
 def new_link(name: str, kind: str, *, namespace: int | None = None) -> Request:
     """Create a device that is down and needs only a name, here or in the namespace open at a descriptor."""
-    return _NEWLINK, NEW, _link(name) + _in(namespace) + nested(_INFO, text(_INFO_KIND, kind))
+    return _NEWLINK, NEW, _link(name) + _in_namespace(namespace) + nested(_INFO, text(_INFO_KIND, kind))
 
 
 def link_up(index: int) -> Request:
@@ -125,8 +127,8 @@ def set_link(
     """Change the given attributes of a link; the others are unchanged."""
     numbers = ((_MTU, mtu), (_GROUP, group), (_MASTER, master))
     settings = b"".join(wire.number(kind, value) for kind, value in numbers if value)
-    note = attribute(_ALIAS, alias.encode()) if alias else b""
-    return _NEWLINK, 0, _link(name, up=up) + settings + note + _in(namespace)
+    alias_attribute = attribute(_ALIAS, alias.encode()) if alias else b""
+    return _NEWLINK, 0, _link(name, up=up) + settings + alias_attribute + _in_namespace(namespace)
 
 
 def set_hardware_address(name: str, address: str) -> Request:
@@ -137,7 +139,7 @@ def set_hardware_address(name: str, address: str) -> Request:
 def route_loopback_addresses(index: int) -> Request:
     """Let a link carry packets from and for 127.0.0.0/8, as its setting `route_localnet` does."""
     settings = nested(socket.AF_INET, nested(_IPV4_SETTINGS, wire.number(_ROUTE_LOCALNET, 1)))
-    return _NEWLINK, 0, _link(index=index) + nested(_OF_FAMILIES, settings)
+    return _NEWLINK, 0, _link(index=index) + nested(_AF_SPEC, settings)
 
 
 def port_up(name: str, *, bridge: int) -> Request:
@@ -235,7 +237,7 @@ def _link(name: str = "", *, index: int = 0, up: bool = False) -> bytes:
     return _LINK.pack(socket.AF_UNSPEC, 0, index, flags, flags) + (text(_NAME, name) if name else b"")
 
 
-def _in(namespace: int | None) -> bytes:
+def _in_namespace(namespace: int | None) -> bytes:
     return b"" if namespace is None else wire.number(_NAMESPACE, namespace)
 
 

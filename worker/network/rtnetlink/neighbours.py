@@ -13,7 +13,7 @@ _DESTINATION, _HARDWARE, _LINK = 1, 2, 8
 _PERMANENT = 0x80
 _SELF = 0x02
 
-_HEAD = struct.Struct("=BxxxiHBB")
+_HEADER = struct.Struct("=BxxxiHBB")
 
 
 class Neighbour(NamedTuple):
@@ -33,8 +33,8 @@ class FdbEntry(NamedTuple):
 
 
 def put_neighbour(neighbour: Neighbour) -> Request:
-    head = _HEAD.pack(wire.family_of(neighbour.address), neighbour.link, _PERMANENT, 0, 0)
-    return _NEWNEIGH, PUT, head + _pair(neighbour.address, neighbour.hardware_address)
+    header = _HEADER.pack(wire.family_of(neighbour.address), neighbour.link, _PERMANENT, 0, 0)
+    return _NEWNEIGH, PUT, header + _address_attributes(neighbour.address, neighbour.hardware_address)
 
 
 def del_neighbour(neighbour: Neighbour) -> Request:
@@ -42,8 +42,8 @@ def del_neighbour(neighbour: Neighbour) -> Request:
 
 
 def put_fdb_entry(entry: FdbEntry) -> Request:
-    head = _HEAD.pack(socket.AF_BRIDGE, entry.link, _PERMANENT, _SELF, 0)
-    return _NEWNEIGH, PUT, head + _pair(entry.remote, entry.hardware_address)
+    header = _HEADER.pack(socket.AF_BRIDGE, entry.link, _PERMANENT, _SELF, 0)
+    return _NEWNEIGH, PUT, header + _address_attributes(entry.remote, entry.hardware_address)
 
 
 def del_fdb_entry(entry: FdbEntry) -> Request:
@@ -52,29 +52,29 @@ def del_fdb_entry(entry: FdbEntry) -> Request:
 
 def get_neighbours(link: int) -> Request:
     """Return a dump request for the neighbours of a link; 0 means all links."""
-    return _GETNEIGH, 0, _HEAD.pack(socket.AF_UNSPEC, 0, 0, 0, 0) + (wire.number(_LINK, link) if link else b"")
+    return _GETNEIGH, 0, _HEADER.pack(socket.AF_UNSPEC, 0, 0, 0, 0) + (wire.number(_LINK, link) if link else b"")
 
 
 def get_fdb_entries(link: int) -> Request:
-    return _GETNEIGH, 0, _HEAD.pack(socket.AF_BRIDGE, link, 0, 0, 0)
+    return _GETNEIGH, 0, _HEADER.pack(socket.AF_BRIDGE, link, 0, 0, 0)
 
 
 def decode_neighbour(body: bytes) -> Neighbour | None:
     """Return None for an entry that is not permanent."""
-    _, link, state, _, _ = _HEAD.unpack_from(body)
+    _, link, state, _, _ = _HEADER.unpack_from(body)
     if not state & _PERMANENT:
         return None
-    attrs = attributes(body[_HEAD.size :])
+    attrs = attributes(body[_HEADER.size :])
     return Neighbour(link, wire.read_address(attrs[_DESTINATION]), attrs.get(_HARDWARE, b"").hex(":"))
 
 
 def decode_fdb_entry(body: bytes) -> FdbEntry | None:
     """Return None for an entry without a remote address."""
-    attrs = attributes(body[_HEAD.size :])
+    attrs = attributes(body[_HEADER.size :])
     if _DESTINATION not in attrs:
         return None
-    return FdbEntry(_HEAD.unpack_from(body)[1], attrs[_HARDWARE].hex(":"), wire.read_address(attrs[_DESTINATION]))
+    return FdbEntry(_HEADER.unpack_from(body)[1], attrs[_HARDWARE].hex(":"), wire.read_address(attrs[_DESTINATION]))
 
 
-def _pair(address: str, hardware_address: str) -> bytes:
+def _address_attributes(address: str, hardware_address: str) -> bytes:
     return wire.address(_DESTINATION, address) + wire.hardware(_HARDWARE, hardware_address)

@@ -12,16 +12,16 @@ from pyswarm.worker.network.rtnetlink.connection import GONE, RtnetlinkSocket
 
 
 class RetiredLinks:
-    """The retired links in the namespace of `rtnl`, including a predecessor's. The caller owns the socket."""
+    """The retired links in the namespace of `rtnl`, including a previous worker's. The caller owns the socket."""
 
     def __init__(self, rtnl: RtnetlinkSocket) -> None:
         self._rtnl = rtnl
-        self._may_be_any = True
+        self._needs_sweep = True
 
     def add(self, name: str) -> None:
         """Set a link down and free its name, if it exists. Its other end stays for now."""
         if (link := self._rtnl.state(name)) is not None:
-            self._may_be_any = True
+            self._needs_sweep = True
             self._rtnl.execute(links.retire_link(link.ifindex), accept=GONE)
 
     def delete_together(self, names: Collection[str]) -> None:
@@ -31,6 +31,6 @@ class RetiredLinks:
 
     def sweep(self) -> None:
         """Delete the retired links and their other ends."""
-        if self._may_be_any:
+        if self._needs_sweep:
             self._rtnl.execute([links.del_retired_links()], accept=GONE)
-            self._may_be_any = False
+            self._needs_sweep = False

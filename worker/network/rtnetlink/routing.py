@@ -24,14 +24,13 @@ KERNEL_PROTOCOL, STATIC_PROTOCOL = 2, 4
 UNICAST, LOCAL, BLACKHOLE, UNREACHABLE = 1, 2, 6, 7
 """Kinds of routes."""
 
-_HEAD = struct.Struct("=BBBBBBBBI")
+_HEADER = struct.Struct("=BBBBBBBBI")
 
 
 class Route(NamedTuple):
     """`destination` is the first address of a subnet: "0.0.0.0" or "::" with length 0 for all.
 
-    `is_on_link`: the gateway counts as a neighbour on `link`, whatever its address. `mtu` and `metric` 0 mean the
-    default.
+    `is_on_link`: the gateway is a neighbour on `link`, whatever its address. An `mtu` or `metric` of 0 is the default.
     """
 
     destination: str
@@ -81,15 +80,15 @@ def local_route(destination: str, prefix_length: int, link: int) -> Route:
 def get_routes(family: int, table: int, link: int) -> Request:
     """Return a dump request for a table's routes through a link; 0 means all links."""
     filters = wire.number(_TABLE, table) + (wire.number(_LINK, link) if link else b"")
-    return _GETROUTE, 0, _HEAD.pack(family, 0, 0, 0, 0, 0, 0, 0, 0) + filters
+    return _GETROUTE, 0, _HEADER.pack(family, 0, 0, 0, 0, 0, 0, 0, 0) + filters
 
 
 def decode_route(body: bytes) -> Route | None:
     """Return None for a route that is neither IPv4 nor IPv6."""
-    family, length, _, _, _, protocol, _, kind, flags = _HEAD.unpack_from(body)
+    family, length, _, _, _, protocol, _, kind, flags = _HEADER.unpack_from(body)
     if family not in _DEFAULT_METRIC:
         return None
-    attrs = attributes(body[_HEAD.size :])
+    attrs = attributes(body[_HEADER.size :])
     metric = wire.read_number(attrs.get(_METRIC))
     return Route(
         destination=wire.read_address(attrs.get(_DESTINATION)) or ("0.0.0.0" if family == socket.AF_INET else "::"),
@@ -107,7 +106,7 @@ def decode_route(body: bytes) -> Route | None:
 
 
 def new_rule(rule: Rule) -> Request:
-    body = _HEAD.pack(rule.family, 0, 0, 0, 0, 0, 0, _TO_TABLE, 0)
+    body = _HEADER.pack(rule.family, 0, 0, 0, 0, 0, 0, _TO_TABLE, 0)
     body += wire.number(_RULE_PRIORITY, rule.priority) + wire.number(_RULE_TABLE, rule.table)
     if rule.mask:
         body += wire.number(_RULE_MARK, rule.mark) + wire.number(_RULE_MASK, rule.mask)
@@ -119,12 +118,12 @@ def del_rule(rule: Rule) -> Request:
 
 
 def get_rules(family: int) -> Request:
-    return _GETRULE, 0, _HEAD.pack(family, 0, 0, 0, 0, 0, 0, 0, 0)
+    return _GETRULE, 0, _HEADER.pack(family, 0, 0, 0, 0, 0, 0, 0, 0)
 
 
 def decode_rule(body: bytes) -> Rule:
     """Decode a rule; its other selectors are ignored."""
-    attrs = attributes(body[_HEAD.size :])
+    attrs = attributes(body[_HEADER.size :])
     numbers = (wire.read_number(attrs.get(kind)) for kind in (_RULE_PRIORITY, _RULE_TABLE, _RULE_MARK, _RULE_MASK))
     priority, table, mark, mask = numbers
     return Rule(body[0], priority, table, mark, mask, attrs.get(_RULE_PROTOCOL, b"\0")[0])
@@ -133,7 +132,7 @@ def decode_rule(body: bytes) -> Rule:
 def _route(route: Route, scope: int) -> bytes:
     family, flags = wire.family_of(route.destination), _ON_LINK if route.is_on_link else 0
     parts = [
-        _HEAD.pack(family, route.prefix_length, 0, 0, 0, route.protocol, scope, route.kind, flags),
+        _HEADER.pack(family, route.prefix_length, 0, 0, 0, route.protocol, scope, route.kind, flags),
         wire.number(_TABLE, route.table),
         wire.address(_DESTINATION, route.destination),
     ]

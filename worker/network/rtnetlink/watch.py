@@ -20,7 +20,7 @@ _MESSAGES_MAX = 10_000
 """The limit per call: a container that keeps changing its namespace must not keep the reader busy."""
 
 _RTM_DELNETCONF = 81
-"""`RTM_DELNETCONF`, which accompanies the deletion of a link and does not name it."""
+"""Accompanies the deletion of a link, without naming the link."""
 
 _READ_BYTES = 64
 """How much of each message is read: a link's name comes first."""
@@ -93,6 +93,6 @@ def _subscribe(groups: Iterable[int]) -> socket.socket:
 
 
 def _is_learned_neighbour(message: bytes) -> bool:
-    """ARP and neighbour discovery cause these all the time."""
+    """ARP and neighbour discovery send these notifications constantly."""
     is_neighbour = netlink.HEADER.unpack_from(message)[1] == _NEW_NEIGHBOUR
     return is_neighbour and not int.from_bytes(message[_NEIGHBOUR_STATE], sys.byteorder) & _PERMANENT

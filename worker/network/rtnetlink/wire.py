@@ -39,5 +39,5 @@ def read_number(value: bytes | None) -> int:
 def read_address(value: bytes | None) -> str:
     if not value:
         return ""
-    # Not `socket.inet_ntop`: importing PySyncObj replaces that by a function for Windows.
+    # Not `socket.inet_ntop`: importing PySyncObj replaces it with a Windows-only function.
     return socket.inet_ntoa(value) if len(value) == 4 else str(IPv6Address(value))

@@ -41,7 +41,7 @@ class ContainerAccess(NamedTuple):
 
 
 class ProxiedPort(NamedTuple):
-    """A port at an IPv6 address that port_proxy.py relays. One that `is_requested` must be open, or the start fails."""
+    """A port at an IPv6 address that port_proxy.py relays. If `is_requested`, failing to open it fails the start."""
 
     protocol: str
     host_address: str
@@ -138,4 +138,4 @@ def _lines(verb: str, entries: Iterable[Entry], table: Table | None) -> str:
     for entry in sorted(entries):
         text = entry.key if verb == "delete" else f"{entry.key} : {entry.value}"
         by_map.setdefault((table or table_of(entry.family), entry.map), []).append(text)
-    return "".join(elements(verb, where, name, some) for (where, name), some in by_map.items())
+    return "".join(elements(verb, target, name, items) for (target, name), items in by_map.items())

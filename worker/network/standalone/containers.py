@@ -45,7 +45,7 @@ class StandaloneSandboxes:
         self, paths: NodePaths, machine: NodeNetwork, overlay: Overlay, names: DnsController, view_sync: ViewSync
     ) -> None:
         self._files = SandboxFiles(paths)
-        self._machine = machine
+        self._host = machine
         self._overlay = overlay
         self._dns = names
         self._view_sync = view_sync
@@ -62,7 +62,7 @@ class StandaloneSandboxes:
         return {id: sandbox for id, sandbox in self.present.items() if _has_namespace(sandbox)}
 
     async def repair(self) -> None:
-        """Remove overlay links that a predecessor did not record, and recreate those that were deleted since.
+        """Remove overlay links that the last worker did not record, and recreate those that were deleted since.
 
         Also listen again on the ports that are relayed.
         """
@@ -76,7 +76,7 @@ class StandaloneSandboxes:
                 if attachment.network_id not in attached.get(id, ()):
                     try:
                         await self._attach(id, attachment)
-                    except (SwarmError, OSError) as error:  # one container's lack keeps no worker from starting
+                    except (SwarmError, OSError) as error:  # one container must not keep the worker from starting
                         log.warning("failed to recreate a container's veth", container=id, reason=str(error))
         for id, sandbox in self.with_namespace().items():
             try:
@@ -84,17 +84,17 @@ class StandaloneSandboxes:
             except SwarmError as error:
                 log.warning("failed to reopen a container's port for IPv6", container=id, reason=error.message)
 
-    async def put(self, wanted: Sandbox) -> Sandbox:
+    async def put(self, desired: Sandbox) -> Sandbox:
         """Apply a container's desired sandbox, and return it with its address. A failure rolls it back."""
-        previous = self.present.get(wanted.id)
+        previous = self.present.get(desired.id)
         try:
-            applied = await self._apply(previous, wanted) if _has_namespace(wanted) else wanted
+            applied = await self._apply(previous, desired) if _has_namespace(desired) else desired
             self._files.write(applied)
         except BaseException:
             if previous is None:
-                await self._clear(wanted)
+                await self._clear(desired)
             elif _has_namespace(previous):
-                await self._roll_back(wanted, previous)
+                await self._roll_back(desired, previous)
             raise
         self.present[applied.id] = applied
         return applied
@@ -109,57 +109,56 @@ class StandaloneSandboxes:
     async def leave_cluster(self) -> None:
         """Take all containers off the cluster's networks."""
         for sandbox in list(self.present.values()):
-            if (
-                attachments := tuple(attachment for attachment in sandbox.attachments if attachment.is_of_node)
-            ) != sandbox.attachments:
+            attachments = tuple(attachment for attachment in sandbox.attachments if attachment.is_of_node)
+            if attachments != sandbox.attachments:
                 await self.put(with_attachments(sandbox, attachments, is_on_bridge=sandbox.is_on_bridge))
 
-    async def _roll_back(self, wanted: Sandbox, previous: Sandbox) -> None:
-        restored = self.present[previous.id] = await self._apply(wanted, previous)
+    async def _roll_back(self, desired: Sandbox, previous: Sandbox) -> None:
+        restored = self.present[previous.id] = await self._apply(desired, previous)
         if restored != previous:  # a recreated link may have a different address
             self._files.write(restored)
 
-    async def _apply(self, previous: Sandbox | None, wanted: Sandbox) -> Sandbox:
-        id, before = wanted.id, previous.attachments if previous is not None else ()
-        removed = [attachment for attachment in before if attachment not in wanted.attachments]
-        added = [attachment for attachment in wanted.attachments if attachment not in before]
-        is_relinked = previous is not None and previous.joining.link != wanted.joining.link
+    async def _apply(self, previous: Sandbox | None, desired: Sandbox) -> Sandbox:
+        id, old_attachments = desired.id, previous.attachments if previous is not None else ()
+        removed = [attachment for attachment in old_attachments if attachment not in desired.attachments]
+        added = [attachment for attachment in desired.attachments if attachment not in old_attachments]
+        is_relinked = previous is not None and previous.joining.link != desired.joining.link
         if is_relinked or (previous is not None and _loses_port_target(previous, removed)):
             await self._close_ports(id)  # before its address is free for another container
         # Removals come first: a new link to the default bridge may need an interface name and the default route.
-        if any(attachment.is_of_node for attachment in before):
-            await self._machine.set_bridge_ports(wanted, adds_links=False)
+        if any(attachment.is_of_node for attachment in old_attachments):
+            await self._host.set_bridge_ports(desired, adds_links=False)
         for attachment in removed:
             if not attachment.is_of_node:
                 await self._overlay.detach(id, network_id=attachment.network_id)
-        attached = await self._machine.attach(id, wanted.joining)
-        applied = replace(wanted, address=attached.address, gateway=attached.gateway)
+        attached = await self._host.attach(id, desired.joining)
+        applied = replace(desired, address=attached.address, gateway=attached.gateway)
         if applied.link_options != (previous.link_options if previous is not None else LinkOptions()):
             await asyncio.to_thread(apply_link_options, attached.namespace, applied.joining.link, applied.link_options)
-        if before or applied.attachments:
+        if old_attachments or applied.attachments:
             await self._view_sync.apply(leave_update(removed, self._view_sync.views))
             await self._view_sync.apply(join_update([applied], self._view_sync.views))
         if any(attachment.is_of_node for attachment in applied.attachments):
-            await self._machine.set_bridge_ports(applied, adds_links=True)
+            await self._host.set_bridge_ports(applied, adds_links=True)
         for attachment in added:
             if not attachment.is_of_node:
                 await self._attach(id, attachment)
         if removed or added or is_relinked:
             dns_source = await asyncio.to_thread(_finish_links, applied, attached.namespace, is_relinked=is_relinked)
-            await self._admit(applied, attached.namespace, dns_source)
+            await self._set_up_dns(applied, attached.namespace, dns_source)
         if applied.ports:
-            await self._machine.set_access(id, access_of(applied))
+            await self._host.set_access(id, access_of(applied))
             await self.proxy.put(id, proxied_ports(applied))
         return applied
 
     async def _close_ports(self, id: str) -> None:
         await self.proxy.put(id, ())
-        await self._machine.set_access(id, ContainerAccess())
+        await self._host.set_access(id, ContainerAccess())
 
     async def _attach(self, id: str, attachment: SandboxAttachment) -> None:
         await self._overlay.attach(
             id,
-            self._machine.namespace_of(id),
+            self._host.namespace_of(id),
             network_id=attachment.network_id,
             address=attachment.address,
             link=attachment.link,
@@ -167,21 +166,21 @@ class StandaloneSandboxes:
         )
         if attachment.options != LinkOptions():
             await asyncio.to_thread(
-                apply_link_options, self._machine.namespace_of(id), attachment.link, attachment.options
+                apply_link_options, self._host.namespace_of(id), attachment.link, attachment.options
             )
 
-    async def _admit(self, sandbox: Sandbox, namespace: Path, dns_source: str) -> None:
+    async def _set_up_dns(self, sandbox: Sandbox, namespace: Path, dns_source: str) -> None:
         if not sandbox.attachments:
             await self._dns.dismiss(sandbox.id)
             return
-        given = sandbox.dns_servers or (sandbox.gateway or self._machine.gateway, *host_dns_servers())
+        nameservers = sandbox.dns_servers or (sandbox.gateway or self._host.gateway, *host_dns_servers())
         await self._dns.admit(
             sandbox.id,
             namespace,
             address=dns_source,
             dns_servers=sandbox.dns_servers,
             dns_search=sandbox.dns_search,
-            redirects=None if sandbox.has_names else given,
+            redirects=None if sandbox.has_names else nameservers,
             links=[link for attachment in sandbox.attachments for link in attachment.links],
         )
 
@@ -192,10 +191,10 @@ class StandaloneSandboxes:
             await self._dns.dismiss(sandbox.id)
             await self._overlay.detach(sandbox.id)
             if any(attachment.is_of_node for attachment in sandbox.attachments):
-                await self._machine.remove_bridge_ports(sandbox.id)
+                await self._host.remove_bridge_ports(sandbox.id)
             await self._view_sync.apply(leave_update(sandbox.attachments, self._view_sync.views))
         if _has_namespace(sandbox):
-            await self._machine.detach(sandbox.id)
+            await self._host.detach(sandbox.id)
 
 
 def _has_namespace(sandbox: Sandbox) -> bool:
@@ -204,7 +203,7 @@ def _has_namespace(sandbox: Sandbox) -> bool:
 
 def _loses_port_target(sandbox: Sandbox, removed: Collection[SandboxAttachment]) -> bool:
     targets = {port_target_of(sandbox, family) for family in FAMILIES} - {""} if sandbox.ports else set()
-    return any(each.address in targets or each.ipv6_address in targets for each in removed)
+    return any(link.address in targets or link.ipv6_address in targets for link in removed)
 
 
 def _finish_links(sandbox: Sandbox, namespace: Path, *, is_relinked: bool) -> str:

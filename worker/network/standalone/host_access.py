@@ -16,7 +16,7 @@ from pyswarm.worker.network.standalone.access_rules import ContainerAccess
 
 log = get_logger(__name__)
 
-_NONE = ContainerAccess()
+_NO_ACCESS = ContainerAccess()
 
 
 class HostAccess:
@@ -25,42 +25,42 @@ class HostAccess:
     def __init__(self, packet_filter: PacketFilter, tracked: TrackedFlows, firewall: Firewall) -> None:
         self._firewall = firewall
         self._filter = packet_filter
-        self._tracked = tracked
-        self._of: dict[str, ContainerAccess] = {}
+        self._flows = tracked
+        self._by_container: dict[str, ContainerAccess] = {}
         self._tables: set[scripts.Table] = set()
         self._needs_rewrite = False
-        self._written = dumps.RuleCounts()
+        self._rule_counts = dumps.RuleCounts()
 
     def start(self, access: Mapping[str, ContainerAccess]) -> None:
         """Replace all access rules by these, without interrupting traffic."""
-        self._of = {id: each for id, each in access.items() if each != _NONE}
+        self._by_container = {id: ports for id, ports in access.items() if ports != _NO_ACCESS}
         self._update_firewall()
         self.rewrite()
 
-    def put(self, id: str, wanted: ContainerAccess = _NONE) -> None:
+    def put(self, id: str, desired: ContainerAccess = _NO_ACCESS) -> None:
         """Replace one container's access rules."""
-        previous = self._of.pop(id, _NONE)
-        if wanted != _NONE:
-            self._of[id] = wanted
-        if previous == wanted:
+        previous = self._by_container.pop(id, _NO_ACCESS)
+        if desired != _NO_ACCESS:
+            self._by_container[id] = desired
+        if previous == desired:
             return
-        if previous.bound_ports != wanted.bound_ports:
+        if previous.bound_ports != desired.bound_ports:
             self._update_firewall()
-        self._change(previous.entries - wanted.entries, wanted.entries - previous.entries)
+        self._change(previous.entries - desired.entries, desired.entries - previous.entries)
         # Only the first packet is DNATed: a client that keeps sending would never reach the port's new owner.
-        is_own = cache(listeners.is_local_address)
-        toggled = [port for port, _ in previous.opened ^ wanted.opened if port.protocol == "udp"]
-        self._tracked.delete_flows(toggled, lambda _, entry: is_own(entry.address))
+        is_local = cache(listeners.is_local_address)
+        toggled = [port for port, _ in previous.opened ^ desired.opened if port.protocol == "udp"]
+        self._flows.delete_flows(toggled, lambda _, entry: is_local(entry.address))
         # A tracked connection would lead to the next container at that address, whether it publishes the port or not.
-        self._tracked.delete_connections_to(previous.opened - wanted.opened)
+        self._flows.delete_connections_to(previous.opened - desired.opened)
 
     def resync(self, *, have_rules_changed: bool) -> None:
         """Restore what other programs have removed."""
-        if self._needs_rewrite or (have_rules_changed and not self._written.is_intact()):
+        if self._needs_rewrite or (have_rules_changed and not self._rule_counts.is_intact()):
             self.rewrite()
 
     def _update_firewall(self) -> None:
-        self._firewall.protect_ports([port for each in self._of.values() for port in each.bound_ports])
+        self._firewall.protect_ports([port for access in self._by_container.values() for port in access.bound_ports])
 
     def _change(self, removed: Collection[rules.Entry], added: Collection[rules.Entry]) -> None:
         if not self._needs_rewrite and all(rules.table_of(entry.family) in self._tables for entry in added):
@@ -75,13 +75,13 @@ class HostAccess:
 
     def rewrite(self) -> None:
         self._needs_rewrite = True
-        entries = [entry for each in self._of.values() for entry in each.entries]
+        entries = [entry for access in self._by_container.values() for entry in access.entries]
         families = [family for family in FAMILIES if any(entry.family == family for entry in entries)]
-        self._tables, listed = set(map(rules.table_of, families)), dumps.tables()
-        steps = [scripts.removal_with_shadows([table for table in rules.TABLES if table not in self._tables], listed)]
+        self._tables, existing = set(map(rules.table_of, families)), dumps.tables()
+        steps = [scripts.removal_with_shadows([table for table in rules.TABLES if table not in self._tables], existing)]
         for family in families:
             table_script = partial(rules.table_script, family=family, entries=entries)
-            steps += scripts.replacement(rules.table_of(family), table_script, listed)
+            steps += scripts.replacement(rules.table_of(family), table_script, existing)
         for step in filter(None, steps):
             self._filter.run(step)
-        self._needs_rewrite, self._written = False, dumps.RuleCounts(self._tables)
+        self._needs_rewrite, self._rule_counts = False, dumps.RuleCounts(self._tables)

@@ -18,7 +18,7 @@ def apply_link_options(namespace: Path, link: str, options: LinkOptions) -> None
 def _apply(link: str, options: LinkOptions) -> None:
     with RtnetlinkSocket() as rtnl:
         index = rtnl.existing_state(link).ifindex
-        addresses = [rtnetlink.new_address(index, each, 64 if ":" in each else 16) for each in options.link_local]
+        addresses = [rtnetlink.new_address(index, ip, 64 if ":" in ip else 16) for ip in options.link_local]
         rtnl.execute(addresses, accept=EXISTS)
     for key, value in options.sysctls:
         *directories, _, name = key.split(".")
