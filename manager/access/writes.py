@@ -61,12 +61,10 @@ class PlanCheck:
     def refusals(self, change: Change) -> Iterator[Refusal]:
         if isinstance(change, Expect):
             return
-        new = None if isinstance(change, Delete) else change.object
-        kind, id = (
-            (change.kind, change.id)
-            if isinstance(change, Delete)
-            else (KIND_OF[type(change.object)].name, change.object.id)
-        )
+        if isinstance(change, Delete):
+            new, kind, id = None, change.kind, change.id
+        else:
+            new, kind, id = change.object, KIND_OF[type(change.object)].name, change.object.id
         old = self._snapshot.get(kind, id)
         if self._rights.role < UserRole.OPERATOR:
             yield Refusal("", "", "", "a viewer may not change anything", _ASK_ADMIN)

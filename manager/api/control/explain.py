@@ -97,8 +97,7 @@ def _masked(explanation: Explanation, rights: Rights) -> Explanation:
 def explanation_message(explanation: Explanation, version: int) -> pb.Explanation:
     groups = [
         pb.NodeGroup(
-            nodes=group.nodes,
-            verdicts=[pb.FilterVerdict(filter=v.filter, refusal=v.refusal) for v in group.verdicts],
+            nodes=group.nodes, verdicts=[pb.FilterVerdict(filter=v.filter, refusal=v.refusal) for v in group.verdicts]
         )
         for group in explanation.groups
     ]

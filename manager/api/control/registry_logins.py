@@ -51,9 +51,7 @@ class RegistryLoginMethods:
         decide.check_can_store_logins(self._store.view)
         is_verified = await self._verify(registry, login)
         await self._writer.update(
-            lambda snapshot: decide.set_cluster_login(
-                snapshot, require_cluster(snapshot), registry, login, now=self._clock.now()
-            )
+            lambda view: decide.set_cluster_login(view, require_cluster(view), registry, login, now=self._clock.now())
         )
         log.info("stored the cluster's registry login", registry=registry)
         return pb.SetRegistryLoginResponse(is_verified=is_verified)

@@ -116,10 +116,8 @@ class PayloadMethods:
     async def ListSecrets(self, request: pb.ListSecretsRequest, context: Any) -> pb.ListSecretsResponse:
         await self._consensus.read_barrier()
         snapshot = await visible_part(self._store.view, caller_rights())
-        secrets = find_secrets(snapshot, request.ids)
-        return pb.ListSecretsResponse(
-            secrets=[to_message(s, types_pb2.Secret) for s in secrets], version=snapshot.version
-        )
+        secrets = [to_message(secret, types_pb2.Secret) for secret in find_secrets(snapshot, request.ids)]
+        return pb.ListSecretsResponse(secrets=secrets, version=snapshot.version)
 
     async def CreateConfig(self, request: pb.CreateConfigRequest, context: Any) -> types_pb2.Config:
         spec = await off_loop_for_templates([request.spec.template_driver], lambda: config_spec(request.spec))
@@ -140,10 +138,8 @@ class PayloadMethods:
         await self._consensus.read_barrier()
         rights = caller_rights()
         snapshot = await visible_part(self._store.view, rights)
-        configs = find_configs(snapshot, request.ids)
-        return pb.ListConfigsResponse(
-            configs=[to_message(rights.redact(c), types_pb2.Config) for c in configs], version=snapshot.version
-        )
+        configs = [to_message(rights.redact(c), types_pb2.Config) for c in find_configs(snapshot, request.ids)]
+        return pb.ListConfigsResponse(configs=configs, version=snapshot.version)
 
     async def RotatePayload(self, request: pb.RotatePayloadRequest, context: Any) -> pb.RotatePayloadResponse:
         rotation: Rotation | None = None

@@ -6,7 +6,7 @@ leader; `common/rpc/forward.py` forwards them.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -47,7 +47,7 @@ from pyswarm.manager.explain.explanation import task_name
 from pyswarm.manager.leader.roles import check_demotion
 from pyswarm.manager.operations.nodes import check_may_manage, remove_node
 from pyswarm.manager.orchestrator.moves.rebalance import PlannedMove, check_can_be_rebalanced, rebalance
-from pyswarm.manager.raft.port import Consensus, Member
+from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Change, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
@@ -73,8 +73,6 @@ class ControlServicer(
     WriteMethods,
     control_pb2_grpc.ControlServicer,
 ):
-    """Serves the Control API of one manager."""
-
     def __init__(
         self,
         *,
@@ -138,10 +136,6 @@ class ControlServicer(
             (self._listed_nodes.of(with_reachability(rights.redact(node), members, self._consensus)) for node in nodes),
         )
 
-    def _node_message(self, node: Node, members: Sequence[Member]) -> types_pb2.Node:
-        """Encode the node, with its manager status filled in from the current Raft state."""
-        return to_message(with_reachability(node, members, self._consensus), types_pb2.Node)
-
     async def UpdateNode(self, request: pb.UpdateNodeRequest, context: Any) -> types_pb2.Node:
         spec = from_message(request.spec, NodeSpec)
         validate_node_spec(spec)
@@ -166,7 +160,7 @@ class ControlServicer(
         version, plan = await self._writer.update(update)
         written = plan.written(Node, version)
         assert written is not None
-        return self._node_message(written, self._consensus.members())
+        return to_message(with_reachability(written, self._consensus.members(), self._consensus), types_pb2.Node)
 
     async def RemoveNode(self, request: pb.RemoveNodeRequest, context: Any) -> pb.RemoveNodeResponse:
         def remove(snapshot: Snapshot) -> Plan:

@@ -49,11 +49,8 @@ class StackMethods:
         return await self._write(await self._validated_decision(request))
 
     async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.ApplyStackResponse:
-        return await self._write(
-            lambda snapshot: rollback_stack(
-                _if_visible(snapshot, request.name), request.name, new_id=self._entropy.new_id
-            )
-        )
+        name, new_id = request.name, self._entropy.new_id
+        return await self._write(lambda snapshot: rollback_stack(_if_visible(snapshot, name), name, new_id=new_id))
 
     async def RemoveStack(self, request: pb.RemoveStackRequest, context: Any) -> pb.RemoveStackResponse:
         removed = await self._write(lambda snapshot: remove_stack(_if_visible(snapshot, request.name), request.name))
@@ -157,6 +154,7 @@ def _planned_service(
 ) -> pb.PlannedService:
     specs = changed_specs(snapshot, after, change.id)
     service = after.service(change.id)
+    starts_after = describe_dependencies(service.spec.depends_on) if service and service.hold is not None else ""
     return pb.PlannedService(
         change=_change_message(change),
         differences=() if specs is None else differences(*map(as_requested, specs)),
@@ -166,9 +164,7 @@ def _planned_service(
             pb.PlannedTask(slot=t.slot, node=t.node, instead_of=t.instead_of, why_not=rights.mask(t.why_not))
             for t in prediction.starts
         ],
-        starts_after=describe_dependencies(service.spec.depends_on)
-        if service is not None and service.hold is not None
-        else "",
+        starts_after=starts_after,
     )
 
 

@@ -46,11 +46,7 @@ async def watch_events(store: Store, request: pb.WatchRequest) -> AsyncIterator[
 
 
 def selectors_of(request: pb.WatchRequest) -> frozenset[Selector]:
-    """Return the narrowest store selectors that cover the request.
-
-    Raises:
-        InvalidArgument: the request names a kind that cannot be watched, or a negative version.
-    """
+    """Return the narrowest store selectors that cover the request. Raises InvalidArgument like `watch_events`."""
     unknown = sorted(set(request.kinds) - set(WATCHABLE))
     if unknown:
         raise InvalidArgument(f"cannot watch {', '.join(unknown)}", remedy=f"Watch any of {', '.join(WATCHABLE)}.")

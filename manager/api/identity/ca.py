@@ -100,9 +100,8 @@ class _Issuer:
         """Issue a new certificate to the authenticated node `caller`. Raises SwarmError."""
         self._check_time()
         try:
-            role = certified_role(
-                certified_node(self._store.view, caller.node_id), Role(request.role), shown=caller.role
-            )
+            node = certified_node(self._store.view, caller.node_id)
+            role = certified_role(node, Role(request.role), shown=caller.role)
             certificate = await self._certify_node(request.csr_pem, caller.node_id, role)
             issued_at = certificate.not_valid_before_utc.timestamp()
             # A deposed leader that has not noticed yet must not hand out a role that has since been revoked.
@@ -126,9 +125,8 @@ class BootstrapServicer(_Issuer, ca_pb2_grpc.BootstrapServicer):
     async def GetRootCertificate(
         self, request: pb.GetRootCertificateRequest, context: Any
     ) -> pb.GetRootCertificateResponse:
-        root = self._cluster().root_ca.bundle_pem
         return pb.GetRootCertificateResponse(
-            certificate_pem=root,
+            certificate_pem=self._cluster().root_ca.bundle_pem,
             time=self._clock.now(),
             admits_engine_nodes=can_store(self._store.view, "NodeDescription.runtime"),
         )
