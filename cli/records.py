@@ -27,7 +27,7 @@ class ServiceRow(Struct, frozen=True):
 
 
 class TaskList(Struct, frozen=True):
-    """Tasks with what is needed to show them."""
+    """Tasks, with the revisions, nodes and services that are needed to display them."""
 
     tasks: tuple[Task, ...]
     revisions: dict[str, Revision]

@@ -34,7 +34,7 @@ class SelectedContext:
         self.notify(f"Using {self}")
 
     def notify(self, message: str) -> None:
-        """Print a message on standard error, once for each command however often it connects."""
+        """Print a message on standard error, only once even if the command connects several times."""
         if message not in self._printed:
             self._printed.add(message)
             click.echo(message, err=True)
@@ -67,7 +67,7 @@ def select_settings(*, root: str, host: str, context: str) -> Settings:
         host = os.environ.get("PYSWARM_HOST", "")
     if host:
         return Settings(paths, host)
-    # Also when it is empty: a CI job whose secret is missing must fail, and not act on some other cluster.
+    # Use the variable even if it is empty: a CI job whose secret is missing must fail, not act on another cluster.
     if not context and CREDENTIALS_VARIABLE in os.environ:
         return Settings(paths, context=SelectedContext(CREDENTIALS_VARIABLE, os.environ[CREDENTIALS_VARIABLE]))
     # `--root` names a node on this machine, such as one of a lab, so the current context does not apply.
@@ -79,7 +79,7 @@ def current_context() -> str:
     """Return the name that `context use` has set, or ""."""
     try:
         return current_context_file().read_bytes().decode("utf-8-sig", errors="replace").strip()
-    except (FileNotFoundError, NotADirectoryError, PermissionError):  # the last: HOME is another user's
+    except (FileNotFoundError, NotADirectoryError, PermissionError):  # PermissionError: HOME is another user's
         return ""
 
 
@@ -89,8 +89,8 @@ def current_context_file() -> Path:
 
 def config_directory() -> Path:
     """Return `PYSWARM_CONFIG`, or else the platform's directory for a user's configuration."""
-    if chosen := os.environ.get("PYSWARM_CONFIG"):
-        return Path(chosen)
-    usual = Path(click.get_app_dir("pyswarm"))
+    if override := os.environ.get("PYSWARM_CONFIG"):
+        return Path(override)
+    default = Path(click.get_app_dir("pyswarm"))
     # The XDG specification says to ignore an empty or relative XDG_CONFIG_HOME.
-    return usual if usual.is_absolute() else Path(os.path.expanduser("~/.config/pyswarm"))
+    return default if default.is_absolute() else Path(os.path.expanduser("~/.config/pyswarm"))

@@ -1,6 +1,6 @@
 """Turn one scrape's readings into Prometheus' text format (no I/O).
 
-Nothing is kept between scrapes, so the series of a removed object end. A figure that is not known has no series.
+Nothing is kept between scrapes, so the series of a removed object end. An unknown value has no series.
 """
 
 from collections import defaultdict
@@ -42,7 +42,7 @@ def render(readings: Readings) -> bytes:
         if readings.cluster is not None:
             _add_oom_kills(series, readings.cluster, readings.usage)
     if readings.external_cas is not None:
-        for url, problem in {each.url: each.problem for each in readings.external_cas.external_cas}.items():
+        for url, problem in {ca.url: ca.problem for ca in readings.external_cas.external_cas}.items():
             series.add("external_ca_up", not problem, url)
     if readings.backups is not None:
         for report in readings.backups.volumes:

@@ -15,7 +15,7 @@ class Panel(NamedTuple):
     title: str
     unit: str
     queries: Mapping[str, str]
-    """By legend."""
+    """Queries by their legend."""
 
 
 class Stat(NamedTuple):
@@ -24,7 +24,7 @@ class Stat(NamedTuple):
     title: str
     query: str
     colors: tuple[str, str] = ("text", "text")
-    """For 0, and for 1 or more."""
+    """The colors for 0, and for 1 or more."""
     unit: str = "none"
 
 
@@ -46,7 +46,7 @@ def _top(expression: str) -> str:
     return f"topk(15, {expression})"
 
 
-def _share(name: str, kind: str) -> str:
+def _ratio_of_total(name: str, kind: str) -> str:
     part, total = _select(name, f'kind="{kind}"'), _select(name, 'kind="total"')
     return _top(f"{part} / ignoring (kind) {total}")
 
@@ -82,11 +82,11 @@ _ROWS: Final[Mapping[str, tuple[Panel, ...]]] = {
         ),
     ),
     "Nodes": (
-        Panel("CPU used", "percentunit", {_NODE: _share("node_cpu_cores", "used")}),
-        Panel("Memory used", "percentunit", {_NODE: _share("node_memory_bytes", "used")}),
-        Panel("Disk used", "percentunit", {_NODE: _share("node_disk_bytes", "used")}),
-        Panel("CPU reserved", "percentunit", {_NODE: _share("node_cpu_cores", "reserved")}),
-        Panel("Memory reserved", "percentunit", {_NODE: _share("node_memory_bytes", "reserved")}),
+        Panel("CPU used", "percentunit", {_NODE: _ratio_of_total("node_cpu_cores", "used")}),
+        Panel("Memory used", "percentunit", {_NODE: _ratio_of_total("node_memory_bytes", "used")}),
+        Panel("Disk used", "percentunit", {_NODE: _ratio_of_total("node_disk_bytes", "used")}),
+        Panel("CPU reserved", "percentunit", {_NODE: _ratio_of_total("node_cpu_cores", "reserved")}),
+        Panel("Memory reserved", "percentunit", {_NODE: _ratio_of_total("node_memory_bytes", "reserved")}),
         Panel("Pressure", "percentunit", {"{{node}} {{resource}}": _top(_select("node_pressure_ratio"))}),
     ),
     "Managers": (
@@ -148,8 +148,8 @@ def _panels() -> Iterator[dict[str, Any]]:
         yield {**_stat(stat), "gridPos": {"x": position * width, "y": 0, "w": width, "h": 4}}
     y, width, height = 4, _GRID_COLUMNS // 3, 8
     for title, panels in _ROWS.items():
-        position_of_row = {"x": 0, "y": y, "w": _GRID_COLUMNS, "h": 1}
-        yield {"type": "row", "title": title, "collapsed": False, "panels": [], "gridPos": position_of_row}
+        row_position = {"x": 0, "y": y, "w": _GRID_COLUMNS, "h": 1}
+        yield {"type": "row", "title": title, "collapsed": False, "panels": [], "gridPos": row_position}
         y += 1
         for start in range(0, len(panels), 3):
             for column, panel in enumerate(panels[start : start + 3]):
@@ -163,7 +163,7 @@ def _stat(stat: Stat) -> dict[str, Any]:
         "type": "stat",
         "title": stat.title,
         "datasource": _DATA_SOURCE,
-        # An instant query shows "No data" for a missing figure; a range query would show the last known one.
+        # An instant query shows "No data" for a missing value; a range query would show the last known one.
         "targets": [{"refId": "A", "expr": stat.query, "instant": True}],
         "fieldConfig": {
             "defaults": {"unit": stat.unit, "thresholds": {"mode": "absolute", "steps": steps}},

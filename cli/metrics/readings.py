@@ -35,7 +35,7 @@ class Readings:
     routes: RouteOverview | None = None
     per_task: bool = False
     failure: SwarmError | None = None
-    """Why the first missing part is missing."""
+    """The error of the first call that failed."""
 
     @property
     def is_empty(self) -> bool:
@@ -48,7 +48,7 @@ async def read_metrics(client: ControlClient, *, per_task: bool) -> Readings:
     ca_status = service_stub(client.channel, ca_pb2, "CAStatus")
     usage_request = usage_pb2.GetUsageRequest(with_services=True, with_nodes=True, with_tasks=per_task)
     # Two groups, because `gather` is typed for at most six arguments.
-    figures = asyncio.gather(
+    first_group = asyncio.gather(
         _result_of(client.raft_status()),
         _result_of(metrics.ListManagerMetrics(metrics_pb2.ListManagerMetricsRequest())),
         _result_of(metrics.GetClusterMetrics(metrics_pb2.GetClusterMetricsRequest())),
@@ -56,7 +56,7 @@ async def read_metrics(client: ControlClient, *, per_task: bool) -> Readings:
         _result_of(ca_status.CheckExternalCAs(ca_pb2.CheckExternalCAsRequest())),
     )
     (raft, managers, cluster, usage, external_cas), backups, routes = await asyncio.gather(
-        figures, _result_of(_read_backups(client)), _result_of(RoutesClient(client.channel).routes_if_supported())
+        first_group, _result_of(_read_backups(client)), _result_of(RoutesClient(client.channel).routes_if_supported())
     )
     results = raft, managers, cluster, usage, external_cas, backups, routes
     return Readings(
@@ -73,7 +73,7 @@ async def read_metrics(client: ControlClient, *, per_task: bool) -> Readings:
 
 
 async def _read_backups(client: ControlClient) -> BackupOverview:
-    """A user who is limited to stacks does not ask for the targets: each refusal would be in the audit log."""
+    """Skip the targets for a user who is limited to stacks, because each refusal would be in the audit log."""
     users = service_stub(client.channel, users_pb2, "Users")
     identity = await none_if_unknown(users.WhoAmI(users_pb2.WhoAmIRequest()))
     return await read_backup_overview(client, with_targets=identity is None or not identity.user.spec.stacks)
@@ -81,7 +81,7 @@ async def _read_backups(client: ControlClient) -> BackupOverview:
 
 async def _result_of(call: Awaitable[T]) -> T | SwarmError:
     try:
-        # Not the call's own timeout, which starts again whenever a context fails over to another manager.
+        # Do not use the call's own timeout, which restarts whenever a context fails over to another manager.
         async with asyncio.timeout(TIMEOUT_SECONDS):
             with requiring_upgraded_managers("a manager runs an older version, which has no metrics"):
                 return await call

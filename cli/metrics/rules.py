@@ -19,7 +19,7 @@ class Alert(NamedTuple):
     """How long the expression must hold; "" fires at once."""
     summary: str
     command: str
-    """What to run next."""
+    """The command that the operator should run next."""
 
 
 _NO_LEADER: Final = "max without (node, node_id) (pyswarm_manager_has_leader) == 0"

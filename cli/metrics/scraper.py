@@ -42,21 +42,21 @@ class Scraper:
         self._clock = clock
         self._latest = Scrape(b"", None)
         self._read_at = -inf
-        self._is_wanted = asyncio.Event()
+        self._read_requested = asyncio.Event()
         self._published = asyncio.Condition()
 
     async def scrape(self) -> Scrape:
         """Return recent metrics. Concurrent callers share one reading, which has a deadline."""
         async with self._published:
             if self._clock.monotonic() - self._read_at >= CACHE_SECONDS:
-                self._is_wanted.set()
+                self._read_requested.set()
                 await self._published.wait()
         return self._latest
 
     async def run(self) -> None:
-        """Read whenever a scrape waits, until cancelled."""
+        """Read the metrics whenever a scrape requests them, until cancelled."""
         while True:
-            await self._is_wanted.wait()
+            await self._read_requested.wait()
             try:
                 await self._read_while_connected()
             except SwarmError as error:
@@ -68,7 +68,7 @@ class Scraper:
             readings = await read_metrics(client, per_task=self._per_task)
             await self._publish(readings)
             while not readings.is_empty:
-                await self._is_wanted.wait()
+                await self._read_requested.wait()
                 readings = await read_metrics(client, per_task=self._per_task)
                 if isinstance(readings.failure, PermissionDenied):
                     break  # the certificate may have expired; a new connection renews it, within this scrape
@@ -92,5 +92,5 @@ class Scraper:
             self._report("The metrics are complete again.")
         async with self._published:
             self._latest, self._read_at = Scrape(render(readings), failure), self._clock.monotonic()
-            self._is_wanted.clear()
+            self._read_requested.clear()
             self._published.notify_all()

@@ -10,7 +10,7 @@ SLOTS_SHOWN_MAX = 20
 """With more slots than this, only the total is shown, as in Docker."""
 
 WAITS_SHOWN_MAX = 5
-"""The most wait reasons to show when slots are not listed individually."""
+"""The maximum number of wait reasons to show when slots are not listed individually."""
 
 _BAR_WIDTH = 50
 _STEPS: Mapping[TaskState, int] = {
@@ -35,31 +35,33 @@ def bars(progresses: Sequence[ServiceProgress], *, width: int, height: int) -> l
     return [line[: width - 1] for line in lines]
 
 
-def change_lines(before: ServiceProgress | None, now: ServiceProgress) -> list[str]:
+def change_lines(previous: ServiceProgress | None, current: ServiceProgress) -> list[str]:
     """Return the lines that describe what changed, for output that is not a terminal."""
     lines = []
-    if before is None or (before.done, before.desired) != (now.done, now.desired):
-        lines.append(f"{now.name}: {now.done}/{now.desired} {now.target_state}")
-    errors = {slot.error for slot in before.slots} if before is not None else set()
-    for slot in now.slots:
+    if previous is None or (previous.done, previous.desired) != (current.done, current.desired):
+        lines.append(f"{current.name}: {current.done}/{current.desired} {current.target_state}")
+    errors = {slot.error for slot in previous.slots} if previous is not None else set()
+    for slot in current.slots:
         if slot.error and slot.error not in errors:
             errors.add(slot.error)
-            lines.append(f"{now.name}.{slot.name}: {slot.error}")
-    earlier_waits = {slot.wait for slot in before.slots} if before is not None else set()
-    waits = {slot.wait: slot.name for slot in reversed(now.slots) if slot.wait and slot.wait not in earlier_waits}
-    lines += [f"{now.name}.{name}: {wait}" for wait, name in reversed(waits.items())][:WAITS_SHOWN_MAX]
-    if now.outcome is Convergence.CONVERGED:
-        is_new = before is None or before.outcome is not Convergence.CONVERGED
-        lines += [f"verify: {now.note}"] if is_new else []
-    elif now.outcome is Convergence.WORKING and now.note and not _is_note_repeated(before, now):
-        lines.append(f"{now.name}: {now.note}")
+            lines.append(f"{current.name}.{slot.name}: {slot.error}")
+    earlier_waits = {slot.wait for slot in previous.slots} if previous is not None else set()
+    waits = {slot.wait: slot.name for slot in reversed(current.slots) if slot.wait and slot.wait not in earlier_waits}
+    lines += [f"{current.name}.{name}: {wait}" for wait, name in reversed(waits.items())][:WAITS_SHOWN_MAX]
+    if current.outcome is Convergence.CONVERGED:
+        is_new = previous is None or previous.outcome is not Convergence.CONVERGED
+        lines += [f"verify: {current.note}"] if is_new else []
+    elif current.outcome is Convergence.WORKING and current.note and not _is_note_repeated(previous, current):
+        lines.append(f"{current.name}: {current.note}")
     return lines
 
 
-def _is_note_repeated(before: ServiceProgress | None, now: ServiceProgress) -> bool:
+def _is_note_repeated(previous: ServiceProgress | None, current: ServiceProgress) -> bool:
     """Whether the note was already printed. All steps of a countdown count as one note."""
-    is_countdown = now.note.startswith("Waiting ")
-    return before is not None and (before.note == now.note or (is_countdown and before.note.startswith("Waiting ")))
+    is_countdown = current.note.startswith("Waiting ")
+    return previous is not None and (
+        previous.note == current.note or (is_countdown and previous.note.startswith("Waiting "))
+    )
 
 
 def _service_lines(progress: ServiceProgress, show_name: bool) -> list[str]:

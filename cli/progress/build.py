@@ -57,20 +57,20 @@ class BuildLines:
             step.last.append(update.text)
             return [update.text]
         if update.kind == _Update.OUTPUT:
-            *whole, rest = (step.partial_lines.get(update.is_stderr, b"") + update.data).split(b"\n")
-            whole, step.partial_lines[update.is_stderr] = (
-                ([*whole, rest], b"") if len(rest) > _LINE_BYTES_MAX else (whole, rest)
+            *complete, rest = (step.partial_lines.get(update.is_stderr, b"") + update.data).split(b"\n")
+            complete, step.partial_lines[update.is_stderr] = (
+                ([*complete, rest], b"") if len(rest) > _LINE_BYTES_MAX else (complete, rest)
             )
-            return self._timed(step, whole, seconds)
+            return self._timestamped(step, complete, seconds)
         step.ended_at = update.at
         end = f"DONE {seconds:.1f}s"
         if update.kind == _Update.CACHED:
             step.mark, end = "CACHED ", "CACHED"
         elif update.kind == _Update.FAILED:
             step.mark, end, self._failed = "ERROR ", f"ERROR: {update.text}", self._failed or step
-        return [*self._timed(step, list(filter(None, step.partial_lines.values())), seconds), end]
+        return [*self._timestamped(step, list(filter(None, step.partial_lines.values())), seconds), end]
 
-    def _timed(self, step: _Step, lines: list[bytes], seconds: float) -> list[str]:
+    def _timestamped(self, step: _Step, lines: list[bytes], seconds: float) -> list[str]:
         timestamp = f"{seconds:.{3 if seconds < 10 else 2 if seconds < 100 else 1}f}"
         timed = [f"{timestamp} {line.decode(errors='replace')}" for line in lines]
         step.last.extend(timed)
@@ -87,15 +87,17 @@ class BuildLines:
         done = sum(step.ended_at is not None for step in steps)
         lines = []
         for step in steps:
-            taken = f" {max(0.0, (step.ended_at or now) - step.begun_at):.1f}s"
+            elapsed = f" {max(0.0, (step.ended_at or now) - step.begun_at):.1f}s"
             mark = "CANCELED " if has_ended and step.ended_at is None else step.mark
-            lines.append(_fitted(f" => {mark}{step.name}", columns - 1 - len(taken)) + taken)
+            lines.append(_fit_to_width(f" => {mark}{step.name}", columns - 1 - len(elapsed)) + elapsed)
             if step.ended_at is None and not has_ended:
-                lines += [_fitted(f" => => # {line}", columns - 1).rstrip() for line in list(step.last)[-_SHOWN_LINES:]]
-        word = " FINISHED" if has_ended and done == len(steps) and not self._failed else ""
-        head = f"[+] Building {max(0.0, now - steps[0].begun_at) if steps else 0:.1f}s ({done}/{len(steps)}){word}"
-        return [head[: columns - 1], *(lines if has_ended else lines[-max(1, rows - 2) :])]
+                lines += [
+                    _fit_to_width(f" => => # {line}", columns - 1).rstrip() for line in list(step.last)[-_SHOWN_LINES:]
+                ]
+        suffix = " FINISHED" if has_ended and done == len(steps) and not self._failed else ""
+        header = f"[+] Building {max(0.0, now - steps[0].begun_at) if steps else 0:.1f}s ({done}/{len(steps)}){suffix}"
+        return [header[: columns - 1], *(lines if has_ended else lines[-max(1, rows - 2) :])]
 
 
-def _fitted(text: str, width: int) -> str:
+def _fit_to_width(text: str, width: int) -> str:
     return _CONTROLS.sub(" ", text.rstrip("\r").rpartition("\r")[2])[: max(0, width)].ljust(width)

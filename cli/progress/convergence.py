@@ -28,7 +28,7 @@ FAILURES_MAX = 3
 """How many tasks of one slot may fail before the wait is abandoned."""
 
 UNPLACED_SECONDS_MAX = 20.0
-"""How long a task may fit on no node; allows for a node that is just joining."""
+"""How long a task may remain unschedulable. This allows for a node that is just joining."""
 
 BLOCKED_SECONDS_MAX = 3.0
 """How long a service may wait for a dependency that cannot start: the current request may have just fixed it."""
@@ -90,7 +90,7 @@ class ServiceProgress(Struct, frozen=True):
     target_state: str = "running"
     """The state that counts as done: running, updated, rolled back, or complete."""
     warning: str = ""
-    """What is wrong although the service has converged, with the remedy on a second line."""
+    """A problem that remains although the service has converged, with the remedy on a second line."""
 
 
 class Verdict(Struct, frozen=True):
@@ -114,8 +114,8 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     is_up_to_date = service.update_status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
     slots = _slots(service, observation, goal, is_updated=is_up_to_date)
     # Stable slots beyond the replica count are removed one at a time, and do not stand in for lower ones.
-    leaving = [slot for slot in slots if int(slot.name) > observation.desired] if service.spec.stable_slots else []
-    done = sum(slot.is_done for slot in slots) - sum(slot.is_done for slot in leaving)
+    surplus = [slot for slot in slots if int(slot.name) > observation.desired] if service.spec.stable_slots else []
+    done = sum(slot.is_done for slot in slots) - sum(slot.is_done for slot in surplus)
     progress = ServiceProgress(
         goal.name,
         done,
@@ -126,22 +126,22 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     message = service.update_status.message
     if update is UpdateState.ROLLBACK_COMPLETED:
         message = _last_failure(service, observation, goal)
-    if why := _update_failure(update, message, goal):
-        return _failed(progress, why, _update_remedy(service, observation, goal))
-    if why := _task_failure(service, observation, goal, slots):
-        return _failed(progress, why, _remedy(goal.name))
-    if (unplaced := _unplaced(observation)) is not None:
+    if failure := _update_failure(update, message, goal):
+        return _failed(progress, failure, _update_remedy(service, observation, goal))
+    if failure := _task_failure(service, observation, goal, slots):
+        return _failed(progress, failure, _remedy(goal.name))
+    if (unplaced := _unplaced_reason(observation)) is not None:
         return _wait_for_a_node(progress, unplaced, timers, now, goal)
     is_settled = progress.done >= observation.desired and update not in (
         UpdateState.UPDATING,
         UpdateState.ROLLBACK_STARTED,
     )
-    if not is_settled and _is_held(service, observation, slots):
-        held = _update_failure(service.update_status.state, service.update_status.message, goal)
-        return _failed(progress, held, f"Resume it: `pyswarm service update --resume {goal.name}`.")
-    if not is_settled or leaving:
-        note = _rollback_note(update, service.update_status.message) or _slot_order_note(service, progress, leaving)
-        return Verdict(_with(progress, note), Timers())
+    if not is_settled and _is_paused_earlier(service, observation, slots):
+        pause_reason = _update_failure(service.update_status.state, service.update_status.message, goal)
+        return _failed(progress, pause_reason, f"Resume it: `pyswarm service update --resume {goal.name}`.")
+    if not is_settled or surplus:
+        note = _rollback_note(update, service.update_status.message) or _slot_order_note(service, progress, surplus)
+        return Verdict(_with_note(progress, note), Timers())
     since = now if timers.stable_since is None else timers.stable_since
     monitored = update in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED) or observation.desired == 0
     period = 0.0 if monitored else service.spec.update_config.monitor_seconds
@@ -152,21 +152,21 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
             note += f"; {reason.args['violations']}"
         if problem := port_problem(service, observation.tasks):
             progress = replace(progress, warning=f"service {goal.name}: {problem.text}")
-        return Verdict(_with(progress, note, Convergence.CONVERGED), Timers(since))
-    left = f"{max(1, round(period - (now - since)))}"
-    note = f"Waiting {left} second{'s' * (left != '1')} to verify that tasks are stable..."
-    # Once a second for the countdown, and exactly at the end.
-    return Verdict(_with(progress, note), Timers(since), min(since + period, now + 1.0))
+        return Verdict(_with_note(progress, note, Convergence.CONVERGED), Timers(since))
+    seconds = f"{max(1, round(period - (now - since)))}"
+    note = f"Waiting {seconds} second{'s' * (seconds != '1')} to verify that tasks are stable..."
+    # Recheck once a second for the countdown, and exactly when the period ends.
+    return Verdict(_with_note(progress, note), Timers(since), min(since + period, now + 1.0))
 
 
 def _evaluate_held(progress: ServiceProgress, hold: Hold, timers: Timers, now: float) -> Verdict:
     """Evaluate a service that is held until the services it depends on are up, which may never happen."""
     if not hold.remedy:
-        return Verdict(_with(progress, hold.why), Timers())
+        return Verdict(_with_note(progress, hold.why), Timers())
     since = now if timers.unplaced_since is None else timers.unplaced_since
     if now - since >= BLOCKED_SECONDS_MAX:
         return _failed(progress, hold.why, hold.remedy)
-    return Verdict(_with(progress, hold.why), Timers(unplaced_since=since), since + BLOCKED_SECONDS_MAX)
+    return Verdict(_with_note(progress, hold.why), Timers(unplaced_since=since), since + BLOCKED_SECONDS_MAX)
 
 
 def _target_state(service: Service, observation: Observation, update: UpdateState, *, is_updated: bool) -> str:
@@ -182,19 +182,19 @@ def _rollback_note(update: UpdateState, message: str) -> str:
     return f"rolling back: {message}" if message else "rolling back"
 
 
-def _slot_order_note(service: Service, progress: ServiceProgress, leaving: Sequence[Slot]) -> str:
-    if leaving:
+def _slot_order_note(service: Service, progress: ServiceProgress, surplus: Sequence[Slot]) -> str:
+    if surplus:
         return f"removing the slots above {progress.desired}, the highest first"
     if service.spec.stable_slots is StableSlots.ORDERED and len(progress.slots) < progress.desired:
         return "each slot starts when the one below it is ready"
     return ""
 
 
-def _failed(progress: ServiceProgress, why: str, remedy: str) -> Verdict:
-    return Verdict(_with(progress, why, Convergence.FAILED, remedy), Timers())
+def _failed(progress: ServiceProgress, reason: str, remedy: str) -> Verdict:
+    return Verdict(_with_note(progress, reason, Convergence.FAILED, remedy), Timers())
 
 
-def _with(
+def _with_note(
     progress: ServiceProgress, note: str, outcome: Convergence = Convergence.WORKING, remedy: str = ""
 ) -> ServiceProgress:
     return replace(progress, note=note, outcome=outcome, remedy=remedy)
@@ -226,10 +226,10 @@ def _evaluate_job(goal: Goal, service: Service, observation: Observation, timers
     if status.state is JobState.FAILED:
         return _failed(progress, f"the job failed: {status.message}", _remedy(goal.name))
     if status.state is JobState.COMPLETE:
-        return Verdict(_with(progress, "job complete", Convergence.CONVERGED), Timers())
+        return Verdict(_with_note(progress, "job complete", Convergence.CONVERGED), Timers())
     # A pending task may get the capacity that a running task frees.
     is_busy = any(task.is_live and task.state >= TaskState.ASSIGNED for task in observation.tasks)
-    if not is_busy and (unplaced := _unplaced(observation)) is not None:
+    if not is_busy and (unplaced := _unplaced_reason(observation)) is not None:
         return _wait_for_a_node(progress, unplaced, timers, now, goal)
     return Verdict(progress, Timers())
 
@@ -262,14 +262,14 @@ def _slots(service: Service, observation: Observation, goal: Goal, *, is_updated
     slots = []
     for name in sorted(by_slot, key=natural):
         tasks = sorted(by_slot[name], key=lambda t: (t.spec_version, t.created_at, t.id))
-        wanted = [task for task in tasks if task.is_wanted]
-        newest = wanted[-1] if wanted else tasks[-1]
+        desired = [task for task in tasks if task.is_wanted]
+        newest = desired[-1] if desired else tasks[-1]
         recent = [newest, *(t for t in reversed(tasks) if t.id not in goal.dead_before)]
         # A task is expected to lack capacity until its predecessor has stopped.
         is_queued = newest.state is TaskState.PENDING and any(is_stopping(task, observation) for task in tasks)
         is_queued = is_queued or waits_for_volume_operation(newest)
         error = next((task_error(t) for t in recent if task_error(t) and not (is_queued and t is newest)), "")
-        if wanted:
+        if desired:
             is_current = newest.spec_version == service.spec_version or is_updated
             is_done = is_current and newest.state is TaskState.RUNNING and newest.desired_state is TaskState.RUNNING
             slots.append(Slot(name, newest.state, is_done, "" if is_done else error))
@@ -300,12 +300,12 @@ def _has_finished(service: Service, task: Task) -> bool:
 
 def _update_since_request(service: Service, goal: Goal) -> UpdateState:
     """Return the state of an update that began with, or after, our request."""
-    status, before = service.update_status, goal.baseline
-    is_old = (status.state, status.started_at) == (before.state, before.started_at)
+    status, baseline = service.update_status, goal.baseline
+    is_old = (status.state, status.started_at) == (baseline.state, baseline.started_at)
     return UpdateState.UNSET if is_old else status.state
 
 
-def _is_held(service: Service, observation: Observation, slots: Sequence[Slot]) -> bool:
+def _is_paused_earlier(service: Service, observation: Observation, slots: Sequence[Slot]) -> bool:
     """Whether the only remaining work belongs to an update that was paused before our request."""
     is_paused = service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
     return (
@@ -344,34 +344,38 @@ def _lost_port(service: Service, observation: Observation, goal: Goal) -> PortPr
 
 def _last_failure(service: Service, observation: Observation, goal: Goal) -> str:
     """Return the error of the newest task that failed since the request. A rollback may finish before we see it."""
-    broken = [task for task in observation.tasks if task.id not in goal.dead_before and task_error(task)]
-    if broken:
-        return task_error(max(broken, key=lambda t: (t.status.timestamp, t.id)))
+    failed = [task for task in observation.tasks if task.id not in goal.dead_before and task_error(task)]
+    if failed:
+        return task_error(max(failed, key=lambda t: (t.status.timestamp, t.id)))
     return problem.cause if (problem := _lost_port(service, observation, goal)) else ""
 
 
 def _task_failure(service: Service, observation: Observation, goal: Goal, slots: Sequence[Slot]) -> str:
     """Return why tasks will never run, or "" while they still may."""
     policy = service.spec.task_template.restart_policy
-    ends = {TaskState.FAILED, TaskState.REJECTED}
+    failure_states = {TaskState.FAILED, TaskState.REJECTED}
     if policy.condition is RestartCondition.ANY:
-        ends.add(TaskState.COMPLETE)
+        failure_states.add(TaskState.COMPLETE)
     tolerates_crashes = goal.tolerates_crashes or current_update_config(service).failure_action is FailureAction.RETRY
     if tolerates_crashes and policy.condition is not RestartCondition.NONE and not policy.max_attempts:
-        ends = {TaskState.REJECTED}  # such as for a missing image, which waiting does not fix
+        failure_states = {TaskState.REJECTED}  # for example, a missing image, which waiting does not fix
     failures: dict[str, list[Task]] = defaultdict(list)
     for task in observation.tasks:
         if task.status.node_condition:
             continue  # its node was at fault, and the restart policy does not apply
-        if task.state in ends and task.spec_version == service.spec_version and task.id not in goal.dead_before:
+        if (
+            task.state in failure_states
+            and task.spec_version == service.spec_version
+            and task.id not in goal.dead_before
+        ):
             failures[slot_name(task, observation)].append(task)
     done = {slot.name for slot in slots if slot.is_done}
     for name in sorted(failures, key=natural):
         tasks = failures[name]
-        gives_up_after = 1 if policy.condition is RestartCondition.NONE else FAILURES_MAX
+        max_failures = 1 if policy.condition is RestartCondition.NONE else FAILURES_MAX
         if policy.max_attempts:
-            gives_up_after = min(gives_up_after, policy.max_attempts + 1)
-        if name in done or len(tasks) < gives_up_after or len(slots) > observation.desired:
+            max_failures = min(max_failures, policy.max_attempts + 1)
+        if name in done or len(tasks) < max_failures or len(slots) > observation.desired:
             continue
         last = max(tasks, key=lambda t: (t.status.timestamp, t.id))
         times = f"{len(tasks)} times" if len(tasks) > 1 else "once and is not restarted"
@@ -383,7 +387,7 @@ def _exit_reason(task: Task) -> str:
     return task_error(task) or task.status.message or f"it is {task.state.name.lower()}"
 
 
-def _unplaced(observation: Observation) -> str | None:
+def _unplaced_reason(observation: Observation) -> str | None:
     """Return why some task fits on no node, or None when every task has one or may still get one."""
     if any(is_stopping(task, observation) for task in observation.tasks):
         return None
@@ -393,9 +397,9 @@ def _unplaced(observation: Observation) -> str | None:
     return None
 
 
-def _wait_for_a_node(progress: ServiceProgress, why: str, timers: Timers, now: float, goal: Goal) -> Verdict:
+def _wait_for_a_node(progress: ServiceProgress, reason: str, timers: Timers, now: float, goal: Goal) -> Verdict:
     since = now if timers.unplaced_since is None else timers.unplaced_since
     if now - since >= UNPLACED_SECONDS_MAX:
         remedy = f"Change the service's requirements or the nodes. See `pyswarm service ps --no-trunc {goal.name}`."
-        return _failed(progress, why, remedy)
-    return Verdict(_with(progress, why), Timers(unplaced_since=since), since + UNPLACED_SECONDS_MAX)
+        return _failed(progress, reason, remedy)
+    return Verdict(_with_note(progress, reason), Timers(unplaced_since=since), since + UNPLACED_SECONDS_MAX)

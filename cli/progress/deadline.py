@@ -81,7 +81,7 @@ def apply_deadline(
     if service is None or progress.outcome is not Convergence.WORKING:
         return verdict, clocks
     slots = _tasks_by_slot(service, observation)
-    if service.hold is not None and any(each.service in unfinished for each in service.spec.depends_on):
+    if service.hold is not None and any(dep.service in unfinished for dep in service.spec.depends_on):
         return verdict, None
     clocks = _advance(clocks or Clocks(now), service, progress, slots, now)
     progress, shown_at = _with_wait_reasons(progress, service, observation, slots, clocks, now)
@@ -93,7 +93,7 @@ def apply_deadline(
 
 
 def _tasks_by_slot(service: Service, observation: Observation) -> dict[str, list[Task]]:
-    """Return each slot's tasks, the one that is to fill it last. Slots that await their update are left out."""
+    """Return each slot's tasks, with its current task last. Slots that await their update are left out."""
     slots: dict[str, list[Task]] = defaultdict(list)
     for task in sorted(observation.tasks, key=lambda t: (t.is_wanted, t.spec_version, t.attempt, t.created_at)):
         if task.job_iteration == service.job_status.iteration and task.desired_state < TaskState.REMOVE:
@@ -126,10 +126,8 @@ def _advance(
         if awaits_volume or is_behind_siblings or (TaskState.RUNNING in states and _may_run_long(service, tasks)):
             clock = replace(clock, progressed_at=now)
         if (awaits_ports := is_awaiting_ports(service, task)) != clock.awaits_ports:
-            has_ended_well = not awaits_ports and task.state is TaskState.RUNNING
-            clock = replace(
-                clock, awaits_ports=awaits_ports, progressed_at=now if has_ended_well else clock.progressed_at
-            )
+            is_serving = not awaits_ports and task.state is TaskState.RUNNING
+            clock = replace(clock, awaits_ports=awaits_ports, progressed_at=now if is_serving else clock.progressed_at)
         updated[key] = clock
     progressed_at = max([clocks.progressed_at, *(clock.progressed_at for clock in updated.values())])
     surplus = _surplus(service, progress)
@@ -158,7 +156,7 @@ def _after_task(clock: SlotClock, task: Task, now: float) -> SlotClock:
 
 
 def _may_run_long(service: Service, tasks: Sequence[Task]) -> bool:
-    """Whether a job task's run time is exempt from the deadline: yes, unless it failed before and may retry forever."""
+    """Whether a task's run time is exempt from the deadline: a job's is, unless it has failed and retries forever."""
     earlier_failed = any(task.state.is_failure for task in tasks[:-1])
     return service.spec.mode.is_job and not (earlier_failed and _retries_forever(service))
 
@@ -180,7 +178,7 @@ def _is_updating(service: Service) -> bool:
 def _due_times(
     service: Service, progress: ServiceProgress, slots: Mapping[str, Sequence[Task]], clocks: Clocks
 ) -> dict[str, float]:
-    """Return when the wait ends for each unfinished slot; under "" when it ends for the service as a whole."""
+    """Return the deadline of each unfinished slot. The key "" holds the deadline of the service as a whole."""
     config = current_update_config(service)
     deadline = config.progress_deadline_seconds
     if not deadline:
@@ -218,24 +216,24 @@ def _with_wait_reasons(
     clocks: Clocks,
     now: float,
 ) -> tuple[ServiceProgress, list[float]]:
-    """Return the progress with the reasons of long waits, and the time at which the next one becomes long."""
-    shown, later = [], []
+    """Return the progress with the reasons of long waits, and the times at which the other waits become long."""
+    updated, show_times = [], []
     for slot in progress.slots:
         tasks = slots.get(slot.name, ())
         reason = "" if slot.is_done or not tasks else _slot_wait_reason(tasks, observation)
         if reason and tasks[-1].state is not TaskState.PREPARING:  # agents report only long waits
             show_at = clocks.slots[slot.name, tasks[-1].spec_version].task_state_since + SHOW_AFTER_SECONDS
             if show_at > now:
-                later.append(show_at)
+                show_times.append(show_at)
                 reason = ""
-        shown.append(replace(slot, wait=reason) if reason else slot)
+        updated.append(replace(slot, wait=reason) if reason else slot)
     note = progress.note or update_wait_reason(service, observation.tasks)
-    return replace(progress, slots=tuple(shown), note=note), later
+    return replace(progress, slots=tuple(updated), note=note), show_times
 
 
 def _slot_wait_reason(tasks: Sequence[Task], observation: Observation) -> str:
     task = tasks[-1]
-    stopping = [each for each in tasks[:-1] if is_stopping(each, observation) and not each.is_draining_connections]
+    stopping = [old for old in tasks[:-1] if is_stopping(old, observation) and not old.is_draining_connections]
     if stopping and task.state in (TaskState.PENDING, TaskState.READY):
         return f"waiting for the previous task to stop: {wait_reason(stopping[-1])}"
     return task.status.err if waits_for_volume_operation(task) else wait_reason(task)
@@ -245,14 +243,14 @@ def _timed_out(
     progress: ServiceProgress, service: Service, slots: Mapping[str, Sequence[Task]], overdue: Sequence[str]
 ) -> ServiceProgress:
     unfinished = [slot for slot in progress.slots if not slot.is_done and slot.name in slots]
-    culprits = [slot for slot in unfinished if slot.name in overdue] or unfinished
+    stalled = [slot for slot in unfinished if slot.name in overdue] or unfinished
     subject, reason = (
         f"service {progress.name}",
         progress.note or f"{progress.done} of {progress.desired} tasks are done",
     )
-    if culprits:
-        slot, task = culprits[0], slots[culprits[0].name][-1]
-        subject = f"task {progress.name}.{slot.name}" + (f" (and {len(culprits) - 1} more)" if culprits[1:] else "")
+    if stalled:
+        slot, task = stalled[0], slots[stalled[0].name][-1]
+        subject = f"task {progress.name}.{slot.name}" + (f" (and {len(stalled) - 1} more)" if stalled[1:] else "")
         reasons = dict.fromkeys(filter(None, (slot.error or task.status.err, wait_reason(task, with_detail=True))))
         reason = "; ".join(reasons) or f"it is {task.state.name.lower()}"
     deadline = current_update_config(service).progress_deadline_seconds

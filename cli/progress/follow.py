@@ -34,7 +34,7 @@ async def goal_before(client: ControlClient, service_id: str, name: str, *, is_r
 async def follow(client: ControlClient, goals: Sequence[Goal], reporter: Reporter, *, stack: str = "") -> list[str]:
     """Wait until every goal is reached, and return the warnings about the services.
 
-    Raises FailedPrecondition with the reason of the first goal that cannot be reached. `stack` narrows what wakes us
+    Raises FailedPrecondition with the reason of the first goal that cannot be reached. `stack` narrows the watch
     when there are several goals.
     """
     follower = _Follower(client, goals, reporter, stack)
@@ -85,18 +85,20 @@ class _Follower:
             await asyncio.sleep(READ_GAP_SECONDS)
 
     async def pause_after(self, error: Unavailable) -> None:
-        """Wait before the next connection. Raises Unavailable once that has lasted too long."""
-        lost = Unavailable(
+        """Wait before reconnecting. Raises Unavailable if the managers have been unreachable for too long."""
+        failure = Unavailable(
             f"failed to follow the service's progress: {error.message}",
             remedy=(
                 "The operation continues in the background. Check it with `pyswarm service ps` once a manager responds."
             ),
         )
-        await self._retry.wait_or_raise(lost)
+        await self._retry.wait_or_raise(failure)
 
     def _watch(self) -> AsyncIterator[object]:
-        only = self._goals[0].service_id if len(self._goals) == 1 else ""
-        return self._client.watch(kinds=["service", "task"], service_id=only, stack="" if only else self._stack)
+        service_id = self._goals[0].service_id if len(self._goals) == 1 else ""
+        return self._client.watch(
+            kinds=["service", "task"], service_id=service_id, stack="" if service_id else self._stack
+        )
 
     async def _check(self) -> tuple[list[ServiceProgress], float | None]:
         """Read and evaluate the goals' services and tasks. Also return the latest time for the next check."""
@@ -123,16 +125,16 @@ class _Changes:
     def __init__(self, stream: AsyncIterator[object]) -> None:
         self._stream = stream
         self._changed = asyncio.Event()
-        self._lost: SwarmError | None = None
+        self._error: SwarmError | None = None
 
     async def pump(self) -> None:
         """Read the stream to its end; `wait_until` raises the error that ended it."""
         try:
             async for _ in self._stream:
                 self._changed.set()
-            self._lost = Unavailable("the manager ended the watch")
+            self._error = Unavailable("the manager ended the watch")
         except SwarmError as error:
-            self._lost = error
+            self._error = error
         self._changed.set()
 
     async def wait_until(self, deadline: float | None) -> None:
@@ -142,8 +144,8 @@ class _Changes:
             async with asyncio.timeout(delay):
                 await self._changed.wait()
         self._changed.clear()
-        if self._lost is not None:
-            raise self._lost
+        if self._error is not None:
+            raise self._error
 
 
 async def observe(client: ControlClient, goals: Sequence[Goal], stack: str) -> dict[str, Observation]:

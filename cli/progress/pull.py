@@ -17,6 +17,6 @@ class PullLines:
             return []
         self._last_status[layer] = status
         self.has_new_layers |= bool(layer) and status != "Already exists"
-        short = layer.removeprefix("sha256:")[:12]
+        short_id = layer.removeprefix("sha256:")[:12]
         amount = f" ({size(total_bytes)})" if total_bytes and current_bytes < total_bytes else ""
-        return [f"{short}: {status}{amount}" if short else f"{status}{amount}"]
+        return [f"{short_id}: {status}{amount}" if short_id else f"{status}{amount}"]

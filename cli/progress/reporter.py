@@ -1,4 +1,4 @@
-"""Shows progress on standard output: redrawn in place on a terminal, line by line elsewhere."""
+"""Show progress on standard output: redrawn in place on a terminal, line by line elsewhere."""
 
 import shutil
 from collections.abc import Iterable, Sequence
@@ -46,7 +46,7 @@ class LiveLines:
         lines = [escape_line(line)[:columns] for line in texts]
         if lines == self._lines:
             return
-        # Up to the first of our lines, then erase to the end of the screen.
-        back = f"\x1b[{len(self._lines)}A\x1b[J" if self._lines else ""
-        write_raw(self._out, back + "".join(f"{line}\n" for line in lines))
+        # Move up to the first line drawn, then erase to the end of the screen.
+        erase = f"\x1b[{len(self._lines)}A\x1b[J" if self._lines else ""
+        write_raw(self._out, erase + "".join(f"{line}\n" for line in lines))
         self._lines = lines

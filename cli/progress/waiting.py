@@ -23,7 +23,7 @@ class WorkInProgress:
 
 
 class RemainingWork(Struct, frozen=True):
-    """What is still to happen. `error` is raised when `count` does not fall for `limit_seconds`; None: never."""
+    """The amount of work left. `error` is raised if `count` does not fall for `limit_seconds`, unless that is None."""
 
     count: int
     limit_seconds: float | None
@@ -43,7 +43,7 @@ async def wait_until(
     """
     retry = ReconnectPolicy()
     now = asyncio.get_running_loop().time
-    fewest: int | None = None
+    min_count: int | None = None
     progressed_at = now()
     while True:
         try:
@@ -52,14 +52,14 @@ async def wait_until(
                 async for _ in client.watch(kinds=kinds):
                     timeout.reschedule(None)
                     while isinstance(remaining := await check(), WorkInProgress):
-                        fewest = None
+                        min_count = None
                         retry.reset()
                         await asyncio.sleep(POLL_SECONDS)
                     if remaining is None:
                         return
                     retry.reset()
-                    if fewest is None or remaining.count < fewest:
-                        fewest, progressed_at = remaining.count, now()
+                    if min_count is None or remaining.count < min_count:
+                        min_count, progressed_at = remaining.count, now()
                     if remaining.limit_seconds is not None:
                         if now() >= progressed_at + remaining.limit_seconds:
                             break

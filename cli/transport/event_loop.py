@@ -30,14 +30,14 @@ def run_on_event_loop(command: Coroutine[Any, Any, T], *, cleanup_seconds: float
     repair_timeouts()
     handles_signals = bool(_TERMINATION_SIGNALS) and threading.current_thread() is threading.main_thread()
     try:
-        with asyncio.Runner(loop_factory=_LoopForLateEvents if sys.platform == "win32" else None) as runner:
+        with asyncio.Runner(loop_factory=_LateEventLoop if sys.platform == "win32" else None) as runner:
             return runner.run(_interruptible(command, cleanup_seconds) if handles_signals else command)
     except ExceptionGroup as group:
         # Report the failure itself, not the TaskGroup around it.
         raise first_error(group) from group
 
 
-class _LoopForLateEvents(_DefaultLoop):
+class _LateEventLoop(_DefaultLoop):
     """On Windows, gRPC's thread schedules its events on the loop, and dies with a traceback if the loop is closed.
 
     The last event of a cancelled call can come that late, and nothing waits for it.

@@ -17,7 +17,7 @@ class _Stub:
         self._service = service
 
     def __getattr__(self, name: str) -> Any:
-        # Not at the top: pyswarm.proto.v1 makes this import much cheaper, if it comes first.
+        # Imported late, because this import is much cheaper once pyswarm.proto.v1 has been imported.
         from google.protobuf.message_factory import GetMessageClass
 
         method = self._service.methods_by_name.get(name)

@@ -1,4 +1,4 @@
-"""Audit records → lines of text. Columns have fixed widths, because records are printed as they arrive."""
+"""Format audit records as text. Columns have fixed widths, because records are printed as they arrive."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -18,7 +18,7 @@ HEADER: Final = _line(("TIME", "USER", "FROM", "ACTION", "OBJECT", "RESULT"))
 
 
 def record_lines(record: Record) -> list[str]:
-    """Return the record's line, in local time, and an indented one for each further object of its write."""
+    """Return the record's line, in local time, and an indented line for each other object that it changed."""
     time = record.time.astimezone().strftime("%Y-%m-%d %H:%M:%S")
     first = (time, record.user or "-", record.source or "-", record.action, record.object or "-", _result(record))
     lines = [_line(first), *map(_also_line, record.also)]

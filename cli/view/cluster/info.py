@@ -45,22 +45,24 @@ def _state(status: Mapping[str, Any]) -> str:
     return "active" if status.get("node_id") else "inactive"
 
 
-def engine_node_settings_info(given: Mapping[str, object]) -> dict[str, Any]:
+def engine_node_settings_info(configured: Mapping[str, object]) -> dict[str, Any]:
     """Return the settings that apply to a node that uses Docker Engine. The others configure pyswarm's runtime."""
     shared = ("labels", "node-generic-resources", "log-level")
-    return {"Settings": {key: value for key, value in given.items() if key in shared or key.startswith("services.")}}
+    return {
+        "Settings": {key: value for key, value in configured.items() if key in shared or key.startswith("services.")}
+    }
 
 
-def settings_info(given: Mapping[str, object], *, data_root: str) -> dict[str, Any]:
-    """Return the settings in force without secrets, and some of them again under the names of `docker info`."""
-    settings = settings_of(given)
+def settings_info(configured: Mapping[str, object], *, data_root: str) -> dict[str, Any]:
+    """Return the effective settings without secrets, and some of them again under the names of `docker info`."""
+    settings = settings_of(configured)
     log_options = {name: "<hidden>" if name in SECRET_OPTIONS else value for name, value in settings.log_opts}
     return {
         "LoggingDriver": settings.log_driver,
         "DockerRootDir": data_root,
         "RegistryConfig": {"Mirrors": list(settings.registry_mirrors)},
         "DefaultAddressPools": [{"Base": pool.base, "Size": pool.size} for pool in settings.default_address_pools],
-        "Settings": {**given, "log-opts": log_options},
+        "Settings": {**configured, "log-opts": log_options},
     }
 
 
@@ -107,10 +109,10 @@ def network_info(spec: ClusterSpec) -> dict[str, Any]:
 def with_docker_fields(info: Mapping[str, Any]) -> dict[str, Any]:
     """Add the fields that scripts read from `docker info`: `{{.Swarm.LocalNodeState}}`, `{{.Swarm.NodeID}}`."""
     names = ("NodeID", "NodeAddr", "LocalNodeState", "ControlAvailable", "Error", "RemoteManagers", "Nodes", "Managers")
-    known = {name: info[name] for name in names if name in info}
+    swarm = {name: info[name] for name in names if name in info}
     networks = {name: info[name] for name in ("DefaultAddrPool", "SubnetSize", "DataPathPort") if name in info}
     cluster = {"ID": info.get("ClusterID", ""), **networks}
-    return {**info, "Swarm": {"LocalNodeState": "active", **known, "Cluster": cluster}}
+    return {**info, "Swarm": {"LocalNodeState": "active", **swarm, "Cluster": cluster}}
 
 
 def info_text(info: Mapping[str, Any]) -> str:

@@ -38,10 +38,10 @@ def endpoint(address: str) -> str:
 
 def only_manager(node_id: str, removed: Sequence[str]) -> str:
     """Return the final message of `init --force-new-cluster`."""
-    gone = f"Removed: {', '.join(removed)}. " if removed else ""
+    removed_note = f"Removed: {', '.join(removed)}. " if removed else ""
     return f"""Node {node_id} is now the only manager of its cluster; services, workers and their tasks are kept.
 
-{gone}A machine that was removed must run `pyswarm leave --force` before it joins again.
+{removed_note}A machine that was removed must run `pyswarm leave --force` before it joins again.
 To add managers, run `pyswarm join-token manager` and follow the instructions."""
 
 
@@ -50,11 +50,11 @@ def restored(node_id: str, services: int, nodes: int, removed: Sequence[str], *,
     locked = (
         "\nAutolock is enabled: use the unlock key that was current when the backup was made." if is_autolocked else ""
     )
-    gone = f"Removed: {', '.join(removed)}. " if removed else ""
+    removed_note = f"Removed: {', '.join(removed)}. " if removed else ""
     return f"""Cluster restored: this node ({node_id}) is its only manager.
 It has {services} services and {nodes} nodes.{locked}
 
-{gone}Workers reconnect automatically if this machine has the address of one of the former managers;
+{removed_note}Workers reconnect automatically if this machine has the address of one of the former managers;
 otherwise they must join again, after `pyswarm leave --force`.
 To add managers, run `pyswarm join-token manager` and follow the instructions."""
 

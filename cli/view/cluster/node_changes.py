@@ -1,4 +1,4 @@
-"""Which services a change of a node's spec leaves without a node (pure)."""
+"""Warn about services that a change to a node's spec would leave without a node or their data (pure)."""
 
 from collections.abc import Iterator, Sequence
 
@@ -15,20 +15,19 @@ from pyswarm.proto.model.states import Availability, NodeState, TaskState, Volum
 
 
 def stranded_service_warnings(node: Node, spec: NodeSpec, listed: TaskList, nodes: Sequence[Node]) -> Iterator[str]:
-    """Yield a warning for each service whose task the new spec stops, and that no other active node can run
-    or whose data stays behind.
+    """Yield a warning for each service that the new spec evicts and that has no other node or leaves data behind.
 
-    `listed` has the node's tasks. Resources can keep further services from running elsewhere.
+    `listed` has the node's tasks. Resources are not checked, so other services may also be unable to run elsewhere.
     """
     changed, name = _with_spec(node, spec), node_name(node)
     others = [
-        _with_spec(each, each.spec)
-        for each in nodes
-        if each.id != node.id and each.spec.availability is Availability.ACTIVE and each.status.state is NodeState.READY
+        _with_spec(item, item.spec)
+        for item in nodes
+        if item.id != node.id and item.spec.availability is Availability.ACTIVE and item.status.state is NodeState.READY
     ]
     running_ids = {task.service_id for task in listed.tasks if task.is_live and task.state is TaskState.RUNNING}
     services = [service.spec for id, service in listed.services.items() if id in running_ids]
-    for service in sorted(services, key=lambda each: each.name):
+    for service in sorted(services, key=lambda item: item.name):
         constraints = service.task_template.placement.constraints
         if spec.availability is Availability.DRAIN and node.spec.availability is not Availability.DRAIN:
             cause = f"{name} is drained"
@@ -36,7 +35,7 @@ def stranded_service_warnings(node: Node, spec: NodeSpec, listed: TaskList, node
             cause = f"{name} no longer meets its constraints"
         else:
             continue
-        if not any(satisfies(each, constraints) for each in others):
+        if not any(satisfies(item, constraints) for item in others):
             needs = f" that meets {', '.join(constraints)}" if constraints else ""
             yield (
                 f"service {service.name} has no other node, and stops because {cause}. "
@@ -55,7 +54,7 @@ def stranded_service_warnings(node: Node, spec: NodeSpec, listed: TaskList, node
 
 
 def _awaited_volumes(service: ServiceSpec) -> list[str]:
-    """Return the volumes for whose node a replica waits."""
+    """Return the local volumes that make a replica wait for their node."""
     if service.mode.is_per_node or service.volume_policy is VolumePolicy.EMPTY:
         return []
     return sorted({mount.source for mount in mounts_of(service.task_template) if is_node_local_volume(mount)})

@@ -88,7 +88,7 @@ def node_fields(node: Node) -> list[Field]:
                 "Address": status.addr,
             },
         ),
-        ("Conditions", [f"{each.with_remedy} (since {rfc3339_micros(each.since)})" for each in status.conditions]),
+        ("Conditions", [f"{item.with_remedy} (since {rfc3339_micros(item.since)})" for item in status.conditions]),
         (
             "Manager Status",
             {
@@ -118,7 +118,7 @@ def node_warnings(nodes: Sequence[Node]) -> list[str]:
     ready = [node for node in nodes if node.status.state is NodeState.READY]
     warnings = silent_node_warnings(nodes)
     warnings += [
-        f"{node.description.hostname}: {each.with_remedy}" for node in nodes for each in node.status.conditions
+        f"{node.description.hostname}: {item.with_remedy}" for node in nodes for item in node.status.conditions
     ]
     warnings += [f"{node.description.hostname}: {text}" for node in ready for text in network_problems(node)]
     warnings += filter(None, map(pending_role_change, nodes))
@@ -148,7 +148,7 @@ def pending_role_change(node: Node) -> str:
 
 def network_problems(node: Node) -> list[str]:
     """Return the network problems that the node reports, each with its remedy."""
-    return [f"{each.what.rstrip('.')}. {each.remedy}".rstrip() for each in node.status.network_troubles]
+    return [f"{item.what.rstrip('.')}. {item.remedy}".rstrip() for item in node.status.network_troubles]
 
 
 def _resources(resources: Resources) -> dict[str, str]:

@@ -87,27 +87,27 @@ def why_no_quorum(status: Mapping[str, Any]) -> tuple[str, str] | None:
     """Return (cause, remedy) if the group cannot commit, or else None."""
     if status["Quorum"] == HELD:
         return None
-    reach = f"{status['Reached']} of {status['Voters']} managers respond and {status['Needed']} are needed"
+    counts = f"{status['Reached']} of {status['Voters']} managers respond and {status['Needed']} are needed"
     if status["Quorum"] == "electing":
         return (
-            f"no leader is supported by a majority, although {reach}",
+            f"no leader is supported by a majority, although {counts}",
             "An election takes a second or two. If it takes longer, check that the managers can reach each other on "
             "port 7946.",
         )
-    away = _names([row for row in status["Members"] if row["Role"] == "Unreachable"])
+    unreachable = _names([row for row in status["Members"] if row["Role"] == "Unreachable"])
     return (
-        f"the managers have lost their quorum: {reach}; no response from {away}",
+        f"the managers have lost their quorum: {counts}; no response from {unreachable}",
         "Bring the managers back online; running tasks are not affected. If they are permanently lost, run "
         "`pyswarm init --force-new-cluster` on the most up-to-date manager.",
     )
 
 
 def quorum_text(status: Mapping[str, Any]) -> str:
-    reach = f"{status['Reached']} of {status['Voters']} managers in reach, {status['Needed']} needed"
+    counts = f"{status['Reached']} of {status['Voters']} managers in reach, {status['Needed']} needed"
     if status["Quorum"] != HELD:
-        return f"{status['Quorum']} ({reach})"
-    more = status["FaultTolerance"]
-    return f"held ({reach}; {'none' if more == 0 else more} of them may fail)"
+        return f"{status['Quorum']} ({counts})"
+    tolerance = status["FaultTolerance"]
+    return f"held ({counts}; {'none' if tolerance == 0 else tolerance} of them may fail)"
 
 
 def _leader_text(status: Mapping[str, Any]) -> str:
@@ -124,8 +124,8 @@ def _name(row: Row) -> str:
     return str(row["Hostname"] or row["NodeID"])
 
 
-def _or_dash(value: Any, shown: Any = str) -> str:
-    return "-" if value is None else str(shown(value))
+def _or_dash(value: Any, render: Any = str) -> str:
+    return "-" if value is None else str(render(value))
 
 
 def _seconds_range(seconds: Sequence[float]) -> str:
