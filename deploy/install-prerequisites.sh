@@ -2,8 +2,8 @@
 # Install the Debian packages that a node needs, and do nothing if all are installed.
 #
 #     deploy/install-prerequisites.sh
-#     deploy/install-prerequisites.sh [--node] [--lab] [--tests] [PACKAGE...]     instead these groups and packages
-#     deploy/install-prerequisites.sh --list ...                                  only print their names
+#     deploy/install-prerequisites.sh [--node] [--lab] [--tests] [PACKAGE...]     install these groups and packages instead
+#     deploy/install-prerequisites.sh --list ...                                  print their names without installing
 #
 # The packages' own services are not started, neither now nor after a boot. Every name must exist in Debian 12, 13 and
 # testing, so none has a version. With PREREQUISITES=installed nothing is checked or installed.
@@ -11,32 +11,32 @@ set -euo pipefail
 cd "$(dirname "$0")"
 
 node=(
-  gcc                 # the parts written in C; without them all goes on in Python, more slowly
+  gcc                 # compiles the parts written in C; without them, slower Python code is used
   libnftables1        # published ports, NAT
   libseccomp2         # seccomp filters
   mount               # network volumes, the pool of cluster volumes, a lab's hosts
   procps              # `pyswarm-oci ps`
   python3-dev
   python3-venv
-  uidmap              # ids of an ordinary user's containers
+  uidmap              # user ID mappings for rootless containers
 )
 lab=(
   busybox-static      # the example image
-  docker-registry     # a registry that all hosts reach; the lab runs it itself
-  haproxy             # the proxy of routes, copied into an image
+  docker-registry     # the hosts' shared registry, started by the lab
+  haproxy             # the proxy for routes, copied into an image
   iproute2            # network namespaces of the hosts
   util-linux          # nsenter, unshare
 )
-# Every outside program that `make test` and `make test-long` use. Tests see no other: tests/lib/declared_programs.py.
+# Every external program that `make test` and `make test-long` use. tests/lib/declared_programs.py hides all others.
 tests=(
   apt                 # tests of this script and of the Debian package
   btrfs-progs         # cluster volumes
-  chromium            # the dashboard's browser
-  crun                # peers of the runtime
+  chromium            # browser tests of the dashboard
+  crun                # a reference OCI runtime to compare with
   curl                # a client of Docker's API
   dbus-daemon         # for firewalld
-  docker.io           # Docker's client and daemon as peers
-  e2fsprogs           # disks that run full
+  docker.io           # Docker's client and daemon, for compatibility tests
+  e2fsprogs           # full-disk tests
   etcd-client         # a clustered database, copied into an image
   etcd-server
   firewalld           # another firewall beside the node's rules, in namespaces only
@@ -45,27 +45,27 @@ tests=(
   golang-github-containers-common # a distribution's seccomp profile
   iptables            # other firewalls beside the node's rules
   jq                  # scenarios for Docker's clients
-  libfaketime         # wall clocks that jump
+  libfaketime         # simulated clock jumps
   make                # tests of the Makefile
   nftables            # to list and break a node's rules
   openssh-client      # ssh agents for builds
   openssh-server      # machines for `pyswarm deploy up ssh`, in namespaces; git over ssh for builds
-  openssl             # TLS clients that are not ours
+  openssl             # an independent TLS client
   pebble              # an ACME server and its DNS server
-  podman              # a peer for images and a driver of `pyswarm-oci`
+  podman              # image compatibility tests; runs containers with `pyswarm-oci`
   postgresql          # a real database, copied into an image
   prometheus          # scrapes the metrics; promtool checks them and the alert rules
   restic              # backups of volumes
-  runc                # peers of the runtime
-  skopeo              # a peer for images
+  runc                # a reference OCI runtime to compare with
+  skopeo              # image compatibility tests
   sqlite3             # a real database, copied into an image
-  strace              # the test that watches a member sync before it answers
-  sudo                # the same machines, for a user who is not root
+  strace              # checks that a Raft member syncs to disk before it answers
+  sudo                # `pyswarm deploy up ssh` as a non-root user
   systemd             # systemctl, for tests of units
   ufw                 # another firewall beside the node's rules, in namespaces only
   user-mode-linux     # a kernel with cgroup v2
   xz-utils            # compressed archives
-  zstd                # labs that releases stored
+  zstd                # unpacks lab state saved by earlier releases
 )
 # In Debian 12, Docker's client and its builder are part of docker.io, and these packages do not exist.
 split_from_docker=(docker-buildx docker-cli)
@@ -135,7 +135,7 @@ if [ ${#unavailable[@]} -gt 0 ]; then
   unsupported "Nothing was installed: apt's sources lack ${unavailable[*]}." "${missing[@]}"
 fi
 
-# Units that start at boot: each is linked from the target that wants it. systemd's own units are left out,
+# List the units that start at boot, which are linked from a target. systemd's own units are left out,
 # because a machine that is later booted with it needs its console and its mounts.
 wanted_at_boot() {
   find /etc/systemd/system -path '*.wants/*' -type l ! -name 'getty@*' ! -name remote-fs.target ! -name 'systemd-*' \
@@ -149,7 +149,7 @@ finish() {
   local new
   mapfile -t new < <(comm -13 <(echo "$before") <(wanted_at_boot))
   [ ${#new[@]} -eq 0 ] || ./turn-off-services.sh "${new[@]}"
-  # This includes ours from an interrupted installation, which would keep all of the machine's services from starting.
+  # Also remove our policy if an interrupted run left it behind: it would keep every service from starting.
   if grep -qsF "$own_policy" "$policy"; then rm -f "$policy"; fi
 }
 trap finish EXIT
@@ -159,5 +159,5 @@ if [ ! -e "$policy" ]; then
 fi
 echo "Installing ${available[*]}"
 export DEBIAN_FRONTEND=noninteractive
-# A new machine often runs its automatic updates at this time.
+# Wait for dpkg's lock: a new machine is often still running its automatic updates.
 apt-get install -y -qq --no-install-recommends -o DPkg::Lock::Timeout=300 "${available[@]}" >/dev/null

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Disable services that came with packages installed for pyswarm. They stay off unless an administrator re-enables them.
 #
-#     deploy/turn-off-services.sh UNIT...     these
-#     deploy/turn-off-services.sh             the registry that release 7de8cba installed on every node, if it is unused
+#     deploy/turn-off-services.sh UNIT...     disable these units
+#     deploy/turn-off-services.sh             disable the registry that release 7de8cba installed, if it is unused
 #
 # That release installed the lab's packages on nodes too. One of them, docker-registry, opens port 5000 to the whole network
-# from the next boot on. apt's history shows whether it came that way: that release's command lists the tests' kernel after
-# it. A registry that has data, or settings made by its administrator, is left alone.
+# from the next boot on. apt's history shows whether that release installed it: its command lists user-mode-linux after
+# the registry. A registry that has data, or settings made by its administrator, is left alone.
 set -euo pipefail
 
 turned_off=/var/lib/pyswarm/services-turned-off # one per line; a service that is re-enabled later is left alone

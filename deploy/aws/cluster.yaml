@@ -1,4 +1,4 @@
-# docs/guides/aws.md explains this template. `python -m pyswarm.deploy.aws.refresh` writes the two UserData.
+# docs/guides/aws.md explains this template. `python -m pyswarm.deploy.aws.refresh` regenerates both UserData blocks.
 # It exceeds the 51,200 bytes that CloudFormation accepts inline, so it must be read from S3.
 # A template has no loops, so lists are numbered parameters.
 AWSTemplateFormatVersion: "2010-09-09"
@@ -7,18 +7,18 @@ Description: A pyswarm cluster in its own VPC, with managers and workers across 
 Metadata:
   AWS::CloudFormation::Interface:
     ParameterGroups:
-      - Label: {default: Needed}
+      - Label: {default: Required}
         Parameters: [Package, PackageSha256, SshPublicKey, AdminFrom1]
       - Label: {default: Machines}
         Parameters: [Managers, Workers, ManagerSize, WorkerSize1, WorkerSize2, WorkerSize3, WorkerSize4, Spot, DiskGiB]
 
 Parameters:
   Package:
-    Description: The .deb or the tarball of `make package`, as https://... or s3://bucket/key in this region
+    Description: The .deb or tarball from `make package`, as https://... or s3://bucket/key in this region
     Type: String
     AllowedPattern: '(https?://[A-Za-z0-9._~:/?#@!&()*+,;=%-]+|s3://[a-z0-9.-]+/[A-Za-z0-9._~/+=-]+)'
   PackageSha256: {Type: String, AllowedPattern: "[0-9a-f]{64}", Description: Package checksum from SHA256SUMS}
-  SshPublicKey: {Type: String, AllowedPattern: "ssh-(ed25519|rsa) .+", Description: The text of a .pub file}
+  SshPublicKey: {Type: String, AllowedPattern: "ssh-(ed25519|rsa) .+", Description: The content of an OpenSSH .pub file}
   AdminFrom1: {Type: String, AllowedPattern: '([0-9]{1,3}\.){3}[0-9]{1,3}/[0-9]{1,2}', Description: "CIDR allowed to use ssh, such as 203.0.113.7/32"}
   AdminFrom2: {Type: String, Default: "", AllowedPattern: '(([0-9]{1,3}\.){3}[0-9]{1,3}/[0-9]{1,2})?'}
   AdminFrom3: {Type: String, Default: "", AllowedPattern: '(([0-9]{1,3}\.){3}[0-9]{1,3}/[0-9]{1,2})?'}
@@ -41,14 +41,14 @@ Parameters:
   Listener6: {Type: String, Default: "", AllowedPattern: '([0-9]{1,5}/(TCP|UDP|TCP_UDP)/[0-9]{1,5})?'}
   Registries: {Type: String, Default: "", AllowedPattern: '[a-z0-9.,-]*', Description: "Hosts of ECR registries to pull from, separated by commas"}
   Repositories:
-    Description: With Registries, the ARNs of the repositories that nodes may pull, separated by commas
+    Description: Required with Registries. The ARNs of the repositories that nodes may pull from, separated by commas
     Type: String
     Default: "*"
     AllowedPattern: '(\*|arn:[a-z0-9.,:/*_-]+)?'
   Managers: {Type: Number, Default: 3, MinValue: 1, MaxValue: 7, Description: "1, 3, 5 or 7"}
   Workers: {Type: Number, Default: 2, MinValue: 0, MaxValue: 5000}
   ManagerSize: {Type: String, Default: t3.medium}
-  WorkerSize1: {Type: String, Default: t3.medium, Description: Add more types for spot to choose from}
+  WorkerSize1: {Type: String, Default: t3.medium, Description: Instance type of workers. Set WorkerSize2 to WorkerSize4 to give spot more types to choose from}
   WorkerSize2: {Type: String, Default: ""}
   WorkerSize3: {Type: String, Default: ""}
   WorkerSize4: {Type: String, Default: ""}
@@ -66,7 +66,7 @@ Parameters:
     AllowedPattern: '10\.([1-9]?[0-9]|1[01][0-9]|12[0-7])'
   Zone1: {Type: String, Default: "", Description: Empty for the region's first zone. Never change zones}
   Zone2: {Type: String, Default: ""}
-  Zone3: {Type: String, Default: "", Description: In a region with two zones repeat one of them}
+  Zone3: {Type: String, Default: "", Description: If the region has only two zones then repeat one of them}
 
 Rules:
   PortsSayWhoMayConnect:
@@ -373,7 +373,7 @@ Resources:
         - !If [RepeatsZone2, !Ref AWS::NoValue, !Ref Subnet2]
         - !If [RepeatsZone3, !Ref AWS::NoValue, !Ref Subnet3]
       Tags: [{Key: "pyswarm:cluster", Value: !Ref AWS::StackName}]
-  # Target groups wait for the load balancer and machines for them, so that no machine is paid for if AWS refuses it.
+  # Target groups depend on the load balancer, and machines on them, so that no machine is billed if AWS rejects it.
   Targets1:
     Type: AWS::ElasticLoadBalancingV2::TargetGroup
     Condition: HasListener1
@@ -639,7 +639,7 @@ Resources:
     Type: AWS::IAM::InstanceProfile
     Properties: {Roles: [!Ref WorkerRole]}
 
-  # No UpdatePolicy: an update replaces no machine. Hooks are deleted before their groups, so that a deletion waits for no drain.
+  # No UpdatePolicy: an update never replaces machines. Hooks are deleted before their groups, so that deletion does not wait for drains.
   ManagerGroup:
     Type: AWS::AutoScaling::AutoScalingGroup
     DependsOn: [WayOut, Routes1, Routes2, Routes3, Commands, Raft, Packets]
@@ -833,10 +833,8 @@ Resources:
                       names, scope = ";".join(headers), f"{now[:8]}/{region}/{service}/aws4_request"
                       canonical = "\n".join([method, quote(path), "", *(f"{n}:{v}" for n, v in headers.items()), "", names, digest])
                       key = f"AWS4{role['SecretAccessKey']}".encode()
-                      for part in (
-                          *scope.split("/"),
-                          f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}",
-                      ):
+                      to_sign = f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}"
+                      for part in (*scope.split("/"), to_sign):
                           key = hmac.digest(key, part.encode(), "sha256")
                       signed = f"Credential={role['AccessKeyId']}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
                       return open_url(base + quote(path), {**headers, "authorization": f"AWS4-HMAC-SHA256 {signed}"}, method, body)
@@ -1093,10 +1091,8 @@ Resources:
                       names, scope = ";".join(headers), f"{now[:8]}/{region}/{service}/aws4_request"
                       canonical = "\n".join([method, quote(path), "", *(f"{n}:{v}" for n, v in headers.items()), "", names, digest])
                       key = f"AWS4{role['SecretAccessKey']}".encode()
-                      for part in (
-                          *scope.split("/"),
-                          f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}",
-                      ):
+                      to_sign = f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}"
+                      for part in (*scope.split("/"), to_sign):
                           key = hmac.digest(key, part.encode(), "sha256")
                       signed = f"Credential={role['AccessKeyId']}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
                       return open_url(base + quote(path), {**headers, "authorization": f"AWS4-HMAC-SHA256 {signed}"}, method, body)

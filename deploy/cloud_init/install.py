@@ -86,10 +86,8 @@ def call_aws(region: str, service: str, path: str, body: bytes | None = None) ->
     names, scope = ";".join(headers), f"{now[:8]}/{region}/{service}/aws4_request"
     canonical = "\n".join([method, quote(path), "", *(f"{n}:{v}" for n, v in headers.items()), "", names, digest])
     key = f"AWS4{role['SecretAccessKey']}".encode()
-    for part in (
-        *scope.split("/"),
-        f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}",
-    ):
+    to_sign = f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}"
+    for part in (*scope.split("/"), to_sign):
         key = hmac.digest(key, part.encode(), "sha256")
     signed = f"Credential={role['AccessKeyId']}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
     return open_url(base + quote(path), {**headers, "authorization": f"AWS4-HMAC-SHA256 {signed}"}, method, body)

@@ -56,10 +56,10 @@ def _from_file(file: Path, sha256: str) -> Artefact:
     with file.open("rb") as content:
         if not content.read(8).startswith(_MAGIC_BYTES[artefact.is_deb]):
             raise DeployError(f"the content of {file} does not match its file extension", remedy=_PACKAGE_REMEDY)
-    expected = sha256 or _checksum_in_sums_file(file)
-    if expected and expected != artefact.sha256:
+    digest = sha256 or _listed_checksum(file)
+    if digest and digest != artefact.sha256:
         raise DeployError(
-            f"{file} has the SHA-256 {artefact.sha256}, but {'--sha256' if sha256 else 'SHA256SUMS'} expects {expected}",
+            f"{file} has the SHA-256 {artefact.sha256}, but {'--sha256' if sha256 else 'SHA256SUMS'} expects {digest}",
             remedy="The file is damaged or from another build. Build or download it again.",
         )
     return artefact
@@ -72,7 +72,7 @@ def _checked_name(name: str) -> str:
     return name
 
 
-def _checksum_in_sums_file(file: Path) -> str:
+def _listed_checksum(file: Path) -> str:
     sums = file.with_name("SHA256SUMS")
     lines = sums.read_text(errors="replace").splitlines() if sums.is_file() else []
     return next((line[:64] for line in lines if line[66:] == file.name), "")

@@ -1,6 +1,6 @@
 # deb|tarball SHA256: install the package from standard input. Containers keep running.
 mkdir -p "$marks"
-# An installation whose caller was interrupted runs to its end, and the next one waits for it.
+# An installation finishes even if its caller is interrupted. The lock makes the next one wait for it.
 exec 9< "$marks"
 flock 9
 work=$marks/work

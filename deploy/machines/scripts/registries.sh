@@ -1,4 +1,4 @@
-# Set the registries that a cloud machine pulls from with its identity to the arguments.
+# [HOST...]: set the registries that a cloud machine pulls from with its identity.
 python=/opt/pyswarm/bin/python3
 if "$python" -I -c 'import pyswarm.deploy.boot.registries' 2> /dev/null; then
     exec "$python" -I -m pyswarm.deploy.boot.registries "$@"

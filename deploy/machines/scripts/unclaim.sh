@@ -1,2 +1,2 @@
-# Remove the deployment's marks, and nothing else.
+# Remove the deployment's marker files, and nothing else.
 rm -rf "$marks"

@@ -16,7 +16,7 @@ is_deb() { dpkg-query --search "$home/bin/pyswarmd" > /dev/null 2>&1; }
 # Print how to move the node to this Python version.
 remedy() {
   if is_deb; then
-    # apt installs no local file while a dependency is broken.
+    # apt refuses to install a local file while a dependency is broken.
     if [ -x "$home/bin/python3" ]; then install='apt-get install'; else install='dpkg --install'; fi
     echo "Install the package for it: $install ./pyswarm_VERSION-py$1_$(dpkg --print-architecture).deb"
   elif [ -e "$home/uninstall" ]; then
@@ -34,7 +34,7 @@ log_remedy() {
 missing() {
   log "cannot start: it was installed for Python $built_for, which is gone, as after an upgrade of the distribution."
   if is_default_newer; then log_remedy; else log "install python$built_for again. The node's data is intact."; fi
-  exit 78 # EX_CONFIG; pyswarmd.service knows it
+  exit 78 # EX_CONFIG, which pyswarmd.service checks for
 }
 
 # apt writes its settings, an empty line, and then for each package: name, old version, direction, new version, action.

@@ -19,7 +19,7 @@ done
 "$here/bin/python3" -I -c 'import grpc, uvloop, cryptography.x509' ||
   fail "this tarball does not run here. It needs the CPU architecture it was built on, and the same or a newer glibc."
 
-if [ -e "$home/uninstall" ]; then time=again; else time=first; fi
+if [ -e "$home/uninstall" ]; then kind=again; else kind=first; fi
 mkdir -p /opt /usr/local/bin /usr/local/lib/systemd/system /etc/pyswarm
 rm -rf "$home.new" "$home.old"
 cp -a --no-preserve=ownership "$here" "$home.new" || { rm -rf "$home.new"; fail "copying failed; nothing was changed. Free up space in /opt."; }
@@ -27,12 +27,12 @@ chmod -R u=rwX,go=rX "$home.new"
 sync --file-system "$home.new"
 if [ -e "$home" ]; then mv "$home" "$home.old"; fi
 mv "$home.new" "$home"
-if [ "$time" = first ]; then replace_source_installation; fi
+if [ "$kind" = first ]; then replace_source_installation; fi
 ln -sf "$home"/bin/pyswarm* /usr/local/bin/
 install -m 644 "$home"/share/systemd/*.service /usr/local/lib/systemd/system/
 install_apt_config "$home/share/apt.conf"
 [ -e "$config" ] || install -m 644 "$home/share/config.toml" "$config"
-if [ "$time" = first ]; then enable_at_boot; fi
-restart "$time"
+if [ "$kind" = first ]; then enable_at_boot; fi
+restart "$kind"
 rm -rf "$home.old"
 "$home/bin/pyswarm" --version

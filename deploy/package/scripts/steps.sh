@@ -1,4 +1,4 @@
-# The steps that all kinds of installation share. shell_scripts.py sets $home, and puts them in front of each script.
+# The steps that all kinds of installation share. shell_scripts.py sets $home, and prepends them to each script.
 
 linked=/usr/local/lib/pyswarm
 apt_config=/etc/apt/apt.conf.d/50pyswarm
@@ -26,7 +26,7 @@ replace_source_installation() {
   done
   rm -rf "$linked"
   for unit in $units; do
-    # A link to /dev/null is the administrator's mask.
+    # Skip units that the administrator has masked with a link to /dev/null.
     [ -f "/etc/systemd/system/$unit" ] || continue
     mkdir -p "$backups"
     mv --backup=numbered "/etc/systemd/system/$unit" "$backups/"
@@ -62,7 +62,7 @@ is_under_systemd() {
   case $(systemctl is-active pyswarmd.service) in active | activating | reloading) ;; *) return 1 ;; esac
 }
 
-# The files are in place, and failing would only keep apt from installing anything else.
+# Only warn: the files are in place, and failing would keep apt from installing anything else.
 did_not_start() { log "pyswarmd is installed but failed to start. See: pyswarmd --validate; journalctl -u pyswarmd"; }
 
 # Containers would be left unmanaged, so stop them as in a shutdown.
@@ -78,7 +78,7 @@ stop_everything() {
 
 # Call this after the unit files are deleted: until then, two of the units refuse to be stopped.
 unload_units() {
-  # Before the reload: systemd keeps listing a unit as long as a link refers to it.
+  # Remove the links before the reload: systemd keeps listing a unit as long as a link refers to it.
   rm -f /etc/systemd/system/*.wants/pyswarmd.service /etc/systemd/system/*.wants/pyswarm-metrics.service
   if systemd_runs; then
     systemctl daemon-reload
@@ -91,14 +91,14 @@ unload_units() {
   if is_unmounted /run/pyswarm; then rm -rf /run/pyswarm; fi
 }
 
-mounts_below() { findmnt --raw --noheadings --output TARGET | while read -r at; do
-  at=$(/usr/bin/printf %b "$at") # findmnt writes a blank as \x20
-  case $at in "$1"/*) printf '%s\n' "$at" ;; esac
+mounts_below() { findmnt --raw --noheadings --output TARGET | while read -r mount; do
+  mount=$(/usr/bin/printf %b "$mount") # findmnt writes a blank as \x20
+  case $mount in "$1"/*) printf '%s\n' "$mount" ;; esac
 done; }
 
-# A mount below a directory holds user data, or another machine's. Never delete through it.
+# A mount below a directory may hold user data or a network share. Never delete through it.
 is_unmounted() {
-  mounts_below "$1" | sort -r | while read -r at; do umount --lazy "$at" || true; done
+  mounts_below "$1" | sort -r | while read -r mount; do umount --lazy "$mount" || true; done
   [ -z "$(mounts_below "$1")" ] || { log "$1 stays, as something is mounted below it. See: findmnt"; return 1; }
 }
 
@@ -126,13 +126,13 @@ purge() {
     # With `data-root`, this is a link to a directory elsewhere.
     data=$(realpath -m "$stored/runtime")
     volumes=$data/volumes
-    # Unmount the daemons' leftover mounts. A mount at these two paths is the administrator's, and holds volumes.
-    mounts_below "$stored" | sort -r | while read -r at; do
-      case $at in "$data" | "$volumes" | "$volumes"/*) ;; *) umount --lazy "$at" ;; esac
+    # Unmount the daemons' leftover mounts. Mounts at $data or $volumes are the administrator's, and hold volumes.
+    mounts_below "$stored" | sort -r | while read -r mount; do
+      case $mount in "$data" | "$volumes" | "$volumes"/*) ;; *) umount --lazy "$mount" ;; esac
     done || fail "$state stays, as something is mounted below it. Unmount it, and purge again."
     if [ -d "$volumes" ]; then
-      case $data in "$stored"/*) kept=$state ;; *) kept="$volumes $state" ;; esac
-      rmdir "$volumes" 2> /dev/null || log "volumes stay in $volumes. To delete their data: rm -r $kept"
+      case $data in "$stored"/*) to_delete=$state ;; *) to_delete="$volumes $state" ;; esac
+      rmdir "$volumes" 2> /dev/null || log "volumes stay in $volumes. To delete their data: rm -r $to_delete"
     fi
     if [ -d "$data/volume-copies" ]; then
       rmdir "$data/volume-copies" 2> /dev/null || log "retained copies of volumes stay in $data/volume-copies"
