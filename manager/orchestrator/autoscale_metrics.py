@@ -31,7 +31,7 @@ _MEMORY_DROP_MIN: Final = TOLERANCE / 2
 class ServiceLoad(Struct, frozen=True):
     """The usage of the tasks that are past their start and have a recent sample.
 
-    Of the `replicas` that the service should have, `unmeasured` have no such task, and `starting` of those have a new task.
+    Of the `replicas` that the service should have, `unmeasured` lack such a task; `starting` of those are starting.
     `waiting` counts the tasks that have no node.
     """
 
@@ -120,7 +120,7 @@ def memory_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, m
 
 
 def pressure_need(spec: ServiceSpec, load: ServiceLoad, history: StepHistory, *, may_step: bool) -> Need | None:
-    """Return the need for CPU pressure, or None without a target or samples. `may_step` is false while the mean lags."""
+    """Return the need for CPU pressure; None without a target or samples. `may_step` is false while the mean lags."""
     assert spec.autoscale is not None
     autoscale, current = spec.autoscale, load.replicas
     target = autoscale.cpu_pressure_percent / 100

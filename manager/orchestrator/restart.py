@@ -1,7 +1,7 @@
 """Restart policy: decide whether and when a dead task's slot gets a new task (pure).
 
 All inputs are in the store: how the task ended, how many preceded it in its slot, and when. So a new leader decides as
-the old one would have, and a delay that has begun continues.
+the old one would have, and a delay that has begun continues (swarm mistakes 23, 24).
 """
 
 from itertools import takewhile

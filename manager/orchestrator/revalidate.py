@@ -35,13 +35,12 @@ def still_valid(
     own: Collection[tuple[str, int]] = (),
     touched: Collection[str] | None = None,
 ) -> tuple[Change, ...]:
-    """Return those of a service's `changes`, decided on snapshot `then`, that are still valid on `now`, rebased onto
-    it.
+    """Return the `changes` decided on snapshot `then` that are still valid on snapshot `now`, rebased onto it.
 
-    The plan's own writes are not conflicts: `own` are their ids and resulting versions. A version alone is not enough,
-    because other writes may have shared the same Raft entry. `touched` are the service's tasks that were written
-    between the two snapshots. With them the cost is proportional to the changes; without them, all of the service's
-    tasks are compared.
+    The plan's own writes are not conflicts: `own` holds their ids and resulting versions. A version alone is not
+    enough, because other writes may have shared the same Raft entry. `touched` lists the service's tasks that were
+    written between the two snapshots. With it, the cost is proportional to the changes; without it, all tasks are
+    compared.
     """
     if then.version == now.version:
         return tuple(changes)
@@ -59,9 +58,7 @@ def still_valid(
 
 
 class Revalidator:
-    """Tracks which tasks of a service were written since a plan was made. Each commit is examined once, however many
-    parts of the plan are validated.
-    """
+    """Tracks the tasks of a service that were written since a plan was made, examining each commit only once."""
 
     def __init__(self, service_id: str, then: Snapshot) -> None:
         self.version = then.version
@@ -81,7 +78,7 @@ class Revalidator:
     def still_valid(
         self, changes: Sequence[Change], now: Snapshot, own: Collection[tuple[str, int]] = ()
     ) -> tuple[Change, ...]:
-        """Return what `still_valid` does, at the cost of these changes alone."""
+        """Like the function `still_valid`, but the cost depends only on these changes."""
         service = self.then.service(self.service_id)
         slots = {slot for change in changes if (slot := _slot_of(change, service, self.then)) is not None}
         touched = {id for slot in slots if slot in self._touched for id in self._touched[slot]}
@@ -98,9 +95,7 @@ def by_slot(changes: Sequence[Change], service_id: str, then: Snapshot) -> tuple
 
 
 def first_part(changes: Sequence[Change], service_id: str, then: Snapshot) -> tuple[Change, ...]:
-    """Return the longest prefix of `changes`, ordered by `by_slot`, that fits one Raft entry without
-    splitting a slot.
-    """
+    """Return the longest prefix of `changes` (ordered by `by_slot`) that fits a Raft entry and splits no slot."""
     part = next(parts(changes, bytes_max=ATOMIC_PART_BYTES))
     service, end = then.service(service_id), len(part)
     if end < len(changes) and (cut := _slot_of(changes[end], service, then)) is not None:
@@ -112,8 +107,8 @@ def first_part(changes: Sequence[Change], service_id: str, then: Snapshot) -> tu
 def affects_decisions(old: Task, new: Task) -> bool:
     """Whether a change of a task may change what is decided about its service.
 
-    Progress towards RUNNING does not, and that is most of what agents report. What a task listens on does if its
-    update awaits a port.
+    Progress towards RUNNING does not, and that is most of what agents report. A change of its listeners does
+    matter if its update is waiting for a port.
     """
     if old.version == new.version:
         return False

@@ -21,13 +21,13 @@ from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import StableSlots, TaskState
 
 _Group = tuple[bool, str]
-"""Whether its slots run, and a node's id; "" for slots without a node."""
+"""A group of slots: whether they are running, and their node's id ("" for slots without a node)."""
 
 _RemovalKey = tuple[bool, int, int, str]
 
 
 class ScalingStep(Struct, frozen=True):
-    """The slots to add and to remove now. `wait` says what the next step waits for, which is slot `awaited`."""
+    """The slots to add and remove now. If the next step waits, `wait` gives the reason and `awaited` the slot."""
 
     add: tuple[int, ...] = ()
     remove: tuple[Slot, ...] = ()
@@ -35,25 +35,25 @@ class ScalingStep(Struct, frozen=True):
     awaited: int = 0
 
 
-def decide_scaling(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], wanted: int) -> ScalingStep:
-    """Return the next step from `slots`, which are in ascending order, towards `wanted` replicas."""
+def decide_scaling(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], desired: int) -> ScalingStep:
+    """Return the next step from `slots`, which are in ascending order, towards `desired` replicas."""
     mode = service.spec.stable_slots
-    if len(slots) < wanted:
-        free = (number for number in range(1, wanted + 1) if number not in slots)
+    if len(slots) < desired:
+        free = (number for number in range(1, desired + 1) if number not in slots)
         if mode is StableSlots.ORDERED:
             return _add_in_order(slots, next(free))
-        return ScalingStep(add=tuple(islice(free, wanted - len(slots))))
-    surplus = len(slots) - wanted
+        return ScalingStep(add=tuple(islice(free, desired - len(slots))))
+    surplus = len(slots) - desired
     if mode is StableSlots.UNSET:
         if surplus and has_cluster_mount(service.spec.task_template):
-            return ScalingStep(remove=tuple(slots.values())[wanted:])  # the user must know whose data stays in use
+            return ScalingStep(remove=tuple(slots.values())[desired:])  # the user must know whose data stays in use
         return ScalingStep(remove=tuple(slots_to_remove(slots, surplus)) if surplus else ())
-    beyond = [slot for slot in slots.values() if int(slot.key) > wanted][::-1]
-    if not beyond or (surplus and mode is StableSlots.PARALLEL):
-        return ScalingStep(remove=tuple(beyond[:surplus]))
+    too_high = [slot for slot in slots.values() if int(slot.key) > desired][::-1]
+    if not too_high or (surplus and mode is StableSlots.PARALLEL):
+        return ScalingStep(remove=tuple(too_high[:surplus]))
     if stopping := slot_being_removed(snapshot, snapshot.tasks_of_service(service.id), slots):
-        return ScalingStep(wait=f"slot {beyond[0].key} is removed when slot {stopping} has stopped", awaited=stopping)
-    return ScalingStep(remove=(beyond[0],)) if surplus else _close_gap(slots, beyond)
+        return ScalingStep(wait=f"slot {too_high[0].key} is removed when slot {stopping} has stopped", awaited=stopping)
+    return ScalingStep(remove=(too_high[0],)) if surplus else _close_gap(slots, too_high)
 
 
 def slot_being_removed(snapshot: Snapshot, tasks: Iterable[Task], slots: Mapping[SlotKey, Slot]) -> int:
@@ -68,21 +68,21 @@ def _add_in_order(slots: Mapping[SlotKey, Slot], number: int) -> ScalingStep:
     return ScalingStep(wait=f"slot {number} starts when slot {number - 1} is ready", awaited=number - 1)
 
 
-def _close_gap(slots: Mapping[SlotKey, Slot], beyond: list[Slot]) -> ScalingStep:
+def _close_gap(slots: Mapping[SlotKey, Slot], too_high: list[Slot]) -> ScalingStep:
     """The count is right but the numbers have gaps, as when stable slots are first turned on.
 
     One slot with too high a number is removed at a time, which makes the next decision fill the lowest gap.
     """
-    if idle := [slot for slot in beyond if not slot.is_ready]:
+    if idle := [slot for slot in too_high if not slot.is_ready]:
         return ScalingStep(remove=(idle[0],))
     if unready := next((int(key) for key, slot in slots.items() if not _is_ready_or_done(slot)), 0):
-        wait = f"slot {beyond[0].key} is replaced by one with a lower number when slot {unready} is ready"
+        wait = f"slot {too_high[0].key} is replaced by one with a lower number when slot {unready} is ready"
         return ScalingStep(wait=wait, awaited=unready)
-    return ScalingStep(remove=(beyond[0],))
+    return ScalingStep(remove=(too_high[0],))
 
 
 def _is_ready_or_done(slot: Slot) -> bool:
-    """A task that has completed and is not restarted will never be ready, and has not failed either."""
+    """A completed task that is not restarted counts too: it will never be ready, but it has not failed."""
     return slot.is_ready or (not slot.live and slot.newest.state is TaskState.COMPLETE)
 
 
@@ -94,29 +94,29 @@ def slots_to_remove(slots: Mapping[SlotKey, Slot], count: int) -> list[Slot]:
     entry stale, not one for each slot on the node.
     """
     load = Counter(task.node_id for slot in slots.values() for task in slot.live)
-    left: dict[_Group, list[Slot]] = {}
+    groups: dict[_Group, list[Slot]] = {}
     for slot in slots.values():
         # In the middle of an update a slot is on two nodes, and counts as being on the fuller one.
         for node_id in dict.fromkeys(task.node_id for task in slot.live) or ("",):
-            left.setdefault((slot.is_running, node_id), []).append(slot)
+            groups.setdefault((slot.is_running, node_id), []).append(slot)
 
     def removal_key(group: _Group) -> _RemovalKey:
         is_running, node_id = group
-        return (is_running, -load[node_id], -int(left[group][-1].key), node_id)
+        return (is_running, -load[node_id], -int(groups[group][-1].key), node_id)
 
-    queue = [removal_key(group) for group in left]
+    queue = [removal_key(group) for group in groups]
     heapify(queue)
     chosen: dict[SlotKey, Slot] = {}
     while len(chosen) < count:
-        known = heappop(queue)
-        group = (known[0], known[-1])
-        remaining = left[group]
+        entry = heappop(queue)
+        group = (entry[0], entry[-1])
+        remaining = groups[group]
         while remaining and remaining[-1].key in chosen:
             remaining.pop()
         if not remaining:
             continue
         # Nodes only get emptier, so a stale entry can only rank its slots too early for removal.
-        if removal_key(group) == known:
+        if removal_key(group) == entry:
             slot = remaining.pop()
             chosen[slot.key] = slot
             load.subtract(task.node_id for task in slot.live)

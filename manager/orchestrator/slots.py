@@ -96,7 +96,7 @@ class SlotTable:
                     slots.pop(key, None)
             self._changed = set()
             if slots.keys() != self._slots.keys():
-                # All of one kind: numbers, or the ids of nodes.
+                # The keys are comparable, because they are either all numbers or all node ids.
                 slots = {key: slots[key] for key in sorted(slots)}
             self._slots = slots
         return self._slots
@@ -115,7 +115,7 @@ def age_key(task: Task) -> tuple[object, ...]:
 
 
 def next_attempt(tasks: Iterable[Task]) -> int:
-    """Return the `attempt` of a slot's next task; `tasks` are those that it has."""
+    """Return the `attempt` of a slot's next task, given the slot's existing tasks."""
     return max((task.attempt + 1 for task in tasks), default=0)
 
 

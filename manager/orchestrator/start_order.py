@@ -54,55 +54,58 @@ def apply_start_order(snapshot: Snapshot, service: Service, plan: Plan, *, now: 
 
 def hold_of(snapshot: Snapshot, service: Service) -> Hold | None:
     """Return why a service may not start yet; None when all its dependencies are ready."""
-    checked = [(each, _missing(snapshot, each)) for each in service.spec.depends_on]
-    missing = [(each, why) for each, why in checked if why is not None and not (each.is_optional and why.problem)]
+    checked = [(dep, _check_dependency(snapshot, dep)) for dep in service.spec.depends_on]
+    missing = [(dep, unmet) for dep, unmet in checked if unmet is not None and not (dep.is_optional and unmet.problem)]
     if not missing:
         return None
-    problems = [why for _, why in missing if why.problem]
-    clauses = [f"waits until {describe_dependencies(each for each, _ in missing)}", *(why.problem for why in problems)]
-    return Hold("; ".join(clauses), " ".join(dict.fromkeys(why.remedy for why in problems)))
+    problems = [unmet for _, unmet in missing if unmet.problem]
+    clauses = [
+        f"waits until {describe_dependencies(dep for dep, _ in missing)}",
+        *(unmet.problem for unmet in problems),
+    ]
+    return Hold("; ".join(clauses), " ".join(dict.fromkeys(unmet.remedy for unmet in problems)))
 
 
 def describe_dependencies(dependencies: Iterable[Dependency]) -> str:
     """Describe the dependencies that a service waits for; "" if it starts immediately."""
-    return " and ".join(f"{each.service} {_CONDITION_TEXT[each.condition]}" for each in dependencies)
+    return " and ".join(f"{dep.service} {_CONDITION_TEXT[dep.condition]}" for dep in dependencies)
 
 
-class _Missing(Struct, frozen=True):
+class _UnmetDependency(Struct, frozen=True):
     """A dependency that is not ready yet. With a `problem`, it will not become ready by itself."""
 
     problem: str = ""
     remedy: str = ""
 
 
-def _missing(snapshot: Snapshot, wanted: Dependency) -> _Missing | None:
-    name = wanted.service
+def _check_dependency(snapshot: Snapshot, dependency: Dependency) -> _UnmetDependency | None:
+    name = dependency.service
     other = snapshot.service_by_name(name)
     if other is None:
-        return _Missing(f"there is no service {name}", f"Deploy {name}, or take it out of depends_on.")
+        return _UnmetDependency(f"there is no service {name}", f"Deploy {name}, or take it out of depends_on.")
     if other.spec.mode.is_job:
-        return _missing_of_job(snapshot, other, wanted.condition)
+        return _check_job_dependency(snapshot, other, dependency.condition)
     count = service_counts(snapshot, other).desired
     if not count and other.spec.mode.replicated is not None:
-        return _Missing(f"{name} has 0 replicas", f"Give it some: `pyswarm service scale {name}=1`.")
+        return _UnmetDependency(f"{name} has 0 replicas", f"Give it some: `pyswarm service scale {name}=1`.")
     slots = slots_of(other, snapshot.tasks_of_service(other.id)).values()
-    if count and sum(_meets_condition(slot, wanted.condition) for slot in slots) >= count:
+    if count and sum(_meets_condition(slot, dependency.condition) for slot in slots) >= count:
         return None
-    why = next((why for slot in slots if (why := _given_up(other, slot, wanted.condition))), "")
-    return _Missing(f"{name} was given up: {why}", _restart_remedy(name)) if why else _Missing()
+    reason = next((reason for slot in slots if (reason := _given_up_reason(other, slot, dependency.condition))), "")
+    return _UnmetDependency(f"{name} was given up: {reason}", _restart_remedy(name)) if reason else _UnmetDependency()
 
 
-def _missing_of_job(snapshot: Snapshot, job: Service, condition: StartCondition) -> _Missing | None:
+def _check_job_dependency(snapshot: Snapshot, job: Service, condition: StartCondition) -> _UnmetDependency | None:
     status = job.job_status
     if status.state is JobState.COMPLETE:
         return None
     if status.state is JobState.FAILED:
-        return _Missing(f"{job.spec.name} failed: {status.message}", _restart_remedy(job.spec.name))
+        return _UnmetDependency(f"{job.spec.name} failed: {status.message}", _restart_remedy(job.spec.name))
     if condition is not StartCondition.COMPLETED:
         tasks = [t for t in snapshot.tasks_of_service(job.id) if t.job_iteration == status.iteration]
         if any(_has_reached(task, condition) for task in tasks):
             return None
-    return _Missing()
+    return _UnmetDependency()
 
 
 def _restart_remedy(name: str) -> str:
@@ -117,17 +120,17 @@ def _meets_condition(slot: Slot, condition: StartCondition) -> bool:
 
 def _has_reached(task: Task, condition: StartCondition) -> bool:
     """A task with a health check is RUNNING once that has passed. A completed task counts as having reached it."""
-    least = TaskState.RUNNING if condition is StartCondition.HEALTHY else TaskState.STARTING
-    return least <= task.state <= TaskState.COMPLETE
+    minimum = TaskState.RUNNING if condition is StartCondition.HEALTHY else TaskState.STARTING
+    return minimum <= task.state <= TaskState.COMPLETE
 
 
-def _given_up(other: Service, slot: Slot, condition: StartCondition) -> str:
+def _given_up_reason(service: Service, slot: Slot, condition: StartCondition) -> str:
     """Return why a slot that does not meet the condition gets no further task; "" while it may get one."""
     last = slot.newest
     if slot.live or not last.state.is_terminal or _meets_condition(slot, condition):
         return ""
-    verdict = restart_after_exit(slot, last, other.spec.task_template.restart_policy, now=last.status.timestamp)
-    return verdict.why if verdict.start_after is None else ""
+    decision = restart_after_exit(slot, last, service.spec.task_template.restart_policy, now=last.status.timestamp)
+    return decision.why if decision.start_after is None else ""
 
 
 def _is_held(task: Task) -> bool:
@@ -143,8 +146,8 @@ def _with_status(change: Change, status: TaskStatus) -> Change:
     if not isinstance(change, Create | Update) or not isinstance(change.object, Task):
         return change
     task = change.object
-    is_fresh = isinstance(change, Create) or _is_held(task)
-    if not is_fresh or _is_same_status(task.status, status):
+    is_unassigned = isinstance(change, Create) or _is_held(task)
+    if not is_unassigned or _is_same_status(task.status, status):
         return change
     return replace(change, object=replace(task, status=status))
 

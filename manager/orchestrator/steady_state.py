@@ -1,4 +1,4 @@
-"""Recognize a replicated service about which reconcile.py would decide nothing (pure).
+"""Recognize a replicated service for which reconcile.py would produce an empty plan (pure).
 
 Nearly always every slot has its task and nothing is to be done, whether that task waits for a node, starts or runs. The
 leader skips the full decision for such a steady service, and does not look at it again while its tasks only make

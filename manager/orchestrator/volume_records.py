@@ -61,34 +61,34 @@ def record_volume_locations(snapshot: Snapshot, service: Service) -> tuple[Chang
     changes: list[Change] = []
     last_tasks = ran_last(snapshot, service.id, volumes)
     for slot, node_id in _slot_nodes(snapshot, service, volumes, last_tasks):
-        known = snapshot.find(VolumeHome, volume_location_id(service.spec.name, slot))
+        existing = snapshot.find(VolumeHome, volume_location_id(service.spec.name, slot))
         node = snapshot.node(node_id)
         if node is None:
             continue  # there is nothing new to record about a lost node
         name = node.spec.name or node.description.hostname
-        location = known if known is not None else VolumeHome(id=volume_location_id(service.spec.name, slot))
+        location = existing if existing is not None else VolumeHome(id=volume_location_id(service.spec.name, slot))
         # Volumes that the slot no longer mounts are still on its node, for a rollback or for another service.
-        former = [each for each in location.volumes if each not in volumes] if location.node_id == node.id else []
+        former = [v for v in location.volumes if v not in volumes] if location.node_id == node.id else []
         updated = replace(
             location, node_id=node.id, hostname=name, volumes=(*sorted(volumes), *former[:FORMER_VOLUMES_MAX])
         )
         updated = _with_written_volumes(snapshot, replace(updated, host_paths=()), service, last_tasks.get(slot))
-        if known is None:
+        if existing is None:
             changes.append(Create(updated))
-        elif updated != known:
+        elif updated != existing:
             changes.append(Update(updated))
     return tuple(changes)
 
 
 def _with_written_volumes(snapshot: Snapshot, home: VolumeHome, service: Service, last: Task | None) -> VolumeHome:
-    """Unlike `volumes`, these include no volume that the service mounts but that no task has created yet."""
+    """Update `written_volumes`. Unlike `volumes`, it omits mounted volumes that no task has created yet."""
     revision = None if last is None else snapshot.revision_of(last)
     if revision is None or not can_store(snapshot, "VolumeHome.written_volumes"):
         return home
     earlier = home.written_volumes if home.writer_id == service.id else ()
     written = written_directories(revision.task_template).union(earlier)
-    kept = sorted(written & written_directories(service.spec.task_template))
-    return replace(home, writer_id=service.id if kept else "", written_volumes=tuple(kept))
+    mounted = sorted(written & written_directories(service.spec.task_template))
+    return replace(home, writer_id=service.id if mounted else "", written_volumes=tuple(mounted))
 
 
 def _host_path_changes(snapshot: Snapshot, service: Service) -> Iterator[Change]:
@@ -96,14 +96,14 @@ def _host_path_changes(snapshot: Snapshot, service: Service) -> Iterator[Change]
         return
     for slot, data in sorted(HostDataLocations(snapshot, service.id, service.spec).of_last_tasks.items()):
         id, node = volume_location_id(service.spec.name, slot), snapshot.node(data.node_id)
-        known = snapshot.find(VolumeHome, id)
-        # A record names one node, and where the slot's former volumes are matters more.
-        if node is None or (known is not None and known.volumes):
+        existing = snapshot.find(VolumeHome, id)
+        # A record names only one node, and the location of the slot's former volumes takes priority.
+        if node is None or (existing is not None and existing.volumes):
             continue
-        home = known or VolumeHome(id)
+        home = existing or VolumeHome(id)
         home = replace(home, node_id=node.id, hostname=node_name(node), host_paths=tuple(sorted(data.paths)))
-        if home != known:
-            yield Create(home) if known is None else Update(home)
+        if home != existing:
+            yield Create(home) if existing is None else Update(home)
 
 
 def _slot_nodes(
@@ -118,7 +118,7 @@ def _slot_nodes(
     for slot in sorted({*last_tasks, *recorded}):
         last: Task | None = last_tasks.get(slot)
         by_volume = own_volume_nodes(snapshot, service.spec.task_template, name, slot, last)
-        node_ids = {each.node_id for each in by_volume.values()}
+        node_ids = {node.node_id for node in by_volume.values()}
         # A record names one node. While the volumes are on several, it stays as it is, and is corrected when read.
         if len(node_ids) == 1 and (last is not None or _has_moved(snapshot, name, slot, node_ids, volumes)):
             yield slot, min(node_ids)

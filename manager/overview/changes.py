@@ -28,12 +28,12 @@ def select(snapshot: Snapshot, events: Sequence[Event] | None, rights: Rights, *
         return Selection(nodes, services, nodes, services, is_complete=True)
 
     subjects = [event.object for event in events]
-    node_ids = {each.id for each in subjects if isinstance(each, Node)}
-    service_ids = {each.id for each in subjects if isinstance(each, Service) and rights.shows(each)}
-    tasks = [each for each in subjects if isinstance(each, Task)]
+    node_ids = {obj.id for obj in subjects if isinstance(obj, Node)}
+    service_ids = {obj.id for obj in subjects if isinstance(obj, Service) and rights.shows(obj)}
+    tasks = [obj for obj in subjects if isinstance(obj, Task)]
     counted_node_ids = node_ids | {task.node_id for task in tasks}
     counted_service_ids = service_ids | {task.service_id for task in tasks}
-    counted_service_ids |= {each.id for each in subjects if isinstance(each, Scale)}
+    counted_service_ids |= {obj.id for obj in subjects if isinstance(obj, Scale)}
     # A node that is lost changes which tasks count as stopping, and a service that is removed which ones are visible.
     counted_service_ids |= {task.service_id for id in node_ids for task in snapshot.tasks_of_node(id)}
     if rights.scope is not None:
@@ -42,7 +42,7 @@ def select(snapshot: Snapshot, events: Sequence[Event] | None, rights: Rights, *
         counted_node_ids = {node.id for node in snapshot.nodes()}
         counted_service_ids = {service.id for service in snapshot.services()}
     elif node_ids:  # the nodes determine how many tasks a global service should have
-        counted_service_ids |= {each.id for each in snapshot.services() if each.spec.mode.global_mode is not None}
+        counted_service_ids |= {obj.id for obj in snapshot.services() if obj.spec.mode.global_mode is not None}
     return Selection(
         _nodes(snapshot, node_ids | {manager.id for manager in snapshot.managers()}),
         _services(snapshot, rights, service_ids),

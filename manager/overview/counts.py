@@ -16,11 +16,11 @@ from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import overview_pb2 as pb
 
 _ASSIGNED, _RUNNING, _COMPLETE = TaskState.ASSIGNED, TaskState.RUNNING, TaskState.COMPLETE
-"""Looking up an enum member costs as much as the rest of a task's turn in the loop."""
+"""Bound once, because looking up an enum member costs as much as the rest of a loop iteration."""
 
 
 class TaskCounter:
-    """Counts in one snapshot, for one caller."""
+    """Counts tasks in one snapshot, as visible to one caller."""
 
     def __init__(self, snapshot: Snapshot, rights: Rights, *, now: float) -> None:
         self._snapshot = snapshot
@@ -37,15 +37,15 @@ class TaskCounter:
         if problem := port_problem(service, tasks):
             counts.not_serving, counts.port_problem = problem.unserving, problem.message
         if restarts := restarts_of(service, tasks, self._rights, now=self._now):
-            counts.restarts.CopyFrom(max(restarts.values(), key=lambda each: (not each.is_running, each.count)))
+            counts.restarts.CopyFrom(max(restarts.values(), key=lambda r: (not r.is_running, r.count)))
         return counts
 
     def of_node(self, node_id: str) -> pb.TaskCounts:
         tasks = visible_tasks(self._snapshot, self._rights, self._snapshot.tasks_of_node(node_id))
         counts = self._count(node_id, tasks)
         reserved = [self._reservation(task) for task in tasks if holds_resources(task)]
-        counts.reserved_nano_cpus = sum([each.nano_cpus for each in reserved])
-        counts.reserved_memory_bytes = sum([each.memory_bytes for each in reserved])
+        counts.reserved_nano_cpus = sum([r.nano_cpus for r in reserved])
+        counts.reserved_memory_bytes = sum([r.memory_bytes for r in reserved])
         return counts
 
     def _count(self, id: str, tasks: Iterable[Task]) -> pb.TaskCounts:

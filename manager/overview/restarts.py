@@ -29,7 +29,7 @@ def restarts_of(service: Service, tasks: Sequence[Task], rights: Rights, *, now:
     running = TaskState.RUNNING
     ended = {(task.slot or task.node_id, task.attempt): task for task in tasks if task.status.state > running}
     restarts = {}
-    for task in (each for each in tasks if each.is_live) if ended else ():
+    for task in (t for t in tasks if t.is_live) if ended else ():
         slot, count = task.slot or task.node_id, 0
         while (earlier := ended.get((slot, task.attempt - count - 1))) and _is_restart(service, task, of=earlier):
             count += 1

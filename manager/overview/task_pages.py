@@ -18,9 +18,9 @@ def task_page(snapshot: Snapshot, rights: Rights, request: pb.ListTaskPageReques
     """Return the requested tasks, and the length of the whole list."""
     tasks = [
         task
-        for service, of_service in _candidates(snapshot, request)
+        for service, service_tasks in _candidates(snapshot, request)
         if rights.shows(service) and request.stack in ("", service.stack) and request.service_id in ("", service.id)
-        for task in _listed(of_service, request)
+        for task in _listed(service_tasks, request)
     ]
     limit = min(request.limit or PAGE_TASKS_MAX, PAGE_TASKS_MAX)
     return tasks[request.offset : request.offset + limit], len(tasks)
@@ -32,7 +32,7 @@ def _candidates(snapshot: Snapshot, request: pb.ListTaskPageRequest) -> Iterator
         task = snapshot.task(request.task_id)
         if task is not None and (service := snapshot.service(task.service_id)) is not None:
             slot_of = _slot_key(task)
-            yield service, [each for each in snapshot.tasks_of_service(service.id) if slot_of(each) == slot_of(task)]
+            yield service, [t for t in snapshot.tasks_of_service(service.id) if slot_of(t) == slot_of(task)]
     elif request.node_id:
         by_service: defaultdict[str, list[Task]] = defaultdict(list)
         for task in snapshot.tasks_of_node(request.node_id):

@@ -36,7 +36,7 @@ _Index = dict[tuple[str, str], list[Reference]]
 
 
 class Dependents:
-    """The answers for one snapshot. They are lazy, in no fixed order, and may name a dependent more than once."""
+    """Queries on one snapshot. Results are lazy, in no fixed order, and may contain a dependent more than once."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
@@ -44,7 +44,7 @@ class Dependents:
         self._newest_ids: dict[tuple[Referent, str], str] = {}
         self._tasks: dict[str, dict[int, list[Task]]] = {}
 
-    def of(self, subject: Payload | Network, least: Need) -> Iterator[Dependent]:
+    def of(self, subject: Payload | Network, min_need: Need) -> Iterator[Dependent]:
         """Yield the dependents of exactly this object whose need is at least the given one."""
         kind: Referent = "secret" if isinstance(subject, Secret) else "config"
         if isinstance(subject, Network):
@@ -52,26 +52,26 @@ class Dependents:
         else:
             names = {name_key(subject.spec.name), name_key(subject.spec.labels.get(VERSION_OF_LABEL, ""))} - {""}
         references: Iterable[Reference]
-        if least is Need.NOW or (least is Need.TASK and isinstance(subject, Network)):
-            holders = self._indexed_holders(subject, least)
-            references = (each for holder in holders for each in references_in(self._snapshot, holder, kind))
+        if min_need is Need.NOW or (min_need is Need.TASK and isinstance(subject, Network)):
+            holders = self._indexed_holders(subject, min_need)
+            references = (ref for holder in holders for ref in references_in(self._snapshot, holder, kind))
         else:
-            references = self._scanned(kind, [subject.id], sorted(names))
+            references = self._lookup(kind, [subject.id], sorted(names))
         for dependent, id, name, _ in references:
-            is_meant = id == subject.id if id else name_key(name) in names and self._resolves(kind, name, subject)
-            if is_meant and dependent.need >= least and self._is_active(dependent):
+            is_match = id == subject.id if id else name_key(name) in names and self._resolves(kind, name, subject)
+            if is_match and dependent.need >= min_need and self._is_active(dependent):
                 yield dependent
 
     def of_any_version(self, kind: Referent, name: str) -> Iterator[Dependent]:
         """Yield the dependents of any version of the secret or config with this name, including a future one."""
         versions = self._snapshot.secrets_named(name) if kind == "secret" else self._snapshot.configs_named(name)
         names = dict.fromkeys(map(name_key, (name, *(version.spec.name for version in versions))))
-        references = self._scanned(kind, [version.id for version in versions], names)
-        return (each.dependent for each in references if self._is_active(each.dependent))
+        references = self._lookup(kind, [version.id for version in versions], names)
+        return (ref.dependent for ref in references if self._is_active(ref.dependent))
 
     def of_volume(self, volume: VolumeUse) -> Iterator[tuple[Dependent, VolumeUse]]:
         """Yield all dependents that may need a volume of this name, each with its own mount."""
-        references = self._scanned("volume", (), (volume.name, ""))
+        references = self._lookup("volume", (), (volume.name, ""))
         if "{{" in volume.name:
             references = chain.from_iterable(self._index("volume").values())
         for dependent, _, _, use in references:
@@ -100,7 +100,7 @@ class Dependents:
         return not isinstance(holder, Attachment | Revision) or bool(self.tasks_of(dependent))
 
     def _resolves(self, kind: Referent, name: str, subject: Secret | Config | Network) -> bool:
-        """Whether one of the subject's names means the subject, and not a newer version of it."""
+        """Whether a name resolves to the subject, and not to a newer version of it."""
         if kind == "network":
             return True
         if (kind, name) not in self._newest_ids:
@@ -108,14 +108,14 @@ class Dependents:
             self._newest_ids[kind, name] = "" if newest is None else newest.id
         return self._newest_ids[kind, name] == subject.id
 
-    def _indexed_holders(self, subject: Payload | Network, least: Need) -> Iterator[Object]:
+    def _indexed_holders(self, subject: Payload | Network, min_need: Need) -> Iterator[Object]:
         snapshot = self._snapshot
         service_ids = snapshot.ids_by(Service, "network" if isinstance(subject, Network) else "payload", subject.id)
         yield from filter(None, map(snapshot.service, service_ids))
         if isinstance(subject, Network):
             yield from snapshot.found_by(Network, "base", name_key(subject.spec.name))
             yield from snapshot.found_by(Attachment, "network", subject.id)
-            yield from snapshot.found_by(Revision, "network", subject.id) if least is Need.TASK else ()
+            yield from snapshot.found_by(Revision, "network", subject.id) if min_need is Need.TASK else ()
         elif isinstance(subject, Secret):
             for service in routed_services(snapshot):
                 if any(route.certificate for route in service.spec.endpoint_spec.routes):
@@ -123,7 +123,7 @@ class Dependents:
             yield from snapshot.all(BackupTarget)
             yield from snapshot.all(HostCertificate) if is_managed(subject.spec) else ()
 
-    def _scanned(self, kind: Referent, ids: Iterable[str], names: Iterable[str]) -> Iterator[Reference]:
+    def _lookup(self, kind: Referent, ids: Iterable[str], names: Iterable[str]) -> Iterator[Reference]:
         index = self._index(kind)
         keys = (*(("id", id) for id in ids), *(("name", name) for name in names))
         return chain.from_iterable(index.get(key, ()) for key in keys)

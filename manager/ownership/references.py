@@ -21,7 +21,7 @@ Referent = Literal["secret", "config", "volume", "network"]
 
 
 class Need(IntEnum):
-    """A guard chooses the weakest need that it respects."""
+    """How strongly an object is needed. A removal check chooses the weakest need that blocks the removal."""
 
     ROLLBACK = 1
     """Rolling a service or a stack back would use the object again."""
@@ -59,25 +59,25 @@ HOLDERS: Final[dict[Referent, tuple[type[Object], ...]]] = {
 def references_in(snapshot: Snapshot, holder: Object, kind: Referent) -> Iterator[Reference]:
     """Yield an object's references to objects of one kind."""
     for dependent in _specs_in(snapshot, holder):
-        yield from _of_spec(dependent, kind)
-    now, later = Dependent(holder, Need.NOW), Dependent(holder, Need.ROLLBACK)
+        yield from _spec_references(dependent, kind)
+    current, rollback = Dependent(holder, Need.NOW), Dependent(holder, Need.ROLLBACK)
     match holder, kind:
         case Stack() as stack, "secret" | "config":
-            yield from (Reference(later, id) for id in stack.replaced_payloads)
+            yield from (Reference(rollback, id) for id in stack.replaced_payloads)
         case Stack() as stack, "network":
             for spec in (*stack.networks, *stack.previous_networks):
-                yield from (Reference(later, name=name) for name in (spec.name, spec.config_from) if name)
+                yield from (Reference(rollback, name=name) for name in (spec.name, spec.config_from) if name)
         case BackupTarget() as target, "secret" if target.credentials_secret:
-            yield Reference(now, name=target.credentials_secret)
+            yield Reference(current, name=target.credentials_secret)
         case HostCertificate() as certificate, "secret" if certificate.secret_id:
-            yield Reference(now, certificate.secret_id)
+            yield Reference(current, certificate.secret_id)
         case Network() as network, "network" if network.spec.config_from:
-            yield Reference(now, name=network.spec.config_from)
+            yield Reference(current, name=network.spec.config_from)
         case Attachment() as attachment, "network":
-            yield Reference(now, attachment.network_id)
+            yield Reference(current, attachment.network_id)
         case VolumeOperation() as operation, "volume" if not operation.is_finished:
-            for each in operation.volumes:
-                yield Reference(now, name=each.name, use=VolumeUse(each.name, "", read_only=False))
+            for volume in operation.volumes:
+                yield Reference(current, name=volume.name, use=VolumeUse(volume.name, "", read_only=False))
 
 
 def certificate_names(spec: ServiceSpec) -> list[str]:
@@ -112,17 +112,17 @@ def _specs_in(snapshot: Snapshot, holder: Object) -> Iterator[Dependent]:
             yield Dependent(holder, Need.TASK, spec_of_revision(snapshot, holder))
 
 
-def _of_spec(dependent: Dependent, kind: Referent) -> Iterator[Reference]:
+def _spec_references(dependent: Dependent, kind: Referent) -> Iterator[Reference]:
     spec = dependent.spec
     assert spec is not None
     template = spec.task_template
     match kind:
         case "secret":
-            yield from (Reference(dependent, each.secret_id, each.secret_name) for each in secrets_of(template))
+            yield from (Reference(dependent, ref.secret_id, ref.secret_name) for ref in secrets_of(template))
             yield from (Reference(dependent, name=name) for name in certificate_names(spec))
         case "config":
-            yield from (Reference(dependent, each.config_id, each.config_name) for each in configs_of(template))
+            yield from (Reference(dependent, ref.config_id, ref.config_name) for ref in configs_of(template))
         case "volume":
             yield from (Reference(dependent, name=use.name, use=use) for use in volumes_used(spec))
         case "network":
-            yield from (Reference(dependent, each.network_id, each.network_name) for each in template.networks)
+            yield from (Reference(dependent, ref.network_id, ref.network_name) for ref in template.networks)

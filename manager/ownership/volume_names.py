@@ -27,7 +27,7 @@ class VolumeUse(NamedTuple):
         """Whether both may be the same volume for some tasks. A placeholder may stand for any text."""
         if "{{" not in self.name:
             return self.name == other.name if "{{" not in other.name else other.may_be(self)
-        suffix, other_suffix = (each.name.rpartition("}}")[2] for each in (self, other))
+        suffix, other_suffix = (use.name.rpartition("}}")[2] for use in (self, other))
         if "{{" not in other.name:
             return other.name.startswith(self.prefix) and other.name.endswith(suffix)
         starts_alike = self.prefix.startswith(other.prefix) or other.prefix.startswith(self.prefix)

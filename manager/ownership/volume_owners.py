@@ -23,7 +23,7 @@ from pyswarm.proto.model.volumes import ManagedVolume, VolumeOwner
 GUESTS_MAX: Final = 32
 
 UNUSED_KEPT: Final = 5_000
-"""Records of volumes that their owner no longer mounts. Managers do not learn when a node deletes a volume."""
+"""How many records of unmounted volumes to keep. Managers do not learn when a node deletes a volume."""
 
 
 class _Mounter(NamedTuple):
@@ -31,7 +31,7 @@ class _Mounter(NamedTuple):
     use: VolumeUse
 
     @property
-    def has_all(self) -> bool:
+    def has_full_access(self) -> bool:
         return not (self.use.read_only or self.use.subpath)
 
 
@@ -42,17 +42,17 @@ def recorded_owners(snapshot: Snapshot, name: str) -> list[VolumeOwner]:
     """Return the record of exactly this name, or else those whose placeholders can expand to it."""
     if (exact := snapshot.find(VolumeOwner, name)) is not None:
         return [exact]
-    volume = _named(name)
+    volume = _volume_use(name)
     prefixes = (volume.prefix[:length] for length in range(1, len(volume.prefix) + 1))
-    records = (each for prefix in prefixes for each in snapshot.found_by(VolumeOwner, "base", prefix))
-    return [each for each in records if _named(each.id).may_be(volume)]
+    records = (owner for prefix in prefixes for owner in snapshot.found_by(VolumeOwner, "base", prefix))
+    return [owner for owner in records if _volume_use(owner.id).may_be(volume)]
 
 
 def owning_stacks(snapshot: Snapshot, name: str) -> set[str]:
     """Return the stacks that a volume is known to belong to, "" for no stack; usually one or none."""
     if records := recorded_owners(snapshot, name):
         return {record.stack for record in records}
-    clusters = (each.cluster for each in snapshot.found_by(ManagedVolume, "volume", name))
+    clusters = (volume.cluster for volume in snapshot.found_by(ManagedVolume, "volume", name))
     return {cluster.labels[STACK_LABEL] for cluster in clusters if cluster and STACK_LABEL in cluster.labels}
 
 
@@ -62,20 +62,20 @@ def possible_stacks(snapshot: Snapshot, name: str) -> set[str]:
     `a_b_data` can be from stack `a` or `a_b`. The name of the service that mounted it narrows that down, and a service
     called `a_b` may have been outside any stack.
     """
-    stacks = {name[:at] for at, character in enumerate(_named(name).prefix) if character == "_"}
+    stacks = {name[:at] for at, character in enumerate(_volume_use(name).prefix) if character == "_"}
     if homes := snapshot.found_by(VolumeHome, "volume", name):
         possible: set[str] = set()
         for service_name in {home.id.rpartition(".")[0] for home in homes}:
-            fitting = {stack for stack in stacks if service_name.startswith(f"{stack}_")}
-            possible |= fitting if fitting and service_name not in stacks else {*fitting, ""}
+            matching = {stack for stack in stacks if service_name.startswith(f"{stack}_")}
+            possible |= matching if matching and service_name not in stacks else {*matching, ""}
         return possible
     records = snapshot.found_by(ManagedVolume, "volume", name)
-    return stacks if any(each.cluster is None or is_created(each) for each in records) else set()
+    return stacks if any(record.cluster is None or is_created(record) for record in records) else set()
 
 
 def known_names(snapshot: Snapshot) -> set[str]:
     """Return the names of all volumes that have an owner or data. Some have placeholders."""
-    names = {each.id for each in snapshot.all(VolumeOwner)} | {each.name for each in snapshot.all(ManagedVolume)}
+    names = {obj.id for obj in snapshot.all(VolumeOwner)} | {obj.name for obj in snapshot.all(ManagedVolume)}
     for home in snapshot.all(VolumeHome):
         service_name, _, slot = home.id.rpartition(".")
         values = slot_values(service_name) | {".Task.Slot": slot}
@@ -83,7 +83,7 @@ def known_names(snapshot: Snapshot) -> set[str]:
     return names
 
 
-def _named(name: str) -> VolumeUse:
+def _volume_use(name: str) -> VolumeUse:
     return VolumeUse(name, "", read_only=False)
 
 
@@ -98,23 +98,23 @@ def record_owners(snapshot: Snapshot, services: Iterable[Service]) -> Plan:
     for service in services:
         for use in volumes_used(service.spec):
             # A scope has only names with an underscore, so other volumes need no record.
-            if "_" in use.prefix and not _is_settled(snapshot, snapshot.find(VolumeOwner, use.name), service):
+            if "_" in use.prefix and not _is_already_owned(snapshot, snapshot.find(VolumeOwner, use.name), service):
                 touched[use.name].add(service.id)
     mounters = _Mounters(snapshot)
     changes: list[Change] = []
     for name, service_ids in sorted(touched.items()):
         old = snapshot.find(VolumeOwner, name)
-        new = _decided(name, old, mounters.of(name, {*service_ids, old.service_id if old else ""}))
+        new = _updated_owner(name, old, mounters.of(name, {*service_ids, old.service_id if old else ""}))
         if new is not None and new != old:
             changes.append(Create(new) if old is None else Update(new))
     count, created = snapshot.count("owner"), sum(isinstance(change, Create) for change in changes)
     if count // UNUSED_KEPT != (count + created) // UNUSED_KEPT:
-        changes += (each for each in _pruned(snapshot) if each.id not in touched)
+        changes += (delete for delete in _prune_unused(snapshot) if delete.id not in touched)
     return Plan(tuple(changes), why="the owners of volumes were recorded" if changes else "")
 
 
-def _is_settled(snapshot: Snapshot, record: VolumeOwner | None, service: Service) -> bool:
-    """Whether it is just one more service of the owner. Hundreds may share a volume."""
+def _is_already_owned(snapshot: Snapshot, record: VolumeOwner | None, service: Service) -> bool:
+    """Whether the service is just one more user from the owning stack. Hundreds of services may share a volume."""
     if record is None or record.service_id == service.id or record.stack != service.stack:
         return False
     return snapshot.service(record.service_id) is not None
@@ -129,8 +129,8 @@ class _Mounters:
 
     def of(self, name: str, service_ids: set[str]) -> list[_Mounter]:
         """Return the current mounts of a volume, oldest service first. The index lacks names that are Go templates."""
-        ids = service_ids | {each.service_id for each in self._snapshot.found_by(Revision, "volume", name)}
-        services = sorted(filter(None, map(self._snapshot.service, ids)), key=lambda each: (each.created_at, each.id))
+        ids = service_ids | {obj.service_id for obj in self._snapshot.found_by(Revision, "volume", name)}
+        services = sorted(filter(None, map(self._snapshot.service, ids)), key=lambda obj: (obj.created_at, obj.id))
         return [mounter for service in services for mounter in self._of_service(service).get(name, ())]
 
     def _of_service(self, service: Service) -> dict[str, list[_Mounter]]:
@@ -141,18 +141,18 @@ class _Mounters:
         return self._by_service[service.id]
 
 
-def _decided(name: str, record: VolumeOwner | None, mounters: Sequence[_Mounter]) -> VolumeOwner | None:
-    writers = [each for each in mounters if not each.use.read_only]
+def _updated_owner(name: str, record: VolumeOwner | None, mounters: Sequence[_Mounter]) -> VolumeOwner | None:
+    writers = [m for m in mounters if not m.use.read_only]
     if record is None:
         if not writers:
             return None
         record = VolumeOwner(name, stack=writers[0].service.stack)
-    is_left = not any(each.service.stack == record.stack for each in writers)
-    if is_left and (heirs := [each.service for each in writers if _inherits(each, record)]):
-        record = replace(record, stack=heirs[0].stack, guests=())
-    own = [each for each in writers if each.service.stack == record.stack]
-    others = {each.service.spec.name for each in mounters if each.service.stack != record.stack}
-    guests = others if any(each.has_all for each in own) else others.intersection(record.guests)
+    is_abandoned = not any(m.service.stack == record.stack for m in writers)
+    if is_abandoned and (successors := [m.service for m in writers if _inherits(m, record)]):
+        record = replace(record, stack=successors[0].stack, guests=())
+    own = [m for m in writers if m.service.stack == record.stack]
+    others = {m.service.spec.name for m in mounters if m.service.stack != record.stack}
+    guests = others if any(m.has_full_access for m in own) else others.intersection(record.guests)
     return replace(record, service_id=own[0].service.id if own else "", guests=tuple(sorted(guests)[:GUESTS_MAX]))
 
 
@@ -160,10 +160,10 @@ def _inherits(mounter: _Mounter, record: VolumeOwner) -> bool:
     """A volume follows its service to another stack, or is handed to the stack that it is named after."""
     stack = mounter.service.stack
     is_named_after = bool(stack) and record.id.startswith(f"{stack}_")
-    return mounter.service.id == record.service_id or (is_named_after and mounter.has_all)
+    return mounter.service.id == record.service_id or (is_named_after and mounter.has_full_access)
 
 
-def _pruned(snapshot: Snapshot) -> Iterator[Delete]:
+def _prune_unused(snapshot: Snapshot) -> Iterator[Delete]:
     """First drop records whose owner follows from the name. Pruning only well above the limit keeps scans rare."""
     unused = [
         record
@@ -171,5 +171,5 @@ def _pruned(snapshot: Snapshot) -> Iterator[Delete]:
         if snapshot.service(record.service_id) is None and not snapshot.ids_by(ManagedVolume, "volume", record.id)
     ]
     if len(unused) > UNUSED_KEPT * 3 // 2:
-        unused.sort(key=lambda each: (not each.id.startswith(f"{each.stack}_"), "_" in each.stack, each.updated_at))
+        unused.sort(key=lambda r: (not r.id.startswith(f"{r.stack}_"), "_" in r.stack, r.updated_at))
         yield from (Delete("owner", record.id, record.version) for record in unused[:-UNUSED_KEPT])

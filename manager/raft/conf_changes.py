@@ -101,12 +101,12 @@ class ConfChanger:
             event.set()
 
     async def bring_up_to_date(self, member: Member) -> None:
-        """As in the port. Raises as `add`."""
+        """Implements `Consensus.bring_up_to_date`. Raises the same errors as `add`."""
         async with self._as_learner(member):
             pass
 
     async def add(self, member: Member) -> None:
-        """As in the port. The member must be running.
+        """Implements `Consensus.add_member`. The member must be running.
 
         Raises:
             FailedPrecondition: it is unreachable, does not catch up, or its node is a member under another raft id.
@@ -121,16 +121,14 @@ class ConfChanger:
 
     def _is_present(self, member: Member) -> bool:
         """Return whether it is a member already. Raises AlreadyExists if its raft id has already been used."""
-        known = self._members.known(member.raft_id)
-        if known not in (None, member) or self._members.was_removed(member.raft_id):
+        existing = self._members.known(member.raft_id)
+        if existing not in (None, member) or self._members.was_removed(member.raft_id):
             raise AlreadyExists(f"the raft id {member.raft_id} has already been used")
-        return known == member
+        return existing == member
 
     @asynccontextmanager
     async def _as_learner(self, member: Member) -> AsyncIterator[None]:
-        """Within this context, `member` is a caught-up learner: it follows this leader, but does not vote
-        until added.
-        """
+        """Within this context, `member` is a caught-up learner: it follows this leader but does not vote."""
         self._leader.must_have_quorum()
         if self._is_present(member):
             yield
@@ -169,24 +167,24 @@ class ConfChanger:
     async def _wait_for_catch_up(self, member: Member) -> None:
         """Wait in rounds, each until `member` has what was committed at the round's start. Stop after a short round."""
         loop = asyncio.get_running_loop()
-        began = loop.time()
-        round_began, goal = began, self._guard.committed
+        start = loop.time()
+        round_start, goal = start, self._guard.committed
         while True:
             match = self._guard.match(member.raft_id)
             if match is None or self._leader.is_down:
                 raise Unavailable(f"leadership was lost while node {member.node_id} was catching up")
             now = loop.time()
             if match >= goal:
-                if now - round_began <= ROUND_SECONDS:
+                if now - round_start <= ROUND_SECONDS:
                     return
-                round_began, goal = now, self._guard.committed
+                round_start, goal = now, self._guard.committed
                 continue
             try:
-                async with asyncio.timeout_at(min(now + LINK_SECONDS, began + CATCH_UP_SECONDS)):
+                async with asyncio.timeout_at(min(now + LINK_SECONDS, start + CATCH_UP_SECONDS)):
                     await self._wait_for_contact(member)
             except TimeoutError as error:
                 raise FailedPrecondition(
-                    f"node {member.node_id} was not added as a manager: after {loop.time() - began:.0f} s it has "
+                    f"node {member.node_id} was not added as a manager: after {loop.time() - start:.0f} s it has "
                     f"replicated only {match} of {goal} log entries",
                     remedy="See the manager's log on that node. It keeps retrying while it runs.",
                 ) from error
@@ -200,33 +198,33 @@ class ConfChanger:
     async def remove(self, raft_id: str) -> None:
         async with self._change_lock:
             self._leader.must_have_quorum(of_all=False)
-            present = self._members.present()
-            if raft_id not in present:
+            members = self._members.present()
+            if raft_id not in members:
                 raise NotFound(f"no member has the raft id {raft_id}")
             if raft_id == self._own_id:
                 raise FailedPrecondition(
                     "the leader cannot remove itself", remedy="Hand leadership over first, then ask the new leader."
                 )
-            rest = set(present) - {raft_id}
-            reached = len(rest & self._leader.reachable())
-            if reached < majority(len(rest)):
+            remaining = set(members) - {raft_id}
+            reachable = len(remaining & self._leader.reachable())
+            if reachable < majority(len(remaining)):
                 raise FailedPrecondition(
-                    f"of the {len(rest)} managers that would remain only {reached} can be reached: no majority",
+                    f"of the {len(remaining)} managers that would remain only {reachable} can be reached: no majority",
                     remedy="Bring other managers back first.",
                 )
-            await self._commit(MemberChange("rem", present[raft_id]))
-            log.info("member removed", node=present[raft_id].node_id, raft_id=raft_id)
+            await self._commit(MemberChange("rem", members[raft_id]))
+            log.info("member removed", node=members[raft_id].node_id, raft_id=raft_id)
 
     async def _commit(self, change: MemberChange) -> None:
         """Commit one change, unless another is still uncommitted."""
         outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-        def done(_result: Any, why: int) -> None:
+        def done(_result: Any, reason: int) -> None:
             if outcome.done():
                 return
-            if why == FAIL_REASON.SUCCESS:
+            if reason == FAIL_REASON.SUCCESS:
                 outcome.set_result(None)
-            elif why == FAIL_REASON.REQUEST_DENIED:
+            elif reason == FAIL_REASON.REQUEST_DENIED:
                 outcome.set_exception(Unavailable("the Raft core rejected the membership change"))
             else:
                 outcome.set_exception(self._leader.not_leader())
@@ -243,7 +241,7 @@ class ConfChanger:
                 self._core.submit_change(change, done)
                 is_submitted = True
                 self._leader.wake()
-                await self._settled_or_deposed(outcome)
+                await self._wait_for_outcome(outcome)
         except TimeoutError as error:
             if is_submitted:
                 raise OutcomeUnknown(f"the membership change was not committed within {CHANGE_SECONDS:g} s") from error
@@ -252,7 +250,7 @@ class ConfChanger:
             # The core may still call back after the caller has stopped waiting.
             outcome.cancel()
 
-    async def _settled_or_deposed(self, outcome: "asyncio.Future[None]") -> None:
+    async def _wait_for_outcome(self, outcome: "asyncio.Future[None]") -> None:
         term = self._guard.term
         outcome.add_done_callback(lambda _: self._changed.set())
         self._changed.clear()

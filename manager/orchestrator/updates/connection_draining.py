@@ -34,19 +34,19 @@ def may_drain_connections(snapshot: Snapshot, service: Service, slot: Slot, task
         node is not None
         and is_eligible(node, revision.task_template.placement.constraints)
         and updates_start_first(snapshot, service, slot)
-        and not any(has_writable_mount(each) or each.container_spec.drain_delay_seconds for each in templates)
+        and not any(has_writable_mount(t) or t.container_spec.drain_delay_seconds for t in templates)
         and stopping_hold(snapshot, task) is None
     )
 
 
 def tasks_that_keep_draining(snapshot: Snapshot, service: Service, slots: Collection[Slot], *, now: float) -> set[str]:
-    """Return their ids: none while a task of the service fits nowhere, because they may hold what it needs."""
+    """Return the ids of tasks that may keep draining: none while a pending task might need their resources."""
     if any(task.state is TaskState.PENDING and task.status.err for slot in slots for task in slot.live):
         return set()
     return {
         task.id
         for slot in slots
-        for task in [each for each in slot.tasks if each.is_draining_connections][-TASKS_PER_SLOT_MAX:]
+        for task in [t for t in slot.tasks if t.is_draining_connections][-TASKS_PER_SLOT_MAX:]
         if now < task.drain_connections_until and may_drain_connections(snapshot, service, slot, task)
     }
 

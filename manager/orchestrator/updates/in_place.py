@@ -24,10 +24,10 @@ def with_files_of(template: TaskSpec, current: TaskSpec) -> TaskSpec:
     """Return a task's template with the versions of files that its service, now at `current`, replaces in place."""
     main, companions = _with_files(template.container_spec, current.container_spec), template.companions
     if companions:
-        now = {each.name: each.container_spec for each in current.companions}
+        specs = {c.name: c.container_spec for c in current.companions}
         companions = tuple(
-            replace(each, container_spec=_with_files(each.container_spec, now[each.name])) if each.name in now else each
-            for each in companions
+            replace(c, container_spec=_with_files(c.container_spec, specs[c.name])) if c.name in specs else c
+            for c in companions
         )
     if main is template.container_spec and companions == template.companions:
         return template
@@ -41,33 +41,35 @@ def effective_template(service: Service | None, revision: Revision) -> TaskSpec:
     return with_files_of(revision.task_template, service.spec.task_template)
 
 
-def _with_files(container: ContainerSpec, now: ContainerSpec) -> ContainerSpec:
+def _with_files(container: ContainerSpec, current: ContainerSpec) -> ContainerSpec:
     # A process reads its variables only when it starts, so a secret in a variable is never replaced.
-    secrets = _exchanged(container.secrets, _in_place(tuple([each for each in now.secrets if not each.variable])))
-    configs = _exchanged(container.configs, _in_place(now.configs))
+    secrets = _with_latest_versions(
+        container.secrets, _in_place_by_path(tuple([r for r in current.secrets if not r.variable]))
+    )
+    configs = _with_latest_versions(container.configs, _in_place_by_path(current.configs))
     directory = dynamic_directory(container)
     if (
         directory
-        and directory == dynamic_directory(now)
-        and _options_in(directory, container) == _options_in(directory, now)
+        and directory == dynamic_directory(current)
+        and _options_in(directory, container) == _options_in(directory, current)
     ):
-        secrets = _with_directory(directory, held=secrets, current=now.secrets)
-        configs = _with_directory(directory, held=configs, current=now.configs)
+        secrets = _with_directory(directory, held=secrets, current=current.secrets)
+        configs = _with_directory(directory, held=configs, current=current.configs)
     if (secrets, configs) == (container.secrets, container.configs):
         return container
     return replace(container, secrets=secrets, configs=configs)
 
 
 def _options_in(directory: str, container: ContainerSpec) -> tuple[object, ...]:
-    return next(_file_options(each) for each in files_of(container) if _is_in(directory, each))
+    return next(_file_options(file) for file in files_of(container) if _is_in(directory, file))
 
 
 def _with_directory(directory: str, *, held: tuple[R, ...], current: tuple[R, ...]) -> tuple[R, ...]:
     """Return the `current` references inside the directory, and the `held` ones outside it."""
-    outside: list[R] = [each for each in held if not _is_in(directory, each)]
-    if outside == [each for each in current if not _is_in(directory, each)]:
+    outside: list[R] = [r for r in held if not _is_in(directory, r)]
+    if outside == [r for r in current if not _is_in(directory, r)]:
         return current  # in the service's order, so that the templates compare equal
-    inside: list[R] = [each for each in current if _is_in(directory, each)]
+    inside: list[R] = [r for r in current if _is_in(directory, r)]
     return tuple(outside + inside)
 
 
@@ -75,19 +77,19 @@ def _is_in(directory: str, reference: SecretReference | ConfigReference) -> bool
     return reference.file.in_place and posixpath.dirname(reference.path) == directory
 
 
-def _in_place(references: tuple[R, ...]) -> Mapping[str, R]:
+def _in_place_by_path(references: tuple[R, ...]) -> Mapping[str, R]:
     return {r.path: r for r in references if r.file.in_place}
 
 
-def _exchanged(references: tuple[R, ...], fresh: Mapping[str, R]) -> tuple[R, ...]:
-    if not fresh:
+def _with_latest_versions(references: tuple[R, ...], latest: Mapping[str, R]) -> tuple[R, ...]:
+    if not latest:
         return references
-    return tuple(_newer(r, fresh.get(r.path)) for r in references)
+    return tuple(_newer(r, latest.get(r.path)) for r in references)
 
 
-def _newer(held: R, fresh: R | None) -> R:
+def _newer(old: R, new: R | None) -> R:
     # A different owner, mode or signal cannot be applied in place, and needs a new task.
-    return fresh if fresh is not None and _file_options(held) == _file_options(fresh) else held
+    return new if new is not None and _file_options(old) == _file_options(new) else old
 
 
 def _file_options(reference: SecretReference | ConfigReference) -> tuple[object, ...]:

@@ -17,7 +17,7 @@ from pyswarm.proto.model.states import TaskState
 
 
 def with_current_version(snapshot: Snapshot, service: Service, task: Task) -> Task:
-    """Return a task at the service's present version, if it waits and runs the same container there."""
+    """Return the task at the service's current spec version, if it is pending and its container is unchanged."""
     if task.spec_version == service.spec_version or task.state >= TaskState.ASSIGNED or not task.is_live:
         return task
     revision = snapshot.revision_of(task)
@@ -28,12 +28,12 @@ def with_current_version(snapshot: Snapshot, service: Service, task: Task) -> Ta
 
 
 def differs_only_in_placement(revision: Revision, service: Service) -> bool:
-    """Whether a revision's tasks differ from those of the present one in nothing but where they may run.
+    """Whether a revision differs from the service's current spec only in where its tasks may run.
 
     Files that are replaced in place, and the options of cluster volumes, are ignored too.
     """
     if revision.ports != service.ports:
         return False
     template = without_cluster_options(service.spec.task_template)
-    held = with_files_of(without_cluster_options(revision.task_template), template)
-    return replace(held, placement=Placement()) == replace(template, placement=Placement())
+    old = with_files_of(without_cluster_options(revision.task_template), template)
+    return replace(old, placement=Placement()) == replace(template, placement=Placement())

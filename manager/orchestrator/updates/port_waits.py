@@ -1,7 +1,7 @@
 """Keep an update from losing a port that the replaced task served (pure).
 
 Each new task gets those ports as its `port_wait`, and the update does not go past its slot until it serves them. While
-another task does, the new one is also held in STARTING, so that it gets no connections and its predecessor keeps
+another task serves them, the new one is also held in STARTING, so that it gets no connections and its predecessor keeps
 running. It is never stopped for a port: a database may listen on loopback while it initializes its data.
 
 The update fails if the program listens in the wrong place: on loopback, or on a new port instead. If it does not listen
@@ -88,7 +88,7 @@ class PortWaits:
             for task in slot.live:
                 wait = task.port_wait
                 if wait is not None:
-                    wait = self._reviewed(task, wait)
+                    wait = self._updated_wait(task, wait)
                 elif begins_waits and task.id in created_ids:
                     wait = self._new_wait(slot)
                 if wait is not task.port_wait:
@@ -151,7 +151,7 @@ class PortWaits:
             )
         return self._is_served[ports]
 
-    def _reviewed(self, task: Task, wait: PortWait) -> PortWait:
+    def _updated_wait(self, task: Task, wait: PortWait) -> PortWait:
         deadline = port_deadline(self._service, task)
         if deadline is not None and not deadline.fails:
             if deadline.at <= self._now:

@@ -59,7 +59,7 @@ class UpdateProgress(Struct, frozen=True):
 def progress_of(
     service: Service, slots: Mapping[SlotKey, Slot], dirty: Sequence[Slot], config: UpdateConfig, *, now: float
 ) -> UpdateProgress:
-    """Return how far the update of a service to its present spec version has come."""
+    """Return the progress of a service's update to its current spec version."""
     taken = [slot for slot in slots.values() if any(t.spec_version == service.spec_version for t in slot.tasks)]
     waiting = {slot.key for slot in dirty}
     retries = config.failure_action is FailureAction.RETRY
@@ -73,32 +73,33 @@ def progress_of(
     proven_at = 0.0
     for slot in taken:
         if retries:
-            culprit = given_up_task(service, slot, now=now)
+            failed = given_up_task(service, slot, now=now)
         else:
-            culprit = _broken_task(service, slot, config, now) or stalled.get(slot.key)
+            failed = _broken_task(service, slot, config, now) or stalled.get(slot.key)
         settled_before = settled
-        fresh = [t for t in slot.live if t.spec_version == service.spec_version]
+        new_tasks = [t for t in slot.live if t.spec_version == service.spec_version]
         running_at = max(
-            (past_timestamp(t.status.timestamp, now=now) for t in fresh if t.state is TaskState.RUNNING), default=None
+            (past_timestamp(t.status.timestamp, now=now) for t in new_tasks if t.state is TaskState.RUNNING),
+            default=None,
         )
-        for task in fresh:
+        for task in new_tasks:
             if task.port_wait is not None and (deadline := port_deadline(service, task)) is not None:
                 running_at = None
                 if deadline.fails:
                     recheck_times.append(deadline.at)
-                    culprit = culprit or (task if deadline.at <= now else None)
-        if culprit is not None:
-            broken.append(culprit)
+                    failed = failed or (task if deadline.at <= now else None)
+        if failed is not None:
+            broken.append(failed)
             settled += 1
             idle += not slot.is_running
         elif running_at is not None:
             settled += running_at + settle_seconds <= now
             proven += running_at + config.monitor_seconds <= now
             recheck_times.append(running_at + settle_seconds)
-            # Only the latest: an update is complete, and a canary step over, when all slots are proven. A recheck for
-            # each of thousands would mean rechecking constantly.
+            # Recheck only at the latest time, because an update or canary step ends when all slots are proven. A
+            # recheck for each of thousands of slots would mean rechecking constantly.
             proven_at = max(proven_at, running_at + config.monitor_seconds)
-        elif any(map(_waits_for_node_recovery, fresh)):
+        elif any(map(_waits_for_node_recovery, new_tasks)):
             settled += 1
             idle += not slot.is_running
             lapsed += 1
@@ -112,8 +113,8 @@ def progress_of(
         if retries:
             if settled == settled_before and (exited := last_exited_task(service, slot)) is not None:
                 retried.append(exited)
-        elif culprit is None and config.progress_deadline_seconds:
-            recheck_times += [_due_at(service, t, config) for t in fresh if t.state < TaskState.RUNNING]
+        elif failed is None and config.progress_deadline_seconds:
+            recheck_times += [_due_at(service, t, config) for t in new_tasks if t.state < TaskState.RUNNING]
     later = tuple(at for at in (*recheck_times, proven_at) if at > now)
     touched = len(taken) + len(dirty)
     return UpdateProgress(touched, len(taken), settled, idle, lapsed, proven, tuple(broken), later, tuple(retried))
@@ -173,10 +174,10 @@ def allowed_by_canary(progress: UpdateProgress, config: UpdateConfig) -> int:
 
     Another slot stands in for one that lapsed.
     """
-    known = progress.proven + len(progress.broken)
+    finished = progress.proven + len(progress.broken)
     for step in config.canary:
         count = slots_of_step(step, progress.touched)
-        if known < count:
+        if finished < count:
             return count + progress.lapsed
     return progress.touched
 

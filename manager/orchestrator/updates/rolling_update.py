@@ -45,7 +45,7 @@ from pyswarm.proto.model.states import FailureAction, TaskState, UpdateOrder, Up
 
 
 class UpdateStep(Struct, frozen=True):
-    """`service` is the record to store; `replace`: slots whose live tasks are to be replaced now."""
+    """`service` is the record to store, and `replace` lists the slots whose live tasks must be replaced now."""
 
     service: Service
     replace: tuple[Slot, ...] = ()
@@ -59,7 +59,7 @@ def decide_update(
 ) -> UpdateStep:
     """Return the next step; an empty one when every slot is up to date or the update is paused.
 
-    `was_taken_up`: pending tasks have just adopted the current version in place (pending_revision.py).
+    `was_taken_up` is true if pending tasks have just adopted the current version in place (pending_revision.py).
     """
     state = service.update_status.state
     must_be_replaced = _Outdated(snapshot, service)
@@ -68,10 +68,10 @@ def decide_update(
     if config.failure_action is FailureAction.RETRY:
         dirty = [slot for slot in dirty if not _is_left_to_restart_policy(service, slot, now)]
     if not dirty and state is UpdateState.UNSET and (was_taken_up or _holds_older_tasks(service, slots)):
-        broken = placement_violations(snapshot, service)
+        violations = placement_violations(snapshot, service)
         why: Why = "no task had to be replaced"
-        if broken:
-            why = ReasonCode.TASKS_VIOLATE_SPEC.of(violations="; ".join((*broken, how_to_enforce(service))))
+        if violations:
+            why = ReasonCode.TASKS_VIOLATE_SPEC.of(violations="; ".join((*violations, how_to_enforce(service))))
         done = _with_status(service, UpdateState.COMPLETED, now, why)
         return UpdateStep(done, why="every task fits the new spec")
     if not dirty and state not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
@@ -111,7 +111,7 @@ def in_progress(state: UpdateState) -> StateReason:
 
 
 def with_reason(status: UpdateStatus, why: Why) -> UpdateStatus:
-    """The reconciler drops the reason again if it cannot be stored yet."""
+    """Return the status with a new message and reason. The reconciler drops a reason that cannot be stored yet."""
     return replace(status, message=str(why), reason=why if isinstance(why, StateReason) else None)
 
 
@@ -130,8 +130,8 @@ def _exceeds_failure_ratio(progress: UpdateProgress, config: UpdateConfig) -> bo
 def _needs_new_task(service: Service, slot: Slot, must_be_replaced: "_Outdated") -> bool:
     """Whether a slot holds outdated tasks only: no new one yet, and none that a rollback may simply keep.
 
-    A numbered slot without a live task was given up by the restart policy: another spec is another chance. (A global
-    service's is filled when its node may run it, by reconcile.py.)
+    A numbered slot without a live task was given up by the restart policy, and a new spec gets a new attempt. The
+    empty slot of a global service is filled by reconcile.py when its node is eligible.
     """
     if not slot.live:
         return isinstance(slot.key, int) and slot.newest.spec_version < service.spec_version
@@ -139,9 +139,7 @@ def _needs_new_task(service: Service, slot: Slot, must_be_replaced: "_Outdated")
 
 
 def _holds_older_tasks(service: Service, slots: Mapping[SlotKey, Slot]) -> bool:
-    """Whether tasks of an earlier spec version are live, in which case the status must report that they need no
-    replacement.
-    """
+    """Whether tasks of an earlier spec version are live. If so, the status must say that they need no replacing."""
     return service.spec_version > 1 and any(
         t.spec_version < service.spec_version for slot in slots.values() for t in slot.live
     )
@@ -191,17 +189,17 @@ class _Outdated:
         version = task.spec_version
         if version == self._service.spec_version:
             return False
-        is_other = self._specs.get(version)
-        if is_other is None:
-            is_other = self._specs[version] = self._is_other_spec(task)
-        if is_other:
+        has_changed = self._specs.get(version)
+        if has_changed is None:
+            has_changed = self._specs[version] = self._has_changed_spec(task)
+        if has_changed:
             return True
         is_unfit = self._nodes.get(task.node_id)
         if is_unfit is None:
             is_unfit = self._nodes[task.node_id] = self._is_unfit(task.node_id)
         return is_unfit
 
-    def _is_other_spec(self, task: Task) -> bool:
+    def _has_changed_spec(self, task: Task) -> bool:
         old = self._snapshot.revision_of(task)
         return old is None or not differs_only_in_placement(old, self._service)
 
@@ -210,8 +208,8 @@ class _Outdated:
         return node is not None and not satisfies(node, self._service.spec.task_template.placement.constraints)
 
 
-def _index(snapshot: Snapshot, service: Service) -> str:
-    """Return where in the store's history the service got its present spec."""
+def _index_text(snapshot: Snapshot, service: Service) -> str:
+    """Return " (index N)" for the Raft index at which the service got its current spec."""
     revision = snapshot.revision(revision_id(service.id, service.spec_version))
     return "" if revision is None else f" (index {revision.version})"
 
@@ -247,14 +245,14 @@ def _advance(
             running -= 1
         chosen.append(slot)
     return UpdateStep(
-        service if service.update_status.started_at else _begun(service, now),
+        service if service.update_status.started_at else _mark_started(service, now),
         replace=tuple(chosen),
         recheck_times=progress.recheck_times,
-        why=f"updating to spec version {service.spec_version}{_index(snapshot, service)}" if chosen else "",
+        why=f"updating to spec version {service.spec_version}{_index_text(snapshot, service)}" if chosen else "",
     )
 
 
-def _begun(service: Service, now: float) -> Service:
+def _mark_started(service: Service, now: float) -> Service:
     """Return the service with its update, or its requested rollback, marked as started now."""
     if service.update_status.state is UpdateState.ROLLBACK_STARTED:
         return _with_status(service, UpdateState.ROLLBACK_STARTED, now, in_progress(UpdateState.ROLLBACK_STARTED))
@@ -306,26 +304,26 @@ def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str
         from pyswarm.manager.routes.handover import check_rollback_keeps_routes  # not loaded in other clusters
 
         check_rollback_keeps_routes(snapshot, service)
-    ahead, restored = restore_removed_networks(snapshot, service, service.previous_spec)
-    spec = with_networks(ahead, with_references(snapshot, as_requested(service.previous_spec)), is_rollback=True)
-    ahead, proxy_network = prepare_proxy_network(snapshot, (spec,))
-    rolled = replace(
+    view, restored = restore_removed_networks(snapshot, service, service.previous_spec)
+    spec = with_networks(view, with_references(snapshot, as_requested(service.previous_spec)), is_rollback=True)
+    view, proxy_network = prepare_proxy_network(snapshot, (spec,))
+    rolled_back = replace(
         service,
         spec=with_conversions_kept(snapshot, service, with_count_kept(snapshot, service, spec)),
         previous_spec=None,
         ports=allocate_ports(snapshot, spec, service),
-        virtual_addresses=allocate_virtual_ips(ahead, spec, service),
+        virtual_addresses=allocate_virtual_ips(view, spec, service),
         spec_version=service.spec_version + 1,
         update_status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message=why),
     )
     expected = [Expect("network", network.id, network.version) for network in networks_of(snapshot, spec.task_template)]
-    _, *others = finish_routes(snapshot, (Update(rolled), *restored, *proxy_network))
-    extra = (Create(revision_for(rolled)), *scale_changes(snapshot, rolled), *others, *expected)
-    return UpdateStep(rolled, extra=extra, why=f"rolling back: {why}")
+    _, *others = finish_routes(snapshot, (Update(rolled_back), *restored, *proxy_network))
+    extra = (Create(revision_for(rolled_back)), *scale_changes(snapshot, rolled_back), *others, *expected)
+    return UpdateStep(rolled_back, extra=extra, why=f"rolling back: {why}")
 
 
 def revision_for(service: Service) -> Revision:
-    """Return the revision that the service's tasks of its present spec version name."""
+    """Return the revision that the tasks of the service's current spec version refer to."""
     return Revision(
         id=revision_id(service.id, service.spec_version),
         service_id=service.id,
@@ -339,5 +337,5 @@ def revision_for(service: Service) -> Revision:
 def _with_status(service: Service, state: UpdateState, now: float, why: Why) -> Service:
     status = service.update_status
     is_end = state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
-    fresh = UpdateStatus(state, started_at=status.started_at or now, completed_at=now if is_end else 0.0)
-    return replace(service, update_status=with_reason(fresh, why))
+    updated = UpdateStatus(state, started_at=status.started_at or now, completed_at=now if is_end else 0.0)
+    return replace(service, update_status=with_reason(updated, why))

@@ -30,9 +30,7 @@ class StartFirstCapacity:
         self._locations = VolumeLocations(snapshot)
 
     def blocking_tasks(self, slot: Slot) -> tuple[Task, ...]:
-        """Return the outdated task that must stop for the slot's new one to fit; none until the scheduler has rejected
-        that.
-        """
+        """Return the outdated task that must stop for the slot's new task to fit, once the scheduler has rejected it."""
         if len(slot.live) < 2:
             return ()
         version = self._service.spec_version
@@ -43,14 +41,14 @@ class StartFirstCapacity:
         return tuple(t for t in outdated if self._fits_in_its_place(waiting[0], t))[:1]
 
     def _fits_in_its_place(self, waiting: Task, old: Task) -> bool:
-        node, revision, before = (
+        node, revision, old_revision = (
             self._snapshot.node(old.node_id),
             self._snapshot.revision_of(waiting),
             self._snapshot.revision_of(old),
         )
-        if node is None or revision is None or before is None:
+        if node is None or revision is None or old_revision is None:
             return False
-        if not self._frees_needed_address(waiting, revision, before):
+        if not self._frees_needed_address(waiting, revision, old_revision):
             return False
         volume_nodes = awaited_volume_nodes_of(self._snapshot, waiting, self._locations)
         if volume_nodes and all(volume_node.node_id != node.id for volume_node in volume_nodes):
@@ -66,15 +64,15 @@ class StartFirstCapacity:
             return False
         if not holds_resources(old):
             return has_capacity(info, revision)
-        self._table.lift(old, before)
+        self._table.lift(old, old_revision)
         fits = has_capacity(info, revision)
-        self._table.put_back(old, before)
+        self._table.put_back(old, old_revision)
         return fits
 
-    def _frees_needed_address(self, waiting: Task, revision: Revision, before: Revision) -> bool:
+    def _frees_needed_address(self, waiting: Task, revision: Revision, old_revision: Revision) -> bool:
         """Whether the old task is on the network that has no address for the new one, if there is such a network."""
         if not (name := full_network(waiting)):
             return True
-        shared = {network.id for network in networks_of(self._snapshot, before.task_template)}
+        shared = {network.id for network in networks_of(self._snapshot, old_revision.task_template)}
         networks = networks_of(self._snapshot, revision.task_template)
         return any(network.id in shared and network.spec.name == name for network in networks)

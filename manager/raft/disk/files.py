@@ -58,7 +58,7 @@ class Disk(Protocol):
 
 
 class RealDisk:
-    """Implements `Disk` by the system's calls."""
+    """Implements `Disk` with system calls."""
 
     has_system_descriptors = True
 

@@ -78,9 +78,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
     """
 
     def __init__(self, *, tail_entries: int = 0, tail_bytes: int = 0) -> None:
-        """The arguments limit how many compacted entries, and how many bytes of them, are retained for slow
-        followers.
-        """
+        """The arguments limit the number and size of the compacted entries that are retained for slow followers."""
         super().__init__()
         self._tail_entries = tail_entries
         self._tail_bytes = tail_bytes
@@ -97,9 +95,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
         self.position = 0
         """Counts staged changes. A vote or acknowledgement sent now depends on everything up to here."""
         self.term_position = 0
-        """Position of the last change of term or vote. A message that reveals the term depends on everything up to
-        here.
-        """
+        """Position of the last change of term or vote. A message that reveals the term depends on all up to here."""
         self.durable_position = 0
         self._taken_position = 0
         self.durable_index = 0
@@ -172,7 +168,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
         self._stage(Cut(index))
 
     def deleteEntriesTo(self, entryTo: int) -> None:
-        """A snapshot covers the first `entryTo` entries."""
+        """Compact the first `entryTo` entries, which a snapshot now covers, except for the retained tail."""
         offset, size = entryTo, 0
         while offset > max(0, entryTo - self._tail_entries):
             size += len(self[offset - 1][0])
@@ -208,10 +204,10 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
         return self._voted_for or None
 
     def onOneSecondTimer(self) -> None:
-        """Nothing waits for a timer here."""
+        """Unused: this journal needs no timer."""
 
     def _destroy(self) -> None:
-        """The engine flushes and closes."""
+        """Unused: the engine flushes and closes the journal."""
 
     # -- for the guard and the engine
 
@@ -257,7 +253,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
         return staged
 
     def mark_durable(self, staged: Staged) -> None:
-        """The frame, and all before it, is on the disk."""
+        """Record that the frame, and all frames before it, are on disk."""
         self.durable_position = staged.position
         # A truncation since then has already lowered the index, and entries appended after it are not on disk.
         if not any(isinstance(o, Cut | Reset) for o in self._operations):
