@@ -48,10 +48,8 @@ def stays_steady(snapshot: Snapshot, old: Task, new: Task) -> bool:
         return False
     if old.node_id == new.node_id and (new.node_id or not _needs_node(new)):
         return True
-    service = snapshot.service(new.service_id)
-    return service is not None and _keeps_tasks(
-        snapshot.node(new.node_id), service.spec.task_template.placement.constraints
-    )
+    service, node = snapshot.service(new.service_id), snapshot.node(new.node_id)
+    return service is not None and _keeps_tasks(node, service.spec.task_template.placement.constraints)
 
 
 def _fills_slot(task: Task, spec_version: int) -> bool:

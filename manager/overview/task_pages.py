@@ -52,8 +52,7 @@ def _listed(tasks: Sequence[Task], request: pb.ListTaskPageRequest) -> list[Task
     if not tasks:
         return []
     slot_of, running = _slot_key(tasks[0]), TaskState.RUNNING
-    newest_first = reversed(tasks)
-    ordered = sorted(newest_first, key=slot_of)
+    ordered = sorted(reversed(tasks), key=slot_of)
     if request.with_history or request.task_id:
         return ordered
     # Among the tasks of one node, a slot's newest may have been replaced on another node.

@@ -48,11 +48,8 @@ def _with_files(container: ContainerSpec, current: ContainerSpec) -> ContainerSp
     )
     configs = _with_latest_versions(container.configs, _in_place_by_path(current.configs))
     directory = dynamic_directory(container)
-    if (
-        directory
-        and directory == dynamic_directory(current)
-        and _options_in(directory, container) == _options_in(directory, current)
-    ):
+    is_same_directory = directory and directory == dynamic_directory(current)
+    if is_same_directory and _options_in(directory, container) == _options_in(directory, current):
         secrets = _with_directory(directory, held=secrets, current=current.secrets)
         configs = _with_directory(directory, held=configs, current=current.configs)
     if (secrets, configs) == (container.secrets, container.configs):

@@ -162,11 +162,8 @@ def updates_start_first(snapshot: Snapshot, service: Service, slot: Slot) -> boo
 
     If either has an exclusive mount the new task could never start, so the slot is updated stop-first.
     """
-    if service.spec.stable_slots:
-        return False
-    if current_update_config(service).order is not UpdateOrder.START_FIRST or has_exclusive_mount(
-        service.spec.task_template
-    ):
+    is_start_first = current_update_config(service).order is UpdateOrder.START_FIRST
+    if service.spec.stable_slots or not is_start_first or has_exclusive_mount(service.spec.task_template):
         return False
     revisions = (snapshot.revision_of(task) for task in slot.live)
     return not any(revision is not None and has_exclusive_mount(revision.task_template) for revision in revisions)
@@ -254,9 +251,9 @@ def _advance(
 
 def _mark_started(service: Service, now: float) -> Service:
     """Return the service with its update, or its requested rollback, marked as started now."""
-    if service.update_status.state is UpdateState.ROLLBACK_STARTED:
-        return _with_status(service, UpdateState.ROLLBACK_STARTED, now, in_progress(UpdateState.ROLLBACK_STARTED))
-    return _with_status(service, UpdateState.UPDATING, now, in_progress(UpdateState.UPDATING))
+    is_rollback = service.update_status.state is UpdateState.ROLLBACK_STARTED
+    state = UpdateState.ROLLBACK_STARTED if is_rollback else UpdateState.UPDATING
+    return _with_status(service, state, now, in_progress(state))
 
 
 def _finish(service: Service, progress: UpdateProgress, now: float) -> UpdateStep:

@@ -41,11 +41,8 @@ class StartFirstCapacity:
         return tuple(t for t in outdated if self._fits_in_its_place(waiting[0], t))[:1]
 
     def _fits_in_its_place(self, waiting: Task, old: Task) -> bool:
-        node, revision, old_revision = (
-            self._snapshot.node(old.node_id),
-            self._snapshot.revision_of(waiting),
-            self._snapshot.revision_of(old),
-        )
+        node = self._snapshot.node(old.node_id)
+        revision, old_revision = self._snapshot.revision_of(waiting), self._snapshot.revision_of(old)
         if node is None or revision is None or old_revision is None:
             return False
         if not self._frees_needed_address(waiting, revision, old_revision):
@@ -53,9 +50,8 @@ class StartFirstCapacity:
         volume_nodes = awaited_volume_nodes_of(self._snapshot, waiting, self._locations)
         if volume_nodes and all(volume_node.node_id != node.id for volume_node in volume_nodes):
             return False  # it waits for its data on another node
-        self._table.encrypted.update(
-            n.id for n in networks_of(self._snapshot, revision.task_template) if n.spec.is_encrypted
-        )
+        networks = networks_of(self._snapshot, revision.task_template)
+        self._table.encrypted.update(network.id for network in networks if network.spec.is_encrypted)
         if node.id not in self._table.infos:
             self._table.node_changed(node, self._snapshot)
         info = self._table.infos[node.id]

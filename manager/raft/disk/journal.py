@@ -112,7 +112,8 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
             self.peers = frame.peers
             for operation in frame.operations:
                 self._replay(operation)
-        self._mark_all_durable()
+        self.durable_position = self._taken_position = self.position
+        self.durable_index = self.last_index
 
     def _replay(self, operation: Operation) -> None:
         if isinstance(operation, Reset):
@@ -299,7 +300,3 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
         if len(remaining) != len(self._changes):
             self._changes = remaining
             self.changes_version += 1
-
-    def _mark_all_durable(self) -> None:
-        self.durable_position = self._taken_position = self.position
-        self.durable_index = self.last_index

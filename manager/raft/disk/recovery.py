@@ -9,7 +9,7 @@ from pathlib import Path
 
 from pyswarm.common.atomic_file import sync_directory
 from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
-from pyswarm.manager.raft.disk.journal import Frame, Journal, decode_frame
+from pyswarm.manager.raft.disk.journal import Journal, decode_frame
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.disk.state import FIRST_INDEX
 from pyswarm.manager.raft.disk.wal import JournalDamaged, Wal
@@ -49,8 +49,7 @@ def replay_state(directory: Path, *, sealer: Sealer, machine: StateMachine) -> t
 def _journal(directory: Path, sealer: Sealer) -> Journal:
     wal = Wal(directory / "journal", sealer, segment_bytes=RaftSettings().segment_bytes)
     journal = Journal()
-    frames: list[Frame] = [decode_frame(content) for _, content in wal.recover()]
-    journal.replay(frames)
+    journal.replay([decode_frame(content) for _, content in wal.recover()])
     wal.close()
     return journal
 

@@ -333,9 +333,8 @@ class SnapshotStore:
                 self._disk.unlink(self._path(stored_index))
 
     def _indexes(self) -> list[int]:
-        suffixes = (
-            name.removeprefix(_PREFIX) for name in self._disk.names(self._directory) if name.startswith(_PREFIX)
-        )
+        names = self._disk.names(self._directory)
+        suffixes = (name.removeprefix(_PREFIX) for name in names if name.startswith(_PREFIX))
         return sorted(int(suffix) for suffix in suffixes if suffix.isdecimal())
 
     def _path(self, index: int) -> Path:
@@ -344,8 +343,7 @@ class SnapshotStore:
     def _open(self, path: Path) -> tuple[SnapshotHeader, SnapshotReader]:
         reader = SnapshotReader(path, self._sealer, self._disk)
         try:
-            frame = reader.next_frame()
-            return decode_header(frame or b""), reader
+            return decode_header(reader.next_frame() or b""), reader
         except RaftSnapshotDamaged:
             reader.close()
             raise
