@@ -102,9 +102,9 @@ def follow_indexes(digest: str, documents: Mapping[str, bytes], what: str, platf
                 remedy="Name the image by the digest of its manifest.",
             )
         indexes.append(digest)
-        fitting, platforms = _fitting_entries(index, what, platform_name)
+        matching, platforms = _matching_entries(index, what, platform_name)
         offered |= platforms
-        pending += [(entry.digest, depth + 1) for entry in reversed(fitting)]
+        pending += [(entry.digest, depth + 1) for entry in reversed(matching)]
     raise NotFound(
         f"{what} is not built for linux/{_architecture_and_variant(platform_name)[0]}",
         remedy=f"It is available for {', '.join(sorted(offered))} only.",
@@ -112,21 +112,21 @@ def follow_indexes(digest: str, documents: Mapping[str, bytes], what: str, platf
     )
 
 
-def _fitting_entries(index: Mapping[str, Any], what: str, platform_name: str) -> tuple[list[Descriptor], set[str]]:
+def _matching_entries(index: Mapping[str, Any], what: str, platform_name: str) -> tuple[list[Descriptor], set[str]]:
     """Return the entries that match a platform, best first, and all platforms in the index."""
-    wanted, best = _architecture_and_variant(platform_name)
-    known = (*([best] if best else []), *_VARIANTS.get(wanted, ()))
-    offered, fitting = set(), []
+    architecture, requested_variant = _architecture_and_variant(platform_name)
+    preferred = (*([requested_variant] if requested_variant else []), *_VARIANTS.get(architecture, ()))
+    offered, matching = set(), []
     try:
         for entry in index["manifests"] or ():
-            where = entry.get("platform") or {}
-            if where:
-                offered.add(f"{where.get('os', '?')}/{where.get('architecture', '?')}")
-            if where.get("os", "linux") == "linux" and where.get("architecture", wanted) == wanted:
-                variant = where.get("variant") or ""
-                rank = known.index(variant) if variant in known else len(known)
-                fitting.append(((not where, rank), entry))
-        return [_descriptor(entry) for _, entry in sorted(fitting, key=itemgetter(0))], offered
+            target = entry.get("platform") or {}
+            if target:
+                offered.add(f"{target.get('os', '?')}/{target.get('architecture', '?')}")
+            if target.get("os", "linux") == "linux" and target.get("architecture", architecture) == architecture:
+                variant = target.get("variant") or ""
+                rank = preferred.index(variant) if variant in preferred else len(preferred)
+                matching.append(((not target, rank), entry))
+        return [_descriptor(entry) for _, entry in sorted(matching, key=itemgetter(0))], offered
     except _MALFORMED as error:
         raise InvalidArgument(f"the index of {what} is malformed: {error!r}") from error
 

@@ -35,7 +35,7 @@ class ImageOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 _UNKNOWN = ImageOrigin()
-_USE_SECONDS = 3600.0
+_USED_AT_RESOLUTION_SECONDS = 3600.0
 """Granularity with which an image's last use is recorded."""
 
 
@@ -63,7 +63,7 @@ class Origins:
     def add(self, image: str, name: str, *, nested_indexes: Iterable[str] = ()) -> None:
         """Record that an image is available as REPOSITORY@DIGEST."""
         origin = self.of(image)
-        digests = (*(each for each in origin.digests if each != name), name)
+        digests = (*(other for other in origin.digests if other != name), name)
         nested = tuple(sorted({*origin.nested_indexes, *nested_indexes}))
         self._set(image, replace(origin, digests=digests, nested_indexes=nested))
 
@@ -77,7 +77,7 @@ class Origins:
         self._set(image, replace(self.of(image), is_copy=is_copy))
 
     def used(self, images: Iterable[str], now: float) -> None:
-        stale = [image for image in images if abs(now - self.of(image).used_at) >= _USE_SECONDS]
+        stale = [image for image in images if abs(now - self.of(image).used_at) >= _USED_AT_RESOLUTION_SECONDS]
         if stale:
             self._origins |= {image: replace(self.of(image), used_at=now) for image in stale}
             self._write()

@@ -52,7 +52,7 @@ class References:
 
     def pinned(self, name: str) -> tuple[str, ...]:
         """Return the stored names of the form `name`@DIGEST."""
-        return tuple(sorted(known for known in self._digests if known.startswith(f"{name}@")))
+        return tuple(sorted(stored for stored in self._digests if stored.startswith(f"{name}@")))
 
     def tagged(self, repository: str) -> tuple[str, ...]:
         """Return the names of a repository that have a tag and no digest."""
@@ -62,26 +62,24 @@ class References:
         """Point names at an image. The images that they pointed to before are kept, with or without a name."""
         is_copy = for_a_task and (digest not in self._digests.values() or self.origins.of(digest).is_copy)
         self.origins.set_is_copy(digest, is_copy=is_copy)
-        given = dict.fromkeys(names, digest)
-        wanted = self._digests | given | {_NAMELESS + digest: digest}
-        is_retagged = any(self._digests.get(name) != digest for name in given)
-        self._replace(_with_needed_nameless(wanted | {_NAMELESS + d: d for d in self.digests()}))
+        assigned = dict.fromkeys(names, digest)
+        mapping = self._digests | assigned | {_NAMELESS + digest: digest}
+        is_retagged = any(self._digests.get(name) != digest for name in assigned)
+        self._replace(_prune_placeholders(mapping | {_NAMELESS + d: d for d in self.digests()}))
         if is_retagged:
             self.origins.tagged(digest, SYSTEM_CLOCK.now())
 
     def untag(self, names: Iterable[str]) -> None:
-        """Remove names; an image that loses its last one is kept without a name. Its REPOSITORY@DIGEST is removed with
-        its last name in that repository.
-        """
+        """Remove names but keep their images. A REPOSITORY@DIGEST goes with the image's last name in that repository."""
         removed = set(names)
         images = {self._digests[name] for name in removed if name in self._digests}
-        wanted = {n: d for n, d in self._digests.items() if n not in removed} | {
-            _NAMELESS + d: d for d in self.digests()
-        }
-        self._replace(_with_needed_nameless(wanted))
+        mapping = {n: d for n, d in self._digests.items() if n not in removed}
+        self._replace(_prune_placeholders(mapping | {_NAMELESS + d: d for d in self.digests()}))
         for image in sorted(images):
-            left = {parse_reference(name).name for name in self.names(image)}
-            self.origins.keep_only(image, (n for n in self.origins.of(image).digests if n.partition("@")[0] in left))
+            repositories = {parse_reference(name).name for name in self.names(image)}
+            self.origins.keep_only(
+                image, (n for n in self.origins.of(image).digests if n.partition("@")[0] in repositories)
+            )
 
     def forget(self, digests: Iterable[str]) -> None:
         """Drop images with all their names. Raises ResourceExhausted if that cannot be written.
@@ -99,20 +97,20 @@ class References:
         """Persist the current mapping. Raises ResourceExhausted."""
         self._write(self._digests)
 
-    def _replace(self, wanted: dict[str, str]) -> None:
-        if wanted != self._digests:
-            self._write(wanted)
-            self._digests = wanted
+    def _replace(self, mapping: dict[str, str]) -> None:
+        if mapping != self._digests:
+            self._write(mapping)
+            self._digests = mapping
 
-    def _write(self, wanted: dict[str, str]) -> None:
+    def _write(self, mapping: dict[str, str]) -> None:
         try:
             with open_atomic(self._file, sync=Sync.FULL, temporary=self._file.with_suffix(".new")) as file:
-                file.write(json.dumps(wanted, indent=1, sort_keys=True).encode())
+                file.write(json.dumps(mapping, indent=1, sort_keys=True).encode())
         except OSError as error:
             raise disk_error(error, "the list of images", self._file.parent) from error
 
 
-def _with_needed_nameless(references: dict[str, str]) -> dict[str, str]:
+def _prune_placeholders(references: dict[str, str]) -> dict[str, str]:
     """Return the references without the placeholders of images that have a real name."""
     named = {digest for name, digest in references.items() if not name.startswith(_NAMELESS)}
     return {n: d for n, d in references.items() if not (n.startswith(_NAMELESS) and d in named)}

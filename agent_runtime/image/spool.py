@@ -121,9 +121,9 @@ class Spool:
             else:
                 self._cursors[reader] = segment
             first_needed = min(self._cursors.values(), default=self._segments.stop)
-            passed = range(self._segments.start, first_needed)
+            unneeded = range(self._segments.start, first_needed)
             self._segments = range(first_needed, self._segments.stop)
-        for number in passed:
+        for number in unneeded:
             with suppress(FileNotFoundError):  # the disk was too full to create it
                 os.unlink(self.segment_path(number))
 

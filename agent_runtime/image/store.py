@@ -79,10 +79,10 @@ class ImageStore:
         self._references = self._catalogue.references
         self._puller = Puller(self._content, self._layers, self._catalogue.is_complete, self._catalogue.has_recipes)
         # One pull per reference at a time, so that a second one reuses the result of the first.
-        self._pulling = KeyedLocks()
+        self._pull_locks = KeyedLocks()
         self._pull_progress = SharedProgress()
-        self._adding = 0
-        self._collecting = asyncio.Lock()
+        self._gc_pauses = 0
+        self._gc_lock = asyncio.Lock()
         self._has_garbage = False
         self._in_use: Callable[[], Iterable[str]] = list
         holds = LayerHolds(directory / "steps")
@@ -112,22 +112,22 @@ class ImageStore:
     async def images(self) -> list[pb.Image]:
         return self._catalogue.images()
 
-    async def detailed(self, wanted: str, *, with_sizes: bool) -> list[pb.Image]:
-        """Return every image, or the one that is `wanted`, with its details. Raises NotFound."""
-        return await self._catalogue.detailed(wanted, with_sizes=with_sizes)
+    async def detailed(self, query: str, *, with_sizes: bool) -> list[pb.Image]:
+        """Return the details of the image that `query` names, or of every image if it is empty. Raises NotFound."""
+        return await self._catalogue.detailed(query, with_sizes=with_sizes)
 
     async def layer_sizes(self, reference_or_id: str) -> list[int]:
         """Return the total file size of each layer of an image, lowest first. Raises NotFound."""
         info = self._catalogue.info(self._catalogue.look_up(reference_or_id))
         return await run_to_completion(lambda: list(map(self._layers.size, info.chains, info.diff_ids)))
 
-    async def save(self, wanted: Sequence[str]) -> AsyncGenerator[bytes]:
+    async def save(self, references: Sequence[str]) -> AsyncGenerator[bytes]:
         """Yield an archive of images. A name saves that tag, a repository all its tags, and an id no tag.
 
         Raises NotFound, also for a layer that an earlier version unpacked, and WrongDigest for a damaged layer.
         """
         async with self._gc_paused():
-            with closing(rechunked(save_images(self._catalogue, self._layers, wanted))) as chunks:
+            with closing(rechunked(save_images(self._catalogue, self._layers, references))) as chunks:
                 while chunk := await run_to_completion(partial(next, chunks, b"")):
                     yield chunk
 
@@ -148,52 +148,50 @@ class ImageStore:
         A tag is always resolved at the registry; a local image that is pinned by digest needs no registry. Raises
         InvalidReference, NotFound, PermissionDenied, Unavailable, WrongDigest, ResourceExhausted, BadLayer.
         """
-        wanted = parse_reference(reference)
-        with self._pull_progress.subscribe(str(wanted), progress) as publish:
-            return await self._pull(wanted, publish, with_recipes=with_recipes, login=login, platform=platform)
+        ref = parse_reference(reference)
+        with self._pull_progress.subscribe(str(ref), progress) as publish:
+            return await self._pull(ref, publish, with_recipes=with_recipes, login=login, platform=platform)
 
     async def _pull(
         self,
-        wanted: ImageReference,
+        ref: ImageReference,
         progress: Progress,
         *,
         with_recipes: bool,
         login: pb.RegistryLogin | None,
         platform: str,
     ) -> LocalImage:
-        for_a_task = bool(wanted.digest) and not with_recipes
-        async with self._addition(), self._pulling[str(wanted)]:
-            digest = self._references.get(str(wanted)) if wanted.digest and not platform else None
+        for_a_task = bool(ref.digest) and not with_recipes
+        async with self._addition(), self._pull_locks[str(ref)]:
+            digest = self._references.get(str(ref)) if ref.digest and not platform else None
             if digest is not None and not self._is_present(digest, with_recipes):
                 digest = None
-            if digest is None and wanted.digest and self._is_present(wanted.digest, with_recipes):
-                digest = wanted.digest  # it is already present under another name
-                self._references.point([str(wanted)], digest, for_a_task=for_a_task)
+            if digest is None and ref.digest and self._is_present(ref.digest, with_recipes):
+                digest = ref.digest  # it is already present under another name
+                self._references.point([str(ref)], digest, for_a_task=for_a_task)
             if digest is None:
-                progress(pb.PullProgress(status=f"Pulling from {wanted.name}"))
+                progress(pb.PullProgress(status=f"Pulling from {ref.name}"))
 
                 def report_status(status: str) -> None:
                     progress(pb.PullProgress(status=status))
 
                 pull = partial(
-                    self._puller.pull, wanted=wanted, progress=progress, with_recipes=with_recipes, platform=platform
+                    self._puller.pull, ref=ref, progress=progress, with_recipes=with_recipes, platform=platform
                 )
-                pulled = await self._read_remote(wanted, pull, login, report_status)
+                pulled = await self._read_remote(ref, pull, login, report_status)
                 digest = pulled.digest
-                self._references.point([str(wanted)], digest, for_a_task=for_a_task)
-                self._references.origins.add(
-                    digest, f"{wanted.name}@{pulled.named}", nested_indexes=pulled.nested_indexes
-                )
+                self._references.point([str(ref)], digest, for_a_task=for_a_task)
+                self._references.origins.add(digest, f"{ref.name}@{pulled.named}", nested_indexes=pulled.nested_indexes)
             return self._catalogue.image(digest)
 
     async def fetch(self, reference: str, progress: Progress, login: pb.RegistryLogin, platform: str) -> LocalImage:
         """Pull an image without naming it, so that the name stays with the image that this node can run. The image
         lasts until the next garbage collection. Raises as `pull` does.
         """
-        wanted = parse_reference(reference)
-        pull = partial(self._puller.pull, wanted=wanted, progress=progress, with_recipes=True, platform=platform)
+        ref = parse_reference(reference)
+        pull = partial(self._puller.pull, ref=ref, progress=progress, with_recipes=True, platform=platform)
         async with self._addition():
-            return self._catalogue.image((await self._read_remote(wanted, pull, login)).digest)
+            return self._catalogue.image((await self._read_remote(ref, pull, login)).digest)
 
     def _is_present(self, digest: str, with_recipes: bool) -> bool:
         return self._catalogue.is_complete(digest) and (not with_recipes or self._catalogue.has_recipes(digest))
@@ -203,27 +201,25 @@ class ImageStore:
 
         Raises InvalidReference, NotFound, PermissionDenied, Unavailable.
         """
-        wanted = parse_reference(reference)
-        if wanted.digest:
-            return wanted.digest
-        return await self._read_remote(wanted, partial(inspect.resolve_tag, wanted=wanted), login, is_lookup=True)
+        ref = parse_reference(reference)
+        if ref.digest:
+            return ref.digest
+        return await self._read_remote(ref, partial(inspect.resolve_tag, ref=ref), login, is_lookup=True)
 
     async def describe_remote(self, reference: str, login: pb.RegistryLogin) -> pb.RemoteImage:
         """Describe the image with this name in its registry. Raises the same errors as `resolve_digest`."""
-        wanted = parse_reference(reference)
-        return await self._read_remote(
-            wanted, partial(self._remote_images.describe, wanted=wanted), login, is_lookup=True
-        )
+        ref = parse_reference(reference)
+        return await self._read_remote(ref, partial(self._remote_images.describe, ref=ref), login, is_lookup=True)
 
     async def remote_tags(self, reference: str, login: pb.RegistryLogin) -> list[str]:
         """Return the tags of a reference's repository. Raises as `resolve_digest` does."""
-        wanted = parse_reference(reference)
-        return await self._read_remote(wanted, partial(inspect.tags, wanted=wanted), login)
+        ref = parse_reference(reference)
+        return await self._read_remote(ref, partial(inspect.tags, ref=ref), login)
 
     async def must_be_in_registry(self, reference: str) -> None:
         """Raise NotFound unless a registry has REPOSITORY@DIGEST; also PermissionDenied, Unavailable."""
-        wanted = parse_reference(reference)
-        await self._read_remote(wanted, lambda registry: registry.check_manifest_exists(wanted.digest))
+        ref = parse_reference(reference)
+        await self._read_remote(ref, lambda registry: registry.check_manifest_exists(ref.digest))
 
     async def check_login(self, registry: str, login: str) -> None:
         """Raise PermissionDenied if a registry rejects a login (`user:password` in base64); also Unavailable."""
@@ -232,7 +228,7 @@ class ImageStore:
 
     async def _read_remote(
         self,
-        wanted: ImageReference,
+        ref: ImageReference,
         read: Callable[[Registry], Awaitable[T]],
         login: pb.RegistryLogin | None = None,
         on_status: StatusCallback = log.info,
@@ -243,18 +239,18 @@ class ImageStore:
 
         async def read_from(mirror: Mirror | None) -> T:
             if mirror is None:
-                registry = await self._registry(wanted, on_status, login=login)
+                registry = await self._registry(ref, on_status, login=login)
             else:
                 # The caller's login is for the registry. A mirror only gets what the node has stored for its host.
-                registry = Registry(wanted, self._web, login=await login_at(mirror.host, self._logins), mirror=mirror)
+                registry = Registry(ref, self._web, login=await login_at(mirror.host, self._logins), mirror=mirror)
             async with registry:
                 return await read(registry)
 
-        return await self._mirrors.first_success(wanted, read_from, is_lookup=is_lookup)
+        return await self._mirrors.first_success(ref, read_from, is_lookup=is_lookup)
 
     async def _registry(
         self,
-        wanted: ImageReference,
+        ref: ImageReference,
         on_status: StatusCallback = log.info,
         *,
         reads: Iterable[str] = (),
@@ -263,8 +259,8 @@ class ImageStore:
     ) -> Registry:
         credentials = callers_login(login)
         if credentials == ANONYMOUS:
-            credentials = await login_at(wanted.registry, self._logins)
-        return Registry(wanted, self._web, login=credentials, on_status=on_status, reads=tuple(reads), is_push=is_push)
+            credentials = await login_at(ref.registry, self._logins)
+        return Registry(ref, self._web, login=credentials, on_status=on_status, reads=tuple(reads), is_push=is_push)
 
     async def load(self, chunks: AsyncIterator[bytes]) -> list[LocalImage]:
         """Load the images from a `docker save` or OCI layout archive.
@@ -288,7 +284,7 @@ class ImageStore:
 
     async def push(
         self,
-        wanted: str,
+        image: str,
         report: Report,
         *,
         all_tags: bool = False,
@@ -300,10 +296,10 @@ class ImageStore:
         Afterwards the name points to the manifest that the registry has. Raises InvalidReference, NotFound,
         PermissionDenied, Unavailable, WrongDigest.
         """
-        reference = parse_reference(wanted)
+        reference = parse_reference(image)
         if reference.digest:
             raise InvalidReference(
-                f"cannot push {wanted}: it is a digest reference", remedy="Push it by its tag instead."
+                f"cannot push {image}: it is a digest reference", remedy="Push it by its tag instead."
             )
         if compression not in ("gzip", "zstd"):
             raise InvalidArgument(f"layers cannot be compressed with {compression}", remedy="Use gzip or zstd.")
@@ -313,27 +309,27 @@ class ImageStore:
 
     async def _push(self, name: str, compression: str, report: Report, login: pb.RegistryLogin | None) -> Pushed:
         target = parse_reference(name)
-        before = self._references.get(self._catalogue.pinned(name) or name)
-        if before is None:
+        old_digest = self._references.get(self._catalogue.pinned(name) or name)
+        if old_digest is None:
             raise NotFound(
                 f"no such image on this node: {target.familiar}",
                 remedy=f"Tag an image with this name first: `pyswarm image tag IMAGE {target.familiar}`.",
                 reason=Reason.IMAGE_NOT_FOUND,
             )
 
-        async def connect(wanted: ImageReference, *, reads: Iterable[str] = ()) -> Registry:
+        async def connect(ref: ImageReference, *, reads: Iterable[str] = ()) -> Registry:
             # Layers may be fetched from other registries, which must not see the caller's login.
             return await self._registry(
-                wanted, reads=reads, login=login if wanted.registry == target.registry else None, is_push=True
+                ref, reads=reads, login=login if ref.registry == target.registry else None, is_push=True
             )
 
-        manifest = await Pusher(self._catalogue, self._layers, connect).push(target, before, compression, report)
+        manifest = await Pusher(self._catalogue, self._layers, connect).push(target, old_digest, compression, report)
         digest = digest_of(manifest)
-        if digest != before:
+        if digest != old_digest:
             await run_to_completion(partial(self._content.put, manifest))
             self._references.point([name], digest)
         self._references.origins.add(digest, f"{target.name}@{digest}")
-        return Pushed(target.tag, digest, len(manifest), before)
+        return Pushed(target.tag, digest, len(manifest), old_digest)
 
     async def tag(self, source: str, target: str) -> None:
         """Add a name to an image. If another image has that name, it loses it.
@@ -359,12 +355,12 @@ class ImageStore:
     @asynccontextmanager
     async def _gc_paused(self) -> AsyncIterator[None]:
         """Pause garbage collection. The last holder to exit runs any collection that was postponed."""
-        async with self._collecting:
-            self._adding += 1
+        async with self._gc_lock:
+            self._gc_pauses += 1
         try:
             yield
         finally:
-            self._adding -= 1
+            self._gc_pauses -= 1
             await self._collect()
 
     # Removing
@@ -383,21 +379,21 @@ class ImageStore:
         Raises NotFound. Without `force`, raises FailedPrecondition for an id with several names, and for an image that
         a container uses (`in_use` is called with its id). With `force`, an image in use only loses its names.
         """
-        digest, named = self._catalogue.find(self._catalogue.pinned(reference) or reference)
+        digest, matched = self._catalogue.find(self._catalogue.pinned(reference) or reference)
         image = self._catalogue.info(digest).listed
         # One image may have two manifests, for example one from a registry and one from an archive.
-        manifests = [each for each in self._references.digests() if self._catalogue.info(each).listed.id == image.id]
-        names = sorted(name for each in manifests for name in self._references.names(each))
-        if names and not named and (pulled := self._catalogue.pulled_as(reference)):
+        manifests = [other for other in self._references.digests() if self._catalogue.info(other).listed.id == image.id]
+        names = sorted(name for other in manifests for name in self._references.names(other))
+        if names and not matched and (pulled := self._catalogue.pulled_as(reference)):
             origins = self._references.origins
             origins.keep_only(digest, (name for name in origins.of(digest).digests if name != pulled[1]))
             return [pulled[1]], []
-        if named and len(names) > 1:
+        if matched and len(names) > 1:
             if len(self._references.names(digest)) > 1:
-                self._references.untag([named])
+                self._references.untag([matched])
             else:
                 await self._forget([digest])
-            return [named], []
+            return [matched], []
         if len(names) > 1 and not force:
             raise FailedPrecondition(
                 f"image {image.id.removeprefix('sha256:')[:12]} has {len(names)} names",
@@ -416,7 +412,7 @@ class ImageStore:
 
     async def remove_all(self, ids: Collection[str]) -> None:
         """Delete images that no container uses, with all their names. Raises ResourceExhausted."""
-        await self._forget([each for each in self._references.digests() if self._catalogue.info(each).listed.id in ids])
+        await self._forget([d for d in self._references.digests() if self._catalogue.info(d).listed.id in ids])
 
     @property
     def has_garbage(self) -> bool:
@@ -428,8 +424,7 @@ class ImageStore:
         try:
             self._references.forget(digests)
         except ResourceExhausted:
-            # Images are often removed because the disk is full. Deleting their layers frees the space to write the
-            # list.
+            # Images are often removed because the disk is full. Delete their layers first, to make room for the list.
             await self._collect()
             self._references.write()
         await self._collect()
@@ -440,8 +435,8 @@ class ImageStore:
 
     async def _collect(self) -> None:
         """Delete blobs and layers no image needs. If an image is being added, this is postponed until it ends."""
-        async with self._collecting:
-            if self._adding or not self._has_garbage:
+        async with self._gc_lock:
+            if self._gc_pauses or not self._has_garbage:
                 return
             self._has_garbage = False
             await run_to_completion(partial(self._delete_all_but, *self._needed()), takes_long=True)
@@ -460,7 +455,7 @@ class ImageStore:
         return blobs, chains, recipes
 
     def _delete_all_but(self, blobs: set[str], chains: set[str], recipes: set[str]) -> None:
-        _add_stacks((held.stack for _, held, _ in self.writer.holds.all() if held), chains, recipes)
+        _add_stacks((step.stack for _, step, _ in self.writer.holds.all() if step), chains, recipes)
         for digest in self._content.digests() - blobs:
             self._content.remove(digest)
         for chain in self._layers.chain_ids() - chains:

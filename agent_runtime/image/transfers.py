@@ -63,7 +63,7 @@ class LayerTransfers:
         reported = None
         while not is_stored():
             now = asyncio.get_running_loop().time()
-            states = [each.state for each in self._transfers.get(chain_id, ()) if must_wait(source, each.state, now)]
+            states = [item.state for item in self._transfers.get(chain_id, ()) if must_wait(source, item.state, now)]
             if not states:
                 return
             furthest = max(states, key=lambda state: (state.is_unpacking, state.received_bytes))
@@ -78,30 +78,30 @@ class LayerTransfers:
     @contextmanager
     def claim(self, chain_id: str, source: str) -> Iterator["Transfer"]:
         """Register a transfer, for which other pulls of the layer then wait."""
-        rivals = self._transfers.setdefault(chain_id, [])
-        transfer = Transfer(source, rivals)
-        rivals.append(transfer)
+        competing = self._transfers.setdefault(chain_id, [])
+        transfer = Transfer(source, competing)
+        competing.append(transfer)
         try:
             yield transfer
         finally:
-            rivals.remove(transfer)
-            if not rivals:
+            competing.remove(transfer)
+            if not competing:
                 del self._transfers[chain_id]
             self._ended.set()
             self._ended = asyncio.Event()
 
 
 class Transfer:
-    """One attempt to fetch and store a layer. `rivals` lists all transfers of that layer, including this one."""
+    """One attempt to fetch and store a layer. `competing` lists all transfers of that layer, including this one."""
 
-    def __init__(self, source: str, rivals: list["Transfer"]) -> None:
+    def __init__(self, source: str, competing: list["Transfer"]) -> None:
         self.state = TransferState(source, asyncio.get_running_loop().time())
-        self._rivals = rivals
+        self._competing = competing
         self._deadline: asyncio.Timeout | None = None
         self._is_interrupted = False
 
     async def run(self, store_layer: Callable[[], Awaitable[None]]) -> bool:
-        """Run `store_layer`. Return False if a rival has interrupted it; the caller then waits for its turn again."""
+        """Run `store_layer`. Return False if a competing transfer interrupted it; the caller must then wait again."""
         if self._is_interrupted:
             return False
         try:
@@ -114,19 +114,19 @@ class Transfer:
             raise
         finally:
             self._deadline = None
-        for rival in self._rivals:
-            rival._interrupt()
+        for other in self._competing:
+            other._interrupt()
         return True
 
     def note_received(self, total_bytes: int) -> None:
-        """Record progress. The first bytes interrupt the rivals that have received nothing yet."""
+        """Record progress. The first bytes interrupt the competing transfers that have received nothing yet."""
         if not total_bytes or self._is_interrupted:
             return
         is_first = not self.state.received_bytes
         self.state = self.state.after(total_bytes, asyncio.get_running_loop().time())
-        for rival in self._rivals if is_first else ():
-            if not (rival.state.received_bytes or rival.state.is_unpacking):
-                rival._interrupt()
+        for other in self._competing if is_first else ():
+            if not (other.state.received_bytes or other.state.is_unpacking):
+                other._interrupt()
 
     def note_unpacking(self) -> None:
         self.state = replace(self.state, is_unpacking=True)

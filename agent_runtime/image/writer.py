@@ -27,12 +27,12 @@ Hold = Callable[[Stack], Awaitable[bool]]
 
 def image_name(text: str) -> str:
     """Return the fully qualified name for a new image. Raises InvalidReference."""
-    wanted = parse_reference(text)
-    if wanted.digest:
+    reference = parse_reference(text)
+    if reference.digest:
         raise InvalidReference(
             f"invalid tag {text}: it contains a digest", remedy="Give a repository and a tag: NAME:TAG."
         )
-    return str(wanted)
+    return str(reference)
 
 
 @dataclass(frozen=True)
@@ -98,7 +98,7 @@ class ImageWriter:
             self.catalogue.references.point(names, digest)
             return self.catalogue.image(digest)
 
-    def _blob(self, diff_id: str, known: Descriptor | None) -> tuple[str, int, str]:
-        if known is None:
+    def _blob(self, diff_id: str, blob: Descriptor | None) -> tuple[str, int, str]:
+        if blob is None:
             return diff_id, self.layers.recipes.sizes(diff_id)[0], LAYER_TYPE
-        return known.digest, known.size, known.media_type
+        return blob.digest, blob.size, blob.media_type

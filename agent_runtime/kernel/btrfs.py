@@ -136,8 +136,8 @@ def set_received_uuid(path: Path, received_uuid: str) -> None:
 def subvolume_info(path: Path) -> SubvolumeInfo:
     response = _ioctl(path, _GET_SUBVOL_INFO, bytes(_SUBVOL_INFO.size))
     tree_id, flags, *uuids, ctransid, otransid = _SUBVOL_INFO.unpack(response)
-    own, parent, received = (each.hex() if any(each) else "" for each in uuids)
-    return SubvolumeInfo(tree_id, own, parent, received, ctransid, otransid, bool(flags & _ROOT_SUBVOL_RDONLY))
+    own_uuid, parent, received = (raw.hex() if any(raw) else "" for raw in uuids)
+    return SubvolumeInfo(tree_id, own_uuid, parent, received, ctransid, otransid, bool(flags & _ROOT_SUBVOL_RDONLY))
 
 
 def nested_subvolumes(path: Path) -> list[Path]:
@@ -154,7 +154,7 @@ def nested_subvolumes(path: Path) -> list[Path]:
 
 
 def enable_quotas(directory: Path) -> None:
-    """Does nothing if they are enabled."""
+    """Enable quotas, unless they are already enabled."""
     _ioctl(directory, _QUOTA_CTL, struct.pack("=Q8x", _QUOTA_CTL_ENABLE))
 
 
@@ -173,7 +173,7 @@ def usage(path: Path) -> SubvolumeUsage:
     """Return a subvolume's usage as of the last commit."""
     tree_id = subvolume_info(path).id
     for _, item in _search(path, _QUOTA_TREE, 0, _QGROUP_INFO, tree_id, tree_id):
-        return SubvolumeUsage(*(max(0, each) for each in struct.unpack_from("<8xq8xq", item)))
+        return SubvolumeUsage(*(max(0, count) for count in struct.unpack_from("<8xq8xq", item)))
     return SubvolumeUsage(0, 0)
 
 
@@ -184,7 +184,7 @@ def qgroup_ids(directory: Path) -> list[int]:
 
 
 def delete_stale_qgroups(directory: Path) -> None:
-    """Older kernels keep the quota group of every deleted subvolume."""
+    """Delete the quota groups of deleted subvolumes, which older kernels keep."""
     for tree_id in qgroup_ids(directory):
         if not any(_search(directory, _ROOT_TREE, tree_id, _ROOT_ITEM)):
             try:

@@ -71,20 +71,20 @@ class SyscallBatch:
 
     def _left_open(self, results: list[int]) -> list[int]:
         """Return the descriptors that the executed calls opened and did not close."""
-        made = self._calls[: len(results)]
-        closed = {call[3] for call in made if call[0] == _CLOSE}
+        executed = self._calls[: len(results)]
+        closed = {call[3] for call in executed if call[0] == _CLOSE}
         return [
             result
-            for at, (call, result) in enumerate(zip(made, results, strict=True))
-            if call[0] in _OPENING and result >= 0 and _FIRST_RESULT + at not in closed
+            for index, (call, result) in enumerate(zip(executed, results, strict=True))
+            if call[0] in _OPENING and result >= 0 and _FIRST_RESULT + index not in closed
         ]
 
-    def _path_of(self, at: int) -> list[str]:
-        number, _, _, *arguments = self._calls[at]
+    def _path_of(self, index: int) -> list[str]:
+        number, _, _, *arguments = self._calls[index]
         if number == _WRITE:  # report the file's path, never the data
             file = int(arguments[0]) - _FIRST_RESULT
             return self._path_of(file) if file >= 0 else []
-        return [os.fsdecode(each) for each in arguments if isinstance(each, bytes)][:1]
+        return [os.fsdecode(arg) for arg in arguments if isinstance(arg, bytes)][:1]
 
 
 class BatchResults:

@@ -33,9 +33,9 @@ def effective(add: Sequence[str], drop: Sequence[str]) -> frozenset[str]:
     A capability both added and dropped is dropped, but an explicit name takes precedence over `ALL`. Raises
     InvalidArgument.
     """
-    added, dropped = {_normal(name) for name in add}, {_normal(name) for name in drop}
-    chosen = set(NAMES) if "ALL" in added else set() if "ALL" in dropped else set(DEFAULT)
-    return frozenset((chosen | (added - {"ALL"})) - (dropped - {"ALL"}))
+    added, dropped = {_normalize(name) for name in add}, {_normalize(name) for name in drop}
+    base = set(NAMES) if "ALL" in added else set() if "ALL" in dropped else set(DEFAULT)
+    return frozenset((base | (added - {"ALL"})) - (dropped - {"ALL"}))
 
 
 def mask(names: frozenset[str] | set[str]) -> int:
@@ -46,7 +46,7 @@ def from_mask(bits: int) -> frozenset[str]:
     return frozenset(name for name, number in NUMBERS.items() if bits >> number & 1)
 
 
-def _normal(name: str) -> str:
+def _normalize(name: str) -> str:
     upper = name.upper()
     if upper == "ALL":
         return upper

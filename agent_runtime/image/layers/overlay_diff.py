@@ -43,8 +43,8 @@ class Change(NamedTuple):
 def changes(upper: int, below: Sequence[str] = (), mount_points: Collection[str] | None = None) -> list[Change]:
     """Return the changes in a directory, sorted by bytes, with each directory before its contents.
 
-    `below` are the lower layers, lowest first. `mount_points` are its container's mount points, or None if it does not belong
-    to a container. Raises OSError, FailedPrecondition.
+    `below` are the lower layers, lowest first. `mount_points` is None if the directory does not belong to a container.
+    Raises OSError, FailedPrecondition.
     """
     walk = _Walk(mount_points)
     with opened_directory(upper, ".") as top:

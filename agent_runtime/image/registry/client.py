@@ -37,12 +37,12 @@ _TRANSIENT_STATUSES = {429, 500, 502, 503, 504}
 _HEAD_STATUSES = (200, 400, 403, 404, 405, 406, 501)
 """After any of these errors a GET follows: not every registry supports HEAD, and only a body has the error's reason."""
 _CONNECTION_ERRORS = (aiohttp.ClientError, TimeoutError)
-_CLIENT = "pyswarm"
+_CLIENT_ID = "pyswarm"
 """The client_id sent to token servers."""
 
 
 def _ignore_status(_: str) -> None:
-    """Default status callback, which does nothing."""
+    """The default status callback."""
 
 
 class Registry:
@@ -70,7 +70,7 @@ class Registry:
         self._host = HUB_HOST if self._name == DEFAULT_REGISTRY else self._name
         self._may_have_tls = mirror is None and web.uses_plain_http(self._host)
         """Requests use plain HTTP, but the registry may turn out to require TLS."""
-        self._probing = asyncio.Lock()
+        self._probe_lock = asyncio.Lock()
         scheme = "http" if self._may_have_tls else "https"
         self._base = _normalized(f"{scheme}://{self._host}/v2" if mirror is None else mirror.api_root)
         self._login = login
@@ -132,7 +132,7 @@ class Registry:
             return data
 
     async def check_manifest_exists(self, digest: str) -> None:
-        """Raise NotFound, PermissionDenied or Unavailable unless it exists. Docker Hub counts no pull for this."""
+        """Raise NotFound, PermissionDenied or Unavailable unless the manifest exists. This does not count as a pull."""
         path = f"{self._reference.repository}/manifests/{digest}"
         async with self.request(
             "HEAD", path, str(self._reference), self._manifest_retries(), headers={"Accept": ACCEPT}
@@ -159,24 +159,24 @@ class Registry:
                 to_skip = received if response.status != 206 else 0
                 try:
                     async for chunk in _chunks(response):
-                        fresh = chunk[to_skip:]
+                        new_data = chunk[to_skip:]
                         to_skip = max(0, to_skip - len(chunk))
-                        if fresh:
-                            received += len(fresh)
-                            retries.note_progress(len(fresh))
-                            yield fresh
+                        if new_data:
+                            received += len(new_data)
+                            retries.note_progress(len(new_data))
+                            yield new_data
                     if descriptor.size < 0 or received >= descriptor.size:
                         return
-                    broken: Exception = aiohttp.ClientPayloadError(f"the response for {what} ended early")
+                    failure: Exception = aiohttp.ClientPayloadError(f"the response for {what} ended early")
                 except _CONNECTION_ERRORS as error:
-                    broken = error
-            await retries.wait_after(self._unreachable(broken))
+                    failure = error
+            await retries.wait_after(self._unreachable(failure))
 
     @asynccontextmanager
     async def request(
         self,
         method: str,
-        place: str,
+        path: str,
         what: str,
         retries: Retries,
         *,
@@ -193,9 +193,9 @@ class Registry:
         headers = {"Accept": "*/*", "Accept-Encoding": "identity", **headers}  # digests cover the stored bytes
         while True:
             assert self._session is not None, "the registry is a context manager"
-            address = str(URL(f"{self._base}/", encoded=True).join(URL(place, encoded=True)))
+            address = str(URL(f"{self._base}/", encoded=True).join(URL(path, encoded=True)))
             may_have_tls = self._may_have_tls
-            is_ours = address.startswith(f"{self._base}/")
+            is_registry_url = address.startswith(f"{self._base}/")
             self._web.check_transport(URL(self._base), URL(address, encoded=True))
             if not self._is_mirror:
                 await self._web.rate_limits.wait(self._host, self._on_status)
@@ -206,9 +206,9 @@ class Registry:
                     method,
                     address,
                     headers=headers,
-                    authorization=self._authorization if is_ours else "",
+                    authorization=self._authorization if is_registry_url else "",
                     data=body() if body is not None else None,
-                    is_metadata=method in ("GET", "HEAD") and "/blobs/" not in place,
+                    is_metadata=method in ("GET", "HEAD") and "/blobs/" not in path,
                 ) as response:
                     answered = True
                     if may_have_tls and _asks_for_tls(response, address) and await self._switch_to_tls():
@@ -217,7 +217,7 @@ class Registry:
                     if response.status in good:
                         yield response
                         return
-                    refused = await self._error_for(response, what, is_manifest="/manifests/" in place)
+                    failure = await self._error_for(response, what, is_manifest="/manifests/" in path)
                     # Tokens live for minutes, pulls may take longer: each request may fetch a new one.
                     # A challenge from another host, such as a blob store, must not be answered with the login.
                     is_challenge = response.status == 401 and response.url.origin() == URL(self._base).origin()
@@ -230,8 +230,8 @@ class Registry:
                         except Unavailable as error:
                             if isinstance(error.__cause__, ResponseTimeout):
                                 raise
-                            refused = error  # token servers have transient failures too
-                    elif self._check_transient(response, refused, retries):
+                            failure = error  # token servers have transient failures too
+                    elif self._check_transient(response, failure, retries):
                         continue
             except (aiohttp.ClientConnectorDNSError, ResponseTimeout) as error:
                 raise self._unreachable(error) from error
@@ -246,38 +246,38 @@ class Registry:
                     raise  # the error belongs to the caller that reads the response
                 if may_have_tls and not isinstance(error, TimeoutError) and await self._switch_to_tls():
                     continue
-                refused = self._unreachable(error)
-            await retries.wait_after(refused)
+                failure = self._unreachable(error)
+            await retries.wait_after(failure)
 
     async def _switch_to_tls(self) -> bool:
         """Switch to HTTPS if the registry supports it, and return whether it does. Probes only once."""
         assert self._session is not None, "the registry is a context manager"
-        async with self._probing:
+        async with self._probe_lock:
             if self._may_have_tls and await self._web.speaks_tls(self._session, self._host):
                 self._base = _normalized(f"https://{self._host}/v2")
             self._may_have_tls = False
         return self._base.startswith("https://")
 
-    def _check_transient(self, response: aiohttp.ClientResponse, refused: SwarmError, retries: Retries) -> bool:
-        """Raise `refused` if another attempt would not help. Otherwise return whether the response has a Retry-After,
+    def _check_transient(self, response: aiohttp.ClientResponse, failure: SwarmError, retries: Retries) -> bool:
+        """Raise `failure` if another attempt would not help. Otherwise return whether the response has a Retry-After,
         in which case all requests from this node to the registry wait until then.
         """
         seconds = retry_after_seconds(response.headers)
         if response.status not in _TRANSIENT_STATUSES or (self._is_mirror and seconds is not None):
-            raise refused
+            raise failure
         if seconds is None:
             if response.status == 429 and is_used_up(response.headers):
-                raise refused
+                raise failure
             return False
         if not retries.may_wait(seconds):
-            refused.message += f"; retry in {seconds:.0f} s"
-            raise refused
+            failure.message += f"; retry in {seconds:.0f} s"
+            raise failure
         self._web.rate_limits.block(self._host, seconds)
         return True
 
     async def _authorize(self, challenges: Sequence[Challenge]) -> str:
         """Return the Authorization header for the next request: a token, or the login itself."""
-        takes_password = self._login.password and any(each.scheme == "basic" for each in challenges)
+        takes_password = self._login.password and any(item.scheme == "basic" for item in challenges)
         for challenge in challenges:
             realm = challenge.parameters.get("realm", "")
             if challenge.scheme != "bearer" or not realm.startswith(("http://", "https://")):
@@ -300,15 +300,15 @@ class Registry:
         service, scope = (challenge.parameters.get(key, "") for key in ("service", "scope"))
         if self._reference.repository and not scope:
             scope = f"repository:{self._reference.repository}:pull"
-        scopes = [each for each in (scope, *(f"repository:{name}:pull" for name in self._reads)) if each]
+        scopes = [item for item in (scope, *(f"repository:{name}:pull" for name in self._reads)) if item]
         method, address, form, authorization = "GET", realm, None, ""
         if self._login.identity_token:
             # OAuth2, as Docker's registry documents it: a user who logged in through a browser has no password.
-            method, form = "POST", {"grant_type": "refresh_token", "client_id": _CLIENT, "service": service}
+            method, form = "POST", {"grant_type": "refresh_token", "client_id": _CLIENT_ID, "service": service}
             form |= {"scope": " ".join(scopes), "refresh_token": self._login.identity_token}
         else:
-            wanted = [("service", service)] * bool(service) + [("scope", each) for each in scopes]
-            address += f"{'&' if urlsplit(realm).query else '?'}{urlencode(wanted)}"
+            query = [("service", service)] * bool(service) + [("scope", item) for item in scopes]
+            address += f"{'&' if urlsplit(realm).query else '?'}{urlencode(query)}"
             authorization = f"Basic {self._login.password}" if self._login.password else ""
         self._web.check_transport(URL(self._base), URL(realm, encoded=True))
         try:
@@ -329,7 +329,7 @@ class Registry:
     async def _error_for(
         self, response: aiohttp.ClientResponse, what: str, *, is_manifest: bool = False
     ) -> NotFound | PermissionDenied | Unavailable:
-        """Scripts match `manifest unknown` and `pull access denied`, which are Docker's words."""
+        """Convert an error response. Scripts match Docker's phrases `manifest unknown` and `pull access denied`."""
         if response.status == 404:
             return NotFound(
                 f"{what} was not found in registry {self._name}" + (": manifest unknown" if is_manifest else ""),
@@ -377,7 +377,7 @@ def _normalized(url: str) -> str:
 def _asks_for_tls(response: aiohttp.ClientResponse, address: str) -> bool:
     """Whether this is how a TLS server answers plain HTTP: with status 400, or a redirect to HTTPS on the same host."""
     locations = (response.headers.get("Location", ""), str(response.url))
-    return response.status == 400 or any(each.startswith(f"https://{URL(address).host}") for each in locations)
+    return response.status == 400 or any(url.startswith(f"https://{URL(address).host}") for url in locations)
 
 
 async def _chunks(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
@@ -397,21 +397,21 @@ async def _chunks(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
         yield chunk
 
 
-async def _read(answer: aiohttp.ClientResponse, limit: int) -> bytes:
+async def _read(response: aiohttp.ClientResponse, limit: int) -> bytes:
     """Return a body, or its beginning when it has more than `limit` bytes."""
     data = bytearray()
     async with asyncio.timeout(web_module.METADATA_SECONDS):
-        async for chunk in _chunks(answer):
+        async for chunk in _chunks(response):
             data += chunk
             if len(data) > limit:
                 break
     return bytes(data)
 
 
-async def _reason(answer: aiohttp.ClientResponse) -> str:
+async def _reason(response: aiohttp.ClientResponse) -> str:
     """Return the message in a registry's error response, or "" if it has none in the protocol's format."""
     with suppress(*_CONNECTION_ERRORS, InvalidArgument, AttributeError, IndexError, KeyError, TypeError):
-        first = read_json(await _read(answer, REASON_BYTES_MAX), "a refusal")["errors"][0]
+        first = read_json(await _read(response, REASON_BYTES_MAX), "a refusal")["errors"][0]
         message = str(first.get("message") or first.get("code") or "")
         return f": {message[:300]}" if message else ""
     return ""

@@ -22,12 +22,12 @@ TAGS_MAX = 10_000
 CACHED_IMAGES_MAX = 256
 
 
-async def resolve_tag(registry: Registry, wanted: ImageReference) -> str:
+async def resolve_tag(registry: Registry, ref: ImageReference) -> str:
     """Resolve a tag to its digest. Raises NotFound, PermissionDenied, Unavailable, InvalidArgument."""
-    if digest := await registry.head_manifest(wanted.tag):
+    if digest := await registry.head_manifest(ref.tag):
         return digest
-    data = await registry.manifest(wanted.tag)
-    read_json(data, f"the manifest of {wanted}")  # a proxy's error page has a digest too
+    data = await registry.manifest(ref.tag)
+    read_json(data, f"the manifest of {ref}")  # a proxy's error page has a digest too
     return digest_of(data)
 
 
@@ -37,38 +37,38 @@ class RemoteImages:
     def __init__(self) -> None:
         self._cache: dict[str, pb.RemoteImage] = {}
 
-    async def describe(self, registry: Registry, wanted: ImageReference) -> pb.RemoteImage:
+    async def describe(self, registry: Registry, ref: ImageReference) -> pb.RemoteImage:
         """Raises NotFound, PermissionDenied, Unavailable, InvalidArgument."""
-        image = self._cache.pop(await registry.head_manifest(wanted.digest or wanted.tag), None)
+        image = self._cache.pop(await registry.head_manifest(ref.digest or ref.tag), None)
         if image is None:
-            image = await _describe(registry, wanted)
+            image = await _describe(registry, ref)
         if len(self._cache) >= CACHED_IMAGES_MAX:
             del self._cache[next(iter(self._cache))]
         self._cache[image.digest] = image
         return image
 
 
-async def _describe(registry: Registry, wanted: ImageReference) -> pb.RemoteImage:
-    data = await registry.manifest(wanted.digest or wanted.tag)
-    document = read_json(data, f"the manifest of {wanted}")
+async def _describe(registry: Registry, ref: ImageReference) -> pb.RemoteImage:
+    data = await registry.manifest(ref.digest or ref.tag)
+    document = read_json(data, f"the manifest of {ref}")
     if is_index(document):
         entries = document.get("manifests")
         platforms = (
-            [each.get("platform") for each in entries if isinstance(each, dict)] if type(entries) is list else []
+            [item.get("platform") for item in entries if isinstance(item, dict)] if type(entries) is list else []
         )
     else:
-        config = read_manifest(data, str(wanted)).config
+        config = read_manifest(data, str(ref)).config
         config_data = bytearray()
         async for chunk in registry.blob(config):
             config_data += chunk
             if len(config_data) > CONFIG_BYTES_MAX:
-                raise InvalidArgument(f"the config of {wanted} has more than {CONFIG_BYTES_MAX} bytes")
-        platforms = [read_json(bytes(config_data), f"the config of {wanted}")]
+                raise InvalidArgument(f"the config of {ref} has more than {CONFIG_BYTES_MAX} bytes")
+        platforms = [read_json(bytes(config_data), f"the config of {ref}")]
     return pb.RemoteImage(
         digest=digest_of(data),
         media_type=str(document.get("mediaType") or (INDEX_TYPES if is_index(document) else MANIFEST_TYPES)[0]),
         size_bytes=len(data),
-        platforms=[_platform(each) for each in platforms if isinstance(each, dict)],
+        platforms=[_platform(item) for item in platforms if isinstance(item, dict)],
     )
 
 
@@ -76,19 +76,23 @@ def _platform(platform: Mapping[str, Any]) -> str:
     return "/".join(str(platform.get(part) or "") for part in ("os", "architecture", "variant")).removesuffix("/")
 
 
-async def tags(registry: Registry, wanted: ImageReference) -> list[str]:
+async def tags(registry: Registry, ref: ImageReference) -> list[str]:
     """Return a repository's tags. Raises NotFound, PermissionDenied, Unavailable, InvalidArgument."""
     all_tags: dict[str, None] = {}
     after = ""
     while True:
-        page, has_more = await registry.document(f"{wanted.repository}/tags/list{after}", f"the tags of {wanted.name}")
-        listed = page.get("tags")
-        fresh = [tag for tag in listed if isinstance(tag, str) and tag not in all_tags] if type(listed) is list else []
-        all_tags |= dict.fromkeys(fresh)
+        page, has_more = await registry.document(f"{ref.repository}/tags/list{after}", f"the tags of {ref.name}")
+        page_tags = page.get("tags")
+        new = (
+            [tag for tag in page_tags if isinstance(tag, str) and tag not in all_tags]
+            if type(page_tags) is list
+            else []
+        )
+        all_tags |= dict.fromkeys(new)
         if len(all_tags) > TAGS_MAX:
             raise InvalidArgument(
-                f"{wanted.name} has more than {TAGS_MAX} tags", remedy="Pull only the tags that you need."
+                f"{ref.name} has more than {TAGS_MAX} tags", remedy="Pull only the tags that you need."
             )
-        if not (has_more and fresh):
+        if not (has_more and new):
             return list(all_tags)
-        after = f"?last={quote(fresh[-1], safe='')}"
+        after = f"?last={quote(new[-1], safe='')}"

@@ -15,13 +15,13 @@ if TYPE_CHECKING:
 __all__ = ["ANONYMOUS", "Login", "callers_login", "login_at"]
 
 
-def callers_login(given: pb.RegistryLogin | None) -> Login:
+def callers_login(login: pb.RegistryLogin | None) -> Login:
     """Return the login that a caller supplied, or ANONYMOUS. Raises InvalidArgument."""
-    if given is None:
+    if login is None:
         return ANONYMOUS
-    if not all(text.isascii() and text.isprintable() for text in (given.password, given.registry_token)):
+    if not all(text.isascii() and text.isprintable() for text in (login.password, login.registry_token)):
         raise InvalidArgument("the credentials contain invalid characters", remedy="Log in again.")
-    return Login(given.password, given.identity_token, given.registry_token)
+    return Login(login.password, login.identity_token, login.registry_token)
 
 
 async def login_at(registry: str, file: Path | None) -> Login:

@@ -30,7 +30,7 @@ class Mirror:
 
     @property
     def host(self) -> str:
-        """The name under which its login and certificates are stored."""
+        """The name under which the mirror's login and certificates are stored."""
         return urlsplit(self.url).netloc
 
     @property
@@ -39,14 +39,14 @@ class Mirror:
 
 
 class Mirrors:
-    """One per daemon."""
+    """The configured mirrors, and which of them failed recently. One per daemon."""
 
     def __init__(self, urls: Sequence[str]) -> None:
         self._mirrors = tuple(map(Mirror, urls))
         self._demoted_until: dict[Mirror, float] = {}
 
     async def first_success(
-        self, wanted: ImageReference, read_from: Callable[[Mirror | None], Awaitable[T]], *, is_lookup: bool
+        self, ref: ImageReference, read_from: Callable[[Mirror | None], Awaitable[T]], *, is_lookup: bool
     ) -> T:
         """Call `read_from` with each mirror, and with None for the registry itself, until a call succeeds.
 
@@ -54,9 +54,9 @@ class Mirrors:
         Raises the registry's error, with those of the mirrors appended to its message.
         """
         now = asyncio.get_running_loop().time
-        mirrors = self._mirrors if wanted.registry == DEFAULT_REGISTRY else ()
-        demoted = [each for each in mirrors if now() < self._demoted_until.get(each, 0.0)]
-        preferred = [each for each in mirrors if each not in demoted]
+        mirrors = self._mirrors if ref.registry == DEFAULT_REGISTRY else ()
+        demoted = [item for item in mirrors if now() < self._demoted_until.get(item, 0.0)]
+        preferred = [item for item in mirrors if item not in demoted]
         failures: dict[Mirror | None, SwarmError] = {}
         for mirror in (*preferred, None, *demoted):
             started_at = now()
@@ -72,10 +72,10 @@ class Mirrors:
                     raise  # a local disk error, not the mirror's fault
                 failures[mirror] = error
             if mirror is not None:
-                log.warning("a mirror failed", mirror=mirror.url, image=str(wanted), reason=failures[mirror].message)
+                log.warning("a mirror failed", mirror=mirror.url, image=str(ref), reason=failures[mirror].message)
                 if isinstance(failures[mirror], Unavailable) and now() - started_at >= SLOW_SECONDS:
                     self._demoted_until[mirror] = now() + DEMOTED_SECONDS
         failure = failures.pop(None)
         if failures:
-            failure.message += f" (mirrors also failed: {'; '.join(each.message for each in failures.values())})"
+            failure.message += f" (mirrors also failed: {'; '.join(item.message for item in failures.values())})"
         raise failure

@@ -15,8 +15,8 @@ def proxy_for(url: str, environment: Mapping[str, str]) -> str | None:
     host, port = target.hostname or "", target.port or (443 if target.scheme == "https" else 80)
     if not proxy or _is_loopback(host):
         return None
-    exceptions = environment.get("NO_PROXY") or environment.get("no_proxy") or ""
-    if any(_matches_no_proxy(host, port, each.strip().lower()) for each in exceptions.split(",")):
+    no_proxy = environment.get("NO_PROXY") or environment.get("no_proxy") or ""
+    if any(_matches_no_proxy(host, port, entry.strip().lower()) for entry in no_proxy.split(",")):
         return None
     return proxy if "://" in proxy else f"http://{proxy}"
 
@@ -26,28 +26,28 @@ def _is_loopback(host: str) -> bool:
     return host == "localhost" or (address is not None and address.is_loopback)
 
 
-def _matches_no_proxy(host: str, port: int, exception: str) -> bool:
+def _matches_no_proxy(host: str, port: int, entry: str) -> bool:
     """Return whether a NO_PROXY entry matches a host. An entry is `*`, an address, a network, a domain with its
     subdomains, or `.domain` for subdomains only. All but networks may have a port.
     """
-    if exception in ("", "*"):
-        return exception == "*"
+    if entry in ("", "*"):
+        return entry == "*"
     address = _address(host)
-    if "/" in exception:
+    if "/" in entry:
         try:
-            return address is not None and address in ipaddress.ip_network(exception, strict=False)
+            return address is not None and address in ipaddress.ip_network(entry, strict=False)
         except ValueError:
             return False
-    name, colon, number = exception.rpartition(":")
+    name, colon, number = entry.rpartition(":")
     if colon and number.isdecimal() and (":" not in name or name.endswith("]")):
         if int(number) != port:
             return False
-        exception = name
-    exception = exception.strip("[]")
-    if address is not None or _address(exception) is not None:
-        return address is not None and address == _address(exception)
-    exception = exception.removeprefix("*")
-    return host.endswith(exception) if exception.startswith(".") else f".{host}".endswith(f".{exception}")
+        entry = name
+    entry = entry.strip("[]")
+    if address is not None or _address(entry) is not None:
+        return address is not None and address == _address(entry)
+    entry = entry.removeprefix("*")
+    return host.endswith(entry) if entry.startswith(".") else f".{host}".endswith(f".{entry}")
 
 
 def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:

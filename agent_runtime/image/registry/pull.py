@@ -75,57 +75,54 @@ class Puller:
         self._layers = layers
         self._is_complete = is_complete
         self._has_recipes = has_recipes
-        self._fetching = KeyedLocks()
+        self._config_locks = KeyedLocks()
         self.downloads = ActiveDownloads()
 
     async def pull(
-        self, registry: Registry, wanted: ImageReference, progress: Progress, *, with_recipes: bool, platform: str = ""
+        self, registry: Registry, ref: ImageReference, progress: Progress, *, with_recipes: bool, platform: str = ""
     ) -> Pulled:
         """Fetch a whole image, with its recipes if requested.
 
         Raises NotFound, PermissionDenied, Unavailable, InvalidArgument, WrongDigest, ResourceExhausted.
         """
-        *indexes, (digest, data) = (await self._indexes_and_manifest(registry, wanted, platform)).items()
+        *indexes, (digest, data) = (await self._indexes_and_manifest(registry, ref, platform)).items()
         for index_digest, index in indexes:
-            # Other nodes know the image by the index's digest, and need the indexes to verify that the manifest belongs
-            # to it.
+            # Other nodes know the image by its index's digest, and need the indexes to verify the manifest.
             if not self._content.is_intact(index_digest):
                 await run_to_completion(partial(self._content.put, index))
-        named = indexes[0][0] if indexes else digest
+        top_digest = indexes[0][0] if indexes else digest
         if not self._is_complete(digest) or (with_recipes and not self._has_recipes(digest)):
-            documents = await self._fetch_documents(registry, wanted, [index for _, index in indexes], data)
-            with self.downloads.image(named, documents):
-                await self._fetch(registry, wanted, documents, progress, with_recipes)
+            documents = await self._fetch_documents(registry, ref, [index for _, index in indexes], data)
+            with self.downloads.image(top_digest, documents):
+                await self._fetch(registry, ref, documents, progress, with_recipes)
                 await asyncio.to_thread(self._content.put, data)
-        return Pulled(digest, named, tuple(index_digest for index_digest, _ in indexes[1:]))
+        return Pulled(digest, top_digest, tuple(index_digest for index_digest, _ in indexes[1:]))
 
-    async def _indexes_and_manifest(
-        self, registry: Registry, wanted: ImageReference, platform: str
-    ) -> dict[str, bytes]:
+    async def _indexes_and_manifest(self, registry: Registry, ref: ImageReference, platform: str) -> dict[str, bytes]:
         """Return documents by digest, from the one that the reference resolves to down to the platform's manifest.
 
         Those that this node has are not requested again: Docker Hub counts every GET of a manifest as a pull.
         """
         documents: dict[str, bytes] = {}
-        named = wanted.digest or await registry.head_manifest(wanted.tag)
-        if not wanted.digest and not (named and self._content.is_intact(named)):
-            data = await registry.manifest(wanted.tag)
-            named = digest_of(data)
-            documents[named] = data
-        while (digest := follow_indexes(named, documents, str(wanted), platform)[-1]) not in documents:
+        top_digest = ref.digest or await registry.head_manifest(ref.tag)
+        if not ref.digest and not (top_digest and self._content.is_intact(top_digest)):
+            data = await registry.manifest(ref.tag)
+            top_digest = digest_of(data)
+            documents[top_digest] = data
+        while (digest := follow_indexes(top_digest, documents, str(ref), platform)[-1]) not in documents:
             data = self._content.read(digest) if self._content.is_intact(digest) else await registry.manifest(digest)
-            _check(data, digest, str(wanted))
+            _check(data, digest, str(ref))
             documents[digest] = data
         return documents
 
     async def _fetch_documents(
-        self, registry: Registry, wanted: ImageReference, indexes: list[bytes], data: bytes
+        self, registry: Registry, ref: ImageReference, indexes: list[bytes], data: bytes
     ) -> ImageDocuments:
-        what = str(wanted)
+        what = str(ref)
         manifest = read_manifest(data, what)
         if not 0 <= manifest.config.size <= CONFIG_BYTES_MAX:
             raise InvalidArgument(f"the config of {what} has a size of {manifest.config.size} bytes")
-        async with self._fetching[f"{wanted.registry} {manifest.config.digest}"]:
+        async with self._config_locks[f"{ref.registry} {manifest.config.digest}"]:
             if not self._content.is_intact(manifest.config.digest):
                 await self._content.write(manifest.config.digest, manifest.config.size, registry.blob(manifest.config))
         config = self._content.read(manifest.config.digest)
@@ -139,12 +136,12 @@ class Puller:
     async def _fetch(
         self,
         registry: Registry,
-        wanted: ImageReference,
+        ref: ImageReference,
         documents: ImageDocuments,
         progress: Progress,
         with_recipes: bool,
     ) -> None:
-        descriptors, stack = read_manifest(documents.manifest, str(wanted)).layers, documents.diff_ids
+        descriptors, stack = read_manifest(documents.manifest, str(ref)).layers, documents.diff_ids
         chains = chain_ids(stack)
         slots = asyncio.Semaphore(LAYERS_AT_ONCE)
         committed = [asyncio.Event() for _ in chains]
@@ -160,14 +157,14 @@ class Puller:
 
         async def store_layer(position: int, transfer: Transfer) -> None:
             diff_id, staged = stack[position], self._layers.begin()
-            with ExitStack() as readable:
+            with ExitStack() as cleanup:
                 try:
                     async with slots:
                         path = self._content.temporary_path()
-                        spool = readable.enter_context(self.downloads.layer(diff_id, transfer, path))
+                        spool = cleanup.enter_context(self.downloads.layer(diff_id, transfer, path))
                         await _download(registry, descriptors[position], spool, partial(report, position))
                         transfer.note_unpacking()
-                        report(position, pb.PullProgress(status="Extracting", layer=_short(descriptors[position])))
+                        report(position, pb.PullProgress(status="Extracting", layer=_short_id(descriptors[position])))
                         with spool.consume() as archive:
                             await run_to_completion(partial(staged.extract, archive, diff_id), takes_long=True)
                     if position:
@@ -182,22 +179,22 @@ class Puller:
         async def layer(position: int) -> None:
             transfers, chain, is_new = self.downloads.transfers, chains[position], False
             while not is_new:
-                waiting = transfers.wait_for_turn(chain, wanted.registry, partial(is_stored, position))
-                async with aclosing(waiting):
-                    async for other in waiting:
+                updates = transfers.wait_for_turn(chain, ref.registry, partial(is_stored, position))
+                async with aclosing(updates):
+                    async for other in updates:
                         report(position, _progress_of(other, descriptors[position]))
                 if is_stored(position):
                     break
-                with transfers.claim(chain, wanted.registry) as transfer:
+                with transfers.claim(chain, ref.registry) as transfer:
                     is_new = await transfer.run(partial(store_layer, position, transfer))
             status = "Pull complete" if is_new else "Already exists"
-            report(position, pb.PullProgress(status=status, layer=_short(descriptors[position])))
+            report(position, pb.PullProgress(status=status, layer=_short_id(descriptors[position])))
             committed[position].set()
 
         try:
             async with asyncio.TaskGroup() as group:
                 for position, descriptor in enumerate(descriptors):
-                    group.create_task(layer(position), name=f"layer-{_short(descriptor)}")
+                    group.create_task(layer(position), name=f"layer-{_short_id(descriptor)}")
         except BaseExceptionGroup as failures:
             # Callers expect one error, not a group. The first one is why the others were cancelled.
             raise first_error(failures) from failures
@@ -205,7 +202,7 @@ class Puller:
 
 async def _download(registry: Registry, descriptor: Descriptor, spool: Spool, progress: Progress) -> None:
     """Download and verify a layer's archive."""
-    name, total = _short(descriptor), max(0, descriptor.size)
+    name, total = _short_id(descriptor), max(0, descriptor.size)
 
     def write(chunk: bytes) -> None:
         spool.append(chunk)
@@ -219,14 +216,14 @@ async def _download(registry: Registry, descriptor: Descriptor, spool: Spool, pr
 def _progress_of(other: TransferState, descriptor: Descriptor) -> pb.PullProgress:
     """Return the progress of a layer that another pull is fetching, possibly in another compression."""
     if other.is_unpacking:
-        return pb.PullProgress(status="Extracting", layer=_short(descriptor))
+        return pb.PullProgress(status="Extracting", layer=_short_id(descriptor))
     total = max(descriptor.size, other.received_bytes) if descriptor.size >= 0 else 0
     return pb.PullProgress(
-        status="Downloading", layer=_short(descriptor), current_bytes=other.received_bytes, total_bytes=total
+        status="Downloading", layer=_short_id(descriptor), current_bytes=other.received_bytes, total_bytes=total
     )
 
 
-def _short(descriptor: Descriptor) -> str:
+def _short_id(descriptor: Descriptor) -> str:
     return descriptor.digest.removeprefix("sha256:")[:12]
 
 

@@ -45,7 +45,7 @@ Report = Callable[[pb.PushProgress], None]
 class Connect(Protocol):
     """Opens a client for a repository, with the node's login."""
 
-    def __call__(self, wanted: ImageReference, *, reads: Iterable[str] = ()) -> Awaitable[Registry]: ...
+    def __call__(self, ref: ImageReference, *, reads: Iterable[str] = ()) -> Awaitable[Registry]: ...
 
 
 class Layer(Struct, frozen=True):
@@ -66,7 +66,7 @@ class Layer(Struct, frozen=True):
 
     @property
     def is_foreign(self) -> bool:
-        """Whether its licence forbids uploading it, so that it must be downloaded from elsewhere."""
+        """Whether the layer's licence forbids uploading it, so that it must be downloaded from elsewhere."""
         return "nondistributable" in self.blob.media_type or "foreign" in self.blob.media_type
 
 
@@ -95,18 +95,18 @@ class Pusher:
         blobs_by_diff_id = self._catalogue.compressed_blobs(info.diff_ids)
         stack = []
         for blob, diff_id, chain in zip(manifest.layers, info.diff_ids, info.chains, strict=True):
-            fitting = [
+            matching = [
                 b for b in blobs_by_diff_id[diff_id] if b.digest != blob.digest and b.media_type.endswith(compression)
             ]
-            stack.append(Layer(blob, diff_id, chain, tuple(fitting[:ALTERNATIVE_BLOBS_MAX])))
-        wanted = {blob.digest for layer in stack for blob in layer.candidate_blobs}
-        named = [each for each in self._catalogue.repositories(wanted, by_any_name=True) if each.name != target.name]
-        mount_sources = [each.repository for each in named if each.registry == target.registry][:REPOSITORIES_MAX]
+            stack.append(Layer(blob, diff_id, chain, tuple(matching[:ALTERNATIVE_BLOBS_MAX])))
+        digests = {blob.digest for layer in stack for blob in layer.candidate_blobs}
+        others = [repo for repo in self._catalogue.repositories(digests, by_any_name=True) if repo.name != target.name]
+        mount_sources = [repo.repository for repo in others if repo.registry == target.registry][:REPOSITORIES_MAX]
         if not self._catalogue.has_recipes(image):
-            relay_sources = named[:REPOSITORIES_MAX]  # the version that pulled it did not record the origin
+            relay_sources = others[:REPOSITORIES_MAX]  # the version that pulled it did not record the origin
         elif all(layer.is_compressed for layer in stack):
             origins = self._catalogue.repositories(info.blobs, by_any_name=False)
-            relay_sources = [each for each in origins if each.name != target.name][:REPOSITORIES_MAX]
+            relay_sources = [repo for repo in origins if repo.name != target.name][:REPOSITORIES_MAX]
         else:
             relay_sources = []
         async with await self._connect(target, reads=mount_sources) as registry:
@@ -151,11 +151,11 @@ class Pusher:
         try:
             async with asyncio.TaskGroup() as group:
                 # A layer may be in an image several times.
-                once = {layer.diff_id: layer for layer in stack}
-                pushing = {diff_id: group.create_task(push(layer)) for diff_id, layer in once.items()}
+                unique = {layer.diff_id: layer for layer in stack}
+                tasks = {diff_id: group.create_task(push(layer)) for diff_id, layer in unique.items()}
         except BaseExceptionGroup as failures:
             raise first_error(failures) from failures
-        return [pushing[layer.diff_id].result() for layer in stack]
+        return [tasks[layer.diff_id].result() for layer in stack]
 
     async def _reuse_blob(
         self,
@@ -177,7 +177,7 @@ class Pusher:
         for reference in tuple(relay_sources):
             try:
                 async with await self._connect(reference) as origin:
-                    body = partial(_relayed, origin, blob, on_status)
+                    body = partial(_relay, origin, blob, on_status)
                     await upload.blob(body, lambda: digest, "a layer")
             except (NotFound, PermissionDenied):
                 continue
@@ -195,15 +195,15 @@ class Pusher:
     ) -> Descriptor:
         # Fail before the upload starts if an earlier version stored no recipe.
         self._layers.recipes.sizes(layer.diff_id)
-        packed = _HashingReader()
+        reader = _HashingReader()
         archive = partial(self._layers.archive, layer.chain, layer.diff_id)
         await upload.blob(
-            lambda: _with_progress(packed.read(_compressed(archive(), compression)), on_status),
-            lambda: packed.digest,
+            lambda: _with_progress(reader.read(_compressed(archive(), compression)), on_status),
+            lambda: reader.digest,
             "a layer",
         )
         on_status("Pushed")
-        return Descriptor(packed.digest, packed.size, f"{LAYER_TYPE}+{compression}")
+        return Descriptor(reader.digest, reader.size, f"{LAYER_TYPE}+{compression}")
 
 
 class _HashingReader:
@@ -224,7 +224,7 @@ class _HashingReader:
         self.digest = "sha256:" + hasher.hexdigest()
 
 
-def _relayed(origin: Registry, blob: Descriptor, on_status: Callable[..., None]) -> AsyncIterator[bytes]:
+def _relay(origin: Registry, blob: Descriptor, on_status: Callable[..., None]) -> AsyncIterator[bytes]:
     """Yield a blob from another registry. The receiving registry verifies its digest."""
     return _with_progress(origin.blob(blob), on_status)
 
@@ -241,7 +241,7 @@ def _compressed(archive: Iterable[bytes], compression: str) -> Generator[bytes]:
     """Yield an archive compressed for a registry, in large chunks."""
     from isal import isal_zlib
 
-    packer = (
+    compressor = (
         zstandard.ZstdCompressor(level=_ZSTD_LEVEL).compressobj()
         if compression == "zstd"
         else isal_zlib.compressobj(_GZIP_LEVEL, wbits=31)
@@ -250,7 +250,7 @@ def _compressed(archive: Iterable[bytes], compression: str) -> Generator[bytes]:
     def parts() -> Generator[bytes]:
         # Each call releases the GIL and must reacquire it, which is too expensive for 512-byte headers.
         for chunk in rechunked(archive):
-            yield packer.compress(chunk)
-        yield packer.flush()
+            yield compressor.compress(chunk)
+        yield compressor.flush()
 
     return rechunked(parts())

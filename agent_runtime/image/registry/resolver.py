@@ -63,9 +63,8 @@ def _look_up(host: str, lookup: asyncio.Future[_Addresses]) -> None:
     try:
         for kind, _, _, _, address in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM):
             # A link-local address is only usable with its interface name.
-            addresses.append(
-                (kind, socket.getnameinfo(address, _NUMBERS)[0] if kind == socket.AF_INET6 else str(address[0]))
-            )
+            ip = socket.getnameinfo(address, _NUMERIC)[0] if kind == socket.AF_INET6 else str(address[0])
+            addresses.append((kind, ip))
     except (OSError, UnicodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else None
         failure = socket.gaierror(socket.EAI_NONAME, f"failed to resolve {host}: {reason or error}")
@@ -81,4 +80,4 @@ def _look_up(host: str, lookup: asyncio.Future[_Addresses]) -> None:
         lookup.get_loop().call_soon_threadsafe(deliver)
 
 
-_NUMBERS = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
+_NUMERIC = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV

@@ -21,9 +21,7 @@ StatusCallback = Callable[[str], None]
 
 
 def retry_after_seconds(headers: Mapping[str, str]) -> float | None:
-    """Parse `Retry-After`, given in seconds or as a date on the registry's clock. Return None if it is missing or
-    invalid.
-    """
+    """Parse `Retry-After`, given in seconds or as a date on the registry's clock. None if missing or invalid."""
     value = headers.get("Retry-After", "").strip()
     if value.isdecimal() and len(value) < 10:
         return float(value)
@@ -45,9 +43,9 @@ class RateLimits:
 
     async def wait(self, host: str, on_status: StatusCallback) -> None:
         """Wait until a registry may be asked again."""
-        while (left := self._until.get(host, 0.0) - asyncio.get_running_loop().time()) > 0:
-            on_status(f"Waiting {left:.0f} s: too many requests to {host}")
-            await asyncio.sleep(left)
+        while (remaining := self._until.get(host, 0.0) - asyncio.get_running_loop().time()) > 0:
+            on_status(f"Waiting {remaining:.0f} s: too many requests to {host}")
+            await asyncio.sleep(remaining)
         self._until.pop(host, None)
 
 
@@ -62,7 +60,7 @@ class Retries:
         self._rate_limited_seconds = 0.0
 
     def note_progress(self, count: int) -> None:
-        """Reset the deadline. Reset the attempts only after ample data: a registry could send one byte per attempt."""
+        """Reset the deadline, but the attempts only after enough data: a registry could send one byte per attempt."""
         self._deadline = None
         self._received_bytes += count
         if self._received_bytes >= AMPLE_BYTES:

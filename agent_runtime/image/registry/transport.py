@@ -51,7 +51,7 @@ class ResponseTimeout(TimeoutError):
 
 
 class HttpTransport:
-    """One per daemon."""
+    """Makes HTTP requests to registries. One per daemon."""
 
     def __init__(
         self,
@@ -75,8 +75,7 @@ class HttpTransport:
     def session(self) -> aiohttp.ClientSession:
         """Return a session for `request`. The caller must close it."""
         connector = aiohttp.TCPConnector(resolver=self._resolver, socket_factory=_keepalive_socket)
-        # Stalls of the body are timed by its reader. `connect` would also count time spent waiting for other
-        # connections.
+        # The reader of the body detects stalls. `connect` would also count the wait for other connections.
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
         return aiohttp.ClientSession(connector=connector, timeout=timeout, auto_decompress=False)
 
@@ -179,7 +178,7 @@ def _context(directory: Path, *, is_verified: bool) -> ssl.SSLContext:
             context.load_verify_locations(file)
         for file in sorted(directory.glob("*.cert")):
             context.load_cert_chain(file, file.with_suffix(".key"))
-    except OSError as error:  # `ssl.SSLError` is one
+    except OSError as error:  # includes `ssl.SSLError`
         raise FailedPrecondition(
             f"the certificate {file} cannot be used: {error}",
             remedy="Use PEM files: *.crt for CAs, NAME.cert and NAME.key for a client certificate.",

@@ -1,6 +1,7 @@
 """Upload blobs and manifests to a repository: the write half of the distribution protocol."""
 
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from urllib.parse import quote
 
 from pyswarm.agent_runtime.image.manifest import digest_of
@@ -8,7 +9,7 @@ from pyswarm.agent_runtime.image.registry.client import Registry
 from pyswarm.agent_runtime.image.registry.retries import Retries
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
 
-_BYTES = {"Content-Type": "application/octet-stream"}
+_OCTET_STREAM = {"Content-Type": "application/octet-stream"}
 
 
 class Upload:
@@ -21,21 +22,23 @@ class Upload:
         try:
             # Registries that store blobs elsewhere redirect there, which implies that the blob exists.
             async with self._registry.request(
-                "HEAD", f"{self._repository}/blobs/{digest}", _named(digest), Retries(), good=(200, 302, 303, 307, 308)
+                "HEAD",
+                f"{self._repository}/blobs/{digest}",
+                _describe(digest),
+                Retries(),
+                good=(200, 302, 303, 307, 308),
             ):
                 return True
         except NotFound:
             return False
 
     async def mount(self, digest: str, repository: str) -> bool:
-        """Mount a blob from another repository of the registry. Return False if it is missing there or the registry
-        declines.
-        """
+        """Mount a blob from another repository. Return False if it is missing there or the registry declines."""
         location = f"{self._repository}/blobs/uploads/?mount={quote(digest)}&from={quote(repository, safe='')}"
-        async with self._registry.request("POST", location, _named(digest), Retries(), good=(201, 202)) as response:
-            mounted, begun = response.status == 201, response.headers.get("Location", "")
-        if not mounted and begun:
-            await self._cancel(begun)
+        async with self._registry.request("POST", location, _describe(digest), Retries(), good=(201, 202)) as response:
+            mounted, upload_url = response.status == 201, response.headers.get("Location", "")
+        if not mounted and upload_url:
+            await self._cancel(upload_url)
         return mounted
 
     async def blob(self, body: Callable[[], AsyncIterator[bytes]], digest: Callable[[], str], what: str) -> None:
@@ -45,7 +48,7 @@ class Upload:
         """
         retries, failures = Retries(), list[SwarmError]()
 
-        async def watched() -> AsyncIterator[bytes]:
+        async def checked_body() -> AsyncIterator[bytes]:
             # The HTTP client would only report that the body ended early.
             try:
                 async for chunk in body():
@@ -55,17 +58,19 @@ class Upload:
                 raise
 
         while True:
-            begin = f"{self._repository}/blobs/uploads/"
-            async with self._registry.request("POST", begin, what, retries, good=(202,)) as response:
+            start_url = f"{self._repository}/blobs/uploads/"
+            async with self._registry.request("POST", start_url, what, retries, good=(202,)) as response:
                 location = response.headers["Location"]
-            # It is unknown how much of a failed part arrived, so `ask` must not resend it to the same location.
+            # It is unknown how much of a failed request arrived, so it must not be resent to the same location.
             try:
                 async with self._registry.request(
-                    "PATCH", location, what, NoRetries(), headers=_BYTES, body=watched, good=(202, 204)
+                    "PATCH", location, what, NoRetries(), headers=_OCTET_STREAM, body=checked_body, good=(202, 204)
                 ) as response:
                     location = response.headers.get("Location", location)
-                end = f"{location}{'&' if '?' in location else '?'}digest={quote(digest())}"
-                async with self._registry.request("PUT", end, what, NoRetries(), headers=_BYTES, good=(201, 204)):
+                finish_url = f"{location}{'&' if '?' in location else '?'}digest={quote(digest())}"
+                async with self._registry.request(
+                    "PUT", finish_url, what, NoRetries(), headers=_OCTET_STREAM, good=(201, 204)
+                ):
                     return
             except (NotFound, Unavailable) as error:  # an unknown upload may already have completed
                 if failures:
@@ -80,7 +85,7 @@ class Upload:
 
         digest = digest_of(data)
         if not await self.has(digest):
-            await self.blob(body, lambda: digest, _named(digest))
+            await self.blob(body, lambda: digest, _describe(digest))
 
     async def manifest(self, data: bytes, media_type: str, tag: str) -> None:
         """Upload a manifest under a tag. All blobs that it references must already exist."""
@@ -93,13 +98,9 @@ class Upload:
 
     async def _cancel(self, location: str) -> None:
         """Cancel an upload that is not needed. Registries would otherwise keep it for days."""
-        try:
-            async with self._registry.request(
-                "DELETE", location, "the end of an upload", NoRetries(), good=(200, 202, 204)
-            ):
+        with suppress(NotFound, Unavailable):
+            async with self._registry.request("DELETE", location, "an upload", NoRetries(), good=(200, 202, 204)):
                 return
-        except (NotFound, Unavailable):
-            return
 
 
 class NoRetries(Retries):
@@ -109,5 +110,5 @@ class NoRetries(Retries):
         raise error
 
 
-def _named(digest: str) -> str:
+def _describe(digest: str) -> str:
     return f"blob {digest[:19]}…"

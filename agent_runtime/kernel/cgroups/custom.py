@@ -19,18 +19,18 @@ from pyswarm.common.rules import kernel_support
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 
-def parent_for(cgroups: Cgroups, wanted: str) -> str:
+def parent_for(cgroups: Cgroups, requested: str) -> str:
     """Return the parent cgroup of a container with a separate cgroup (pure). Raises InvalidArgument.
 
     An absolute path or a systemd slice is relative to the hierarchy's root; any other name is relative to our own
     parent for such containers.
     """
-    if wanted.endswith(".slice") and "/" not in wanted:
-        words = wanted.removesuffix(".slice").split("-")
+    if requested.endswith(".slice") and "/" not in requested:
+        words = requested.removesuffix(".slice").split("-")
         return "/".join(f"{'-'.join(words[: at + 1])}.slice" for at in range(len(words)))
-    parent = wanted.strip("/") if wanted.startswith("/") else f"{cgroups.separate_parent}/{wanted}".rstrip("/")
+    parent = requested.strip("/") if requested.startswith("/") else f"{cgroups.separate_parent}/{requested}".rstrip("/")
     if parent.startswith(f"{cgroups.parent}/"):
-        raise InvalidArgument(f"cgroup parent {wanted} is reserved for other containers", remedy="Name another one.")
+        raise InvalidArgument(f"cgroup parent {requested} is reserved for other containers", remedy="Name another one.")
     return cgroups.separate_parent if parent == cgroups.parent else parent
 
 
@@ -45,7 +45,7 @@ def create_separate(cgroups: Cgroups, name: str, parent: str, limits: Limits, de
         if cgroups.layout.unified:
             cgroups.enable_controllers(parent)
         cgroups.create(name, limits)
-        _make_optional(cgroups, name)
+        _create_optional(cgroups, name)
     if "devices" in cgroups.layout.v1:
         directory = cgroups.layout.v1["devices"] / parent / name
         allowed = v1_allow_devices(("a",) if devices is None else devices)
@@ -58,13 +58,13 @@ def create_separate(cgroups: Cgroups, name: str, parent: str, limits: Limits, de
 
 def tune(cgroups: Cgroups, name: str, v1: Iterable[Setting], v2: Iterable[Setting]) -> None:
     """Write each setting to its controller's hierarchy. Raises FailedPrecondition if the kernel rejects one."""
-    tops = cgroups.layout.v1 | cgroups.optional
-    settings = [(tops[each.controller], each) for each in v1 if each.controller in tops]
+    roots = cgroups.layout.v1 | cgroups.optional
+    settings = [(roots[item.controller], item) for item in v1 if item.controller in roots]
     if cgroups.layout.unified:
-        settings += [(cgroups.layout.unified, each) for each in v2 if v1_name(each.controller) not in tops]
+        settings += [(cgroups.layout.unified, item) for item in v2 if v1_name(item.controller) not in roots]
     for root, setting in settings:
         try:
-            _make_ready(cgroups, name, root, setting)
+            _prepare_controller(cgroups, name, root, setting)
             small_files.write_kernel_file(root / cgroups.path_of(name) / setting.file, setting.value.encode())
         except OSError as error:
             raise FailedPrecondition(
@@ -73,7 +73,7 @@ def tune(cgroups: Cgroups, name: str, v1: Iterable[Setting], v2: Iterable[Settin
             ) from error
 
 
-def _make_ready(cgroups: Cgroups, name: str, root: Path, setting: Setting) -> None:
+def _prepare_controller(cgroups: Cgroups, name: str, root: Path, setting: Setting) -> None:
     directory = root / cgroups.path_of(name)
     if setting.file == "cpu.rt_runtime_us":
         _grant_real_time(cgroups, root, directory, int(setting.value))
@@ -83,17 +83,17 @@ def _make_ready(cgroups: Cgroups, name: str, root: Path, setting: Setting) -> No
         # A running container that has not needed these hierarchies so far.
         with cgroups.paths.lock:
             cgroups.paths.put(name, cgroups.path_of(name))
-            _make_optional(cgroups, name)
+            _create_optional(cgroups, name)
         moved: set[int] = set()
-        while left := cgroups.processes(name) - moved:  # they may fork meanwhile
-            for pid in left:
-                for each in cgroups.optional.values():
+        while pids := cgroups.processes(name) - moved:  # they may fork meanwhile
+            for pid in pids:
+                for top in cgroups.optional.values():
                     with suppress(ProcessLookupError):
-                        small_files.write_kernel_file(each / cgroups.path_of(name) / "cgroup.procs", str(pid).encode())
-            moved |= left
+                        small_files.write_kernel_file(top / cgroups.path_of(name) / "cgroup.procs", str(pid).encode())
+            moved |= pids
 
 
-def _make_optional(cgroups: Cgroups, name: str) -> None:
+def _create_optional(cgroups: Cgroups, name: str) -> None:
     path = Path(cgroups.path_of(name))
     for controller, root in cgroups.optional.items():
         for directory in reversed((path, *path.parents[:-1])):
@@ -103,12 +103,10 @@ def _make_optional(cgroups: Cgroups, name: str) -> None:
 
 
 def _grant_real_time(cgroups: Cgroups, root: Path, directory: Path, runtime_us: int) -> None:
-    """A cgroup's real-time budget cannot exceed its parent's, so raise our parent's as needed. A foreign parent is left
-    alone.
-    """
+    """Raise the parent's real-time budget, which limits its children's, unless another manager owns the parent."""
 
-    def number(of: Path, what: str) -> int:
-        return int((of / f"cpu.rt_{what}_us").read_text())
+    def number(cgroup: Path, name: str) -> int:
+        return int((cgroup / f"cpu.rt_{name}_us").read_text())
 
     parent = directory.parent
     if parent not in (root / cgroups.separate_parent, root / cgroups.parent):
@@ -116,7 +114,7 @@ def _grant_real_time(cgroups: Cgroups, root: Path, directory: Path, runtime_us: 
     with cgroups.paths.lock:
         share = runtime_us / number(directory, "period")
         for other in parent.iterdir():
-            with suppress(FileNotFoundError):  # it has ended
+            with suppress(FileNotFoundError):  # that container has exited
                 if other.is_dir() and other != directory:
                     share += number(other, "runtime") / number(other, "period")
         needed = max(math.ceil(share * number(parent, "period")), number(parent, "runtime"))
@@ -125,16 +123,16 @@ def _grant_real_time(cgroups: Cgroups, root: Path, directory: Path, runtime_us: 
 
 def missing_features(cgroups: Cgroups) -> frozenset[str]:
     """Return the features that this kernel lacks, as named in `common/rules/kernel_support.py`."""
-    tops, unified = cgroups.layout.v1 | cgroups.optional, cgroups.layout.unified
-    own = None if unified is None else unified / cgroups.parent
+    roots, unified = cgroups.layout.v1 | cgroups.optional, cgroups.layout.unified
+    parent = None if unified is None else unified / cgroups.parent
 
     def has(controller: str, v1_file: str, v2_file: str = "") -> bool:
-        if controller in tops:
-            root = tops[controller]  # the root may lack a file that its children have
+        if controller in roots:
+            root = roots[controller]  # the root may lack a file that its children have
             return (root / v1_file).exists() or any(root.glob(f"*/{v1_file}"))
-        return own is not None and bool(v2_file) and (own / v2_file).exists()
+        return parent is not None and bool(v2_file) and (parent / v2_file).exists()
 
-    above = "" if unified is None else (unified / cgroups.given / "cgroup.controllers").read_text()
+    controllers = "" if unified is None else (unified / cgroups.given / "cgroup.controllers").read_text()
     support = {
         kernel_support.SWAP: has("memory", "memory.memsw.limit_in_bytes", "memory.swap.max"),
         kernel_support.SWAPPINESS: has("memory", "memory.swappiness"),
@@ -142,15 +140,15 @@ def missing_features(cgroups: Cgroups) -> frozenset[str]:
         kernel_support.BLKIO_WEIGHT: has("blkio", "blkio.bfq.weight", "io.weight"),
         kernel_support.BLKIO_RATES: has("blkio", "blkio.throttle.read_bps_device", "io.max"),
         kernel_support.REAL_TIME: has("cpu", "cpu.rt_runtime_us"),
-        kernel_support.CPUSET: "cpuset" in tops or "cpuset" in above.split(),
+        kernel_support.CPUSET: "cpuset" in roots or "cpuset" in controllers.split(),
     }
     return frozenset(name for name, is_supported in support.items() if not is_supported)
 
 
-def available(cgroups: Cgroups, what: str) -> str:
+def available(cgroups: Cgroups, resource: str) -> str:
     """Return the machine's `cpus` or `mems`, as a list of ranges."""
     v1, unified = cgroups.optional.get("cpuset"), cgroups.layout.unified
     if v1 is None and unified is None:
         raise OSError(errno.ENOENT, "no cpuset controller")
-    file = v1 / f"cpuset.{what}" if v1 else Path(unified or "", cgroups.given, f"cpuset.{what}.effective")
+    file = v1 / f"cpuset.{resource}" if v1 else Path(unified or "", cgroups.given, f"cpuset.{resource}.effective")
     return file.read_text().strip()

@@ -14,9 +14,7 @@ from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 
 @dataclass(frozen=True)
 class CgroupParent:
-    """`parent` holds the containers' cgroups. `given` is the prefix of it that another manager created; we must not
-    write to anything above that.
-    """
+    """`parent` holds the containers' cgroups. `given` is its delegated prefix, above which nothing may be written."""
 
     parent: str
     given: str = ""
@@ -24,21 +22,21 @@ class CgroupParent:
 
 def find_parent(configured: str, layout: Layout, delegation_file: Path) -> CgroupParent:
     """Return the parent cgroup of this node's containers. `delegation_file` is written by the unit, if it runs."""
-    given = _delegated_cgroup(delegation_file.read_text()) if delegation_file.exists() else ""
-    if layout.unified and not (layout.unified / given).is_dir():
-        given = ""
+    delegated = _delegated_cgroup(delegation_file.read_text()) if delegation_file.exists() else ""
+    if layout.unified and not (layout.unified / delegated).is_dir():
+        delegated = ""
     existing = [top / configured for top in layout.hierarchies if (top / configured).is_dir()]
     occupied = any(entry.is_dir() for directory in existing for entry in directory.iterdir())
-    return choose_parent(configured, given, is_occupied=occupied)
+    return choose_parent(configured, delegated, is_occupied=occupied)
 
 
-def choose_parent(configured: str, given: str, *, is_occupied: bool) -> CgroupParent:
+def choose_parent(configured: str, delegated: str, *, is_occupied: bool) -> CgroupParent:
     """Choose the parent (pure). All containers share one: while containers from before the unit exist, new ones join
     their parent. An explicitly configured parent is always used.
     """
-    if not given or is_occupied or configured != DEFAULT_SETTINGS.cgroup_parent:
+    if not delegated or is_occupied or configured != DEFAULT_SETTINGS.cgroup_parent:
         return CgroupParent(configured)
-    return CgroupParent(f"{given}/{configured}", given)
+    return CgroupParent(f"{delegated}/{configured}", delegated)
 
 
 def _delegated_cgroup(text: str) -> str:
