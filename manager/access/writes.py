@@ -131,9 +131,9 @@ class PlanCheck:
         if old is not None and stack_of(old) == stack:
             return
         if scope is not None and not scope.has_stack(stack):
-            where = f"stack {stack} is not one of yours" if stack else "it belongs to no stack"
+            problem = f"stack {stack} is not one of yours" if stack else "it belongs to no stack"
             remedy = f"Deploy it in one of your stacks ({', '.join(scope.stacks)}), or label it {STACK_LABEL}=STACK."
-            yield Refusal(kind, name, "labels", where, remedy)
+            yield Refusal(kind, name, "labels", problem, remedy)
         elif scope is not None and not name.startswith((f"{stack}_", *([f"{base}."] if base else []))):
             yield Refusal(kind, name, "name", f"it must start with {stack}_", "Rename it, or leave `name:` out.")
         elif stack and self._snapshot.stack(stack) is None and self._is_reserved_stack(stack):

@@ -67,7 +67,7 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
         await self._consensus.read_barrier()
         snapshot = self._store.view
         if request.name:
-            # Images belong to no stack. Like one in a registry, whoever knows the name may run it.
+            # Images belong to no stack. As with an image in a registry, anyone who knows its name may run it.
             return _list_response(snapshot, decide.images_named(snapshot, request.name))
         return _list_response(snapshot, (await visible_part(snapshot, caller_rights())).all(ClusterImage))
 

@@ -29,14 +29,14 @@ class ServiceListEncoder:
         self._networks = EncodingCache(pb.ListServicesResponse, "networks", types_pb2.Network)
 
     async def encode(self, snapshot: Snapshot, request: pb.ListServicesRequest, redact: Redactor) -> bytes:
-        def counted() -> list[tuple[Service, ReplicaCounts]]:
+        def with_counts() -> list[tuple[Service, ReplicaCounts]]:
             services = in_stack(find_services(snapshot, request.ids), request.stack)
             return [(service, service_counts(snapshot, service)) for service in services]
 
         # Counting a global service scans all nodes, which is too slow for the event loop.
-        services = await asyncio.to_thread(counted)
+        services = await asyncio.to_thread(with_counts)
         networks = networks_with(
-            snapshot, (each.network_id for service, _ in services for each in service.virtual_addresses)
+            snapshot, (vip.network_id for service, _ in services for vip in service.virtual_addresses)
         )
         return await encode_in_batches(
             pb.ListServicesResponse(version=snapshot.version),

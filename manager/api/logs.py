@@ -97,7 +97,7 @@ class _Subscription:
         self._lines.put_nowait(None)
 
     def close(self) -> None:
-        """The reader is gone."""
+        """Record that the reader is gone, and unblock the publishers."""
         self._is_closed = True
         self._has_capacity.set()
 
@@ -142,7 +142,7 @@ class LogBroker:
             raise InvalidArgument("no service or task given", remedy="Name a service or a task.")
         rights = caller_rights()
         snapshot = await visible_part(self._store.view, rights)
-        service_ids = sorted({one_service(snapshot, wanted).id for wanted in request.service_ids})
+        service_ids = sorted({one_service(snapshot, name).id for name in request.service_ids})
         tasks = _requested_tasks(snapshot, service_ids, request.task_ids)
         if request.options.container:
             _check_container(snapshot, request, service_ids, tasks)
@@ -236,8 +236,8 @@ class LogBroker:
         listener.put_nowait(instruction)
         return True
 
-    def _send_path_query(self, node_id: str, question: needs_pb2.PathQuery) -> bool:
-        return node_id in self._path_query_nodes and self._send(node_id, pb.LogSubscription(question=question))
+    def _send_path_query(self, node_id: str, query: needs_pb2.PathQuery) -> bool:
+        return node_id in self._path_query_nodes and self._send(node_id, pb.LogSubscription(question=query))
 
     def is_listening(self, node_id: str) -> bool:
         return node_id in self._listeners
@@ -284,14 +284,14 @@ class LogBroker:
 
     def _resubscribe(self, node_id: str) -> None:
         """When a node connects, send it the subscriptions that wait for it or that follow its tasks."""
-        held = {task.id for task in self._store.view.tasks_of_node(node_id)}
+        node_task_ids = {task.id for task in self._store.view.tasks_of_node(node_id)}
         for subscription in self._subscriptions.values():
             if (awaited := subscription.awaited.pop(node_id, None)) is not None:
                 self._send(node_id, awaited)
                 subscription.publishing.add(node_id)
                 continue
             if subscription.options.follow and node_id not in subscription.publishing:
-                for task_id in sorted(subscription.task_ids & held):
+                for task_id in sorted(subscription.task_ids & node_task_ids):
                     options = subscription.resume_options(task_id)
                     self._send(node_id, pb.LogSubscription(id=subscription.id, task_ids=[task_id], options=options))
                     subscription.publishing.add(node_id)
@@ -304,7 +304,7 @@ class LogBroker:
         for subscription in self._subscriptions.values():
             if node_id in subscription.publishing:
                 subscription.add_note(_note(self._store.view, node_id, "has lost its connection: logs may be missing"))
-                self._has_published(subscription, node_id)
+                self._finish_publishing(subscription, node_id)
 
     async def publish(self, node_id: str, messages: AsyncIterator[pb.PublishLogsMessage]) -> None:
         """Forward lines to their subscriptions. Lines of tasks that do not belong to the node are dropped."""
@@ -323,11 +323,11 @@ class LogBroker:
                 line.node_id = node_id
                 await subscription.put(line)
             if message.done:
-                self._has_published(subscription, node_id)
+                self._finish_publishing(subscription, node_id)
                 if subscription.options.until_exit and not subscription.publishing and not subscription.awaited:
                     subscription.end()
 
-    def _has_published(self, subscription: _Subscription, node_id: str) -> None:
+    def _finish_publishing(self, subscription: _Subscription, node_id: str) -> None:
         subscription.publishing.discard(node_id)
         self._end_when_complete(subscription)
 
@@ -340,10 +340,10 @@ def _missing_logs_note(snapshot: Snapshot, node_id: str) -> pb.LogMessage:
     return _note(snapshot, node_id, "is not connected: its logs are missing")
 
 
-def _note(snapshot: Snapshot, node_id: str, what: str) -> pb.LogMessage:
+def _note(snapshot: Snapshot, node_id: str, text: str) -> pb.LogMessage:
     node = snapshot.node(node_id)
     name = node.description.hostname if node is not None and node.description.hostname else node_id
-    return pb.LogMessage(node_id=node_id, note=f"node {name} {what}")
+    return pb.LogMessage(node_id=node_id, note=f"node {name} {text}")
 
 
 def _assigned(subjects: Iterable[Object]) -> list[Task]:

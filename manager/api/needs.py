@@ -51,59 +51,57 @@ class _PathQuery:
 
 
 class PathQueries:
-    """Path queries to nodes. `put` sends one to a node, and returns whether an answer can be expected."""
+    """Path queries to nodes. `send` sends one to a node, and returns whether an answer can be expected."""
 
-    def __init__(self, put: Callable[[str, pb.PathQuery], bool], entropy: Entropy) -> None:
-        self._put = put
+    def __init__(self, send: Callable[[str, pb.PathQuery], bool], entropy: Entropy) -> None:
+        self._send = send
         self._entropy = entropy
-        self._open: dict[str, _PathQuery] = {}
+        self._pending: dict[str, _PathQuery] = {}
 
-    async def query(self, wanted: Sequence[PathCheck]) -> Answers:
+    async def query(self, checks: Sequence[PathCheck]) -> Answers:
         """Query the nodes and return the answers that arrive in time."""
-        question_id, pending_paths = self._entropy.new_id(), paths_by_node(wanted)
-        question = self._open[question_id] = _PathQuery()
+        query_id, pending_paths = self._entropy.new_id(), paths_by_node(checks)
+        query = self._pending[query_id] = _PathQuery()
         try:
             for node_limit in ROUNDS:
-                wanted = [inquiry for inquiry in wanted if not inquiry.is_met(question.answers)]
-                new_nodes = {
-                    node.id for inquiry in wanted for node in inquiry.nodes[:node_limit]
-                } & pending_paths.keys()
+                checks = [check for check in checks if not check.is_met(query.answers)]
+                new_nodes = {node.id for check in checks for node in check.nodes[:node_limit]} & pending_paths.keys()
                 for node_id in sorted(new_nodes):
-                    if self._put(node_id, pb.PathQuery(id=question_id, paths=sorted(pending_paths.pop(node_id)))):
-                        question.awaited.add(node_id)
+                    if self._send(node_id, pb.PathQuery(id=query_id, paths=sorted(pending_paths.pop(node_id)))):
+                        query.awaited.add(node_id)
                 if new_nodes:
-                    await _wait_for_answers(question, wanted)
+                    await _wait_for_answers(query, checks)
         finally:
-            del self._open[question_id]
-        return question.answers
+            del self._pending[query_id]
+        return query.answers
 
     def record_answer(self, node_id: str, answer: pb.PathQueryResult) -> None:
         """Record a node's answer. Late and unsolicited answers are dropped."""
-        question = self._open.get(answer.question_id)
-        if question is not None and node_id in question.awaited:
-            question.awaited.remove(node_id)
-            question.answers[node_id] = frozenset(answer.missing)
-            question.has_update.set()
+        query = self._pending.get(answer.question_id)
+        if query is not None and node_id in query.awaited:
+            query.awaited.remove(node_id)
+            query.answers[node_id] = frozenset(answer.missing)
+            query.has_update.set()
 
 
-async def _wait_for_answers(question: _PathQuery, wanted: Sequence[PathCheck]) -> None:
+async def _wait_for_answers(query: _PathQuery, checks: Sequence[PathCheck]) -> None:
     """Wait at most one round, until every queried node has answered or each service has a suitable node."""
-    unmet = list(wanted)
+    unmet = list(checks)
     with suppress(TimeoutError):
         async with asyncio.timeout(ROUND_SECONDS):
-            while question.awaited and unmet:
-                if unmet[-1].is_met(question.answers):
+            while query.awaited and unmet:
+                if unmet[-1].is_met(query.answers):
                     unmet.pop()
                     continue
-                question.has_update.clear()
-                await question.has_update.wait()
+                query.has_update.clear()
+                await query.has_update.wait()
 
 
 class NeedsServicer(needs_pb2_grpc.NeedsServicer):
-    def __init__(self, store: Store, questions: PathQueries, pools: PoolReports) -> None:
+    def __init__(self, store: Store, queries: PathQueries, pools: PoolReports) -> None:
         self._store = store
         self._pools = pools
-        self._questions = questions
+        self._queries = queries
 
     async def ListUnmetNeeds(self, request: pb.ListUnmetNeedsRequest, context: Any) -> pb.ListUnmetNeedsResponse:
         specs, rights = _validated_specs(request.services), caller_rights()
@@ -113,16 +111,16 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
             from pyswarm.manager.volumes.cluster.space import limit_warnings  # most clusters never need it
 
             volume_texts += await asyncio.to_thread(limit_warnings, snapshot, specs, self._pools)
-        # Also with `only_volumes`, which is all that Docker's API asks for.
+        # These warnings are also returned with `only_volumes`, which Docker's API always sets.
         unsupported = await asyncio.to_thread(unsupported_warnings, snapshot, specs)
         unsupported += await asyncio.to_thread(unchecked_port_warnings, snapshot, specs)
         if request.only_volumes:
             return pb.ListUnmetNeedsResponse(warnings=[*unsupported, *volume_texts])
         # This may scan thousands of nodes per service, which is too slow for the event loop.
         # Only an admin may use host paths, and so learn which exist.
-        wanted = await asyncio.to_thread(path_checks, specs if rights.is_admin else (), snapshot.nodes())
-        answers = await self._questions.query(wanted)
-        path_texts = [text for each in wanted for text in warnings_of(each, answers)]
+        checks = await asyncio.to_thread(path_checks, specs if rights.is_admin else (), snapshot.nodes())
+        answers = await self._queries.query(checks)
+        path_texts = [text for check in checks for text in warnings_of(check, answers)]
         not_allowed = await asyncio.to_thread(_node_policy_warnings, specs, snapshot)
         return pb.ListUnmetNeedsResponse(warnings=[*unsupported, *not_allowed, *path_texts, *volume_texts])
 
@@ -141,17 +139,19 @@ def _validated_specs(messages: Sequence[types_pb2.ServiceSpec]) -> list[ServiceS
 
 def _node_policy_warnings(specs: Sequence[ServiceSpec], snapshot: Snapshot) -> list[str]:
     privileged = [spec for spec in specs if task_privileges(spec.task_template)]
-    places = NodePolicies(snapshot.nodes() if privileged else ())
-    return [text for spec in privileged for text in places.warnings_of(spec)]
+    policies = NodePolicies(snapshot.nodes() if privileged else ())
+    return [text for spec in privileged for text in policies.warnings_of(spec)]
 
 
 def _passed_over(specs: Sequence[ServiceSpec], snapshot: Snapshot) -> list[pb.PassedOver]:
-    places, results = NodePolicies(snapshot.nodes()), []
+    policies, results = NodePolicies(snapshot.nodes()), []
     for spec in specs:
         deployed = snapshot.service_by_name(spec.name)
         tasks = () if deployed is None else snapshot.tasks_of_service(deployed.id)
         current_nodes = {task.node_id for task in tasks if task.desired_state <= TaskState.RUNNING}
-        fit = places.fit(spec, None if deployed is None else deployed.spec.task_template.container_spec, current_nodes)
+        fit = policies.fit(
+            spec, None if deployed is None else deployed.spec.task_template.container_spec, current_nodes
+        )
         if fit.keys:
             results.append(pb.PassedOver(service=spec.name, keys=fit.keys, warning=fit.warning))
     return results

@@ -43,8 +43,6 @@ Result = TypeVar("Result")
 
 
 class NetworksServicer(networks_pb2_grpc.NetworksServicer):
-    """Serves the Networks API of one manager."""
-
     def __init__(self, *, store: Store, writer: Writer, consensus: Consensus, entropy: Entropy) -> None:
         self._store = store
         self._writer = writer
@@ -98,7 +96,7 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
 
         def prune(snapshot: Snapshot) -> tuple[Plan, tuple[str, ...]]:
             networks = filter(None, (snapshot.find(Network, id) for id in request.ids))
-            return prune_networks(snapshot, [each.id for each in networks if rights.has_stack(stack_of(each))])
+            return prune_networks(snapshot, [net.id for net in networks if rights.has_stack(stack_of(net))])
 
         _, _, names = await self._write(prune)
         return pb.PruneNetworksResponse(names=names)
@@ -138,19 +136,17 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
         return pb.DisconnectContainerResponse()
 
     async def _write(self, decide: Callable[[Snapshot], tuple[Plan, Result]]) -> tuple[int, Plan, Result]:
-        """Commit a plan and return it with its result. Serialized, as each plan depends on networks it does
-        not change.
-        """
+        """Commit a plan and return it with its result. Serialized: each plan depends on networks it does not change."""
         results: list[Result] = []
 
-        def decided(snapshot: Snapshot) -> Plan:
+        def decide_plan(snapshot: Snapshot) -> Plan:
             plan, result = decide(snapshot)
             results.append(result)
             return plan
 
         async with self._writer.serialized():
             with caller_rights().masking_errors():
-                version, plan = await self._writer.update(decided)
+                version, plan = await self._writer.update(decide_plan)
         return version, plan, results[-1]
 
 
@@ -164,8 +160,8 @@ def _visible_to(snapshot: Snapshot, worker: str | None) -> Callable[[Network], b
     if worker is None:
         return lambda _: True
     revisions = (snapshot.revision_of(task) for task in snapshot.tasks_of_node(worker) if not task.state.is_terminal)
-    here = {each.network_id for revision in revisions if revision for each in revision.task_template.networks}
-    return lambda network: network.spec.attachable or network.id in here
+    used_ids = {ref.network_id for revision in revisions if revision for ref in revision.task_template.networks}
+    return lambda network: network.spec.attachable or network.id in used_ids
 
 
 @contextmanager
@@ -219,9 +215,9 @@ def _connect_standalone(
     return connect_standalone(snapshot, _visible_network(snapshot, request.network, worker), node, requested)
 
 
-def _refuse_built_in(name: str, done: str) -> None:
+def _refuse_built_in(name: str, action: str) -> None:
     if name in RESERVED_NAMES:
         raise FailedPrecondition(
-            f"{name} is a pre-defined network and cannot be {done}",
+            f"{name} is a pre-defined network and cannot be {action}",
             remedy="Specify a network that was created with `pyswarm network create`.",
         )

@@ -1,4 +1,4 @@
-"""The Overview service: the dashboard's reads. manager/overview decides what a response has."""
+"""The Overview service: the dashboard's reads. manager/overview decides what they contain."""
 
 import asyncio
 from typing import Any

@@ -76,9 +76,7 @@ class RaftOperationsServicer(raft_pb2_grpc.RaftOperationsServicer):
         )
 
     async def _local_report(self) -> MemberReport:
-        """Return this member's current report. A leader first confirms its quorum instead of trusting
-        recent replies.
-        """
+        """Return this member's report. A leader first confirms its quorum instead of trusting recent replies."""
         if self._report().role is not RaftRole.LEADER:
             return self._report()
         try:

@@ -1,6 +1,6 @@
 """Look up objects by user input: an id, a name, a hostname or a unique id prefix (pure).
 
-Reads pass a snapshot that has only what the caller may see. Writes need the whole one, and pass `is_shown`.
+Reads pass a snapshot of only what the caller may see. Writes need the whole snapshot, and pass `is_shown`.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -35,11 +35,11 @@ def one_service(snapshot: Snapshot, reference: str, is_shown: Callable[[Service]
     return _by_prefix(filter(is_shown, snapshot.services()), "service", reference)
 
 
-def find_services(snapshot: Snapshot, wanted: Sequence[str]) -> list[Service]:
-    """Return the services named by `wanted`, in that order; all of them, sorted by name, when it is empty."""
-    if not wanted:
+def find_services(snapshot: Snapshot, names: Sequence[str]) -> list[Service]:
+    """Return the services named by `names`, in that order; all of them, sorted by name, when it is empty."""
+    if not names:
         return sorted(snapshot.services(), key=lambda s: (s.spec.name.casefold(), s.id))
-    return [one_service(snapshot, name) for name in wanted]
+    return [one_service(snapshot, name) for name in names]
 
 
 def in_stack(services: Iterable[Service], stack: str) -> list[Service]:
@@ -47,7 +47,7 @@ def in_stack(services: Iterable[Service], stack: str) -> list[Service]:
 
 
 def nodes_named(snapshot: Snapshot, name: str) -> list[Node]:
-    """Return the nodes with this id, hostname or name of their spec."""
+    """Return the nodes with this id, hostname or spec name."""
     return [n for n in snapshot.nodes() if name in (n.id, n.description.hostname, n.spec.name)]
 
 
@@ -62,11 +62,11 @@ def one_node(snapshot: Snapshot, reference: str) -> Node:
     return _by_prefix(snapshot.nodes(), "node", reference)
 
 
-def find_nodes(snapshot: Snapshot, wanted: Sequence[str]) -> list[Node]:
-    """Return the nodes named by `wanted`, in that order; all of them, sorted by hostname, when it is empty."""
-    if not wanted:
+def find_nodes(snapshot: Snapshot, names: Sequence[str]) -> list[Node]:
+    """Return the nodes named by `names`, in that order; all of them, sorted by hostname, when it is empty."""
+    if not names:
         return sorted(snapshot.nodes(), key=lambda n: (n.description.hostname, n.id))
-    return [one_node(snapshot, name) for name in wanted]
+    return [one_node(snapshot, name) for name in names]
 
 
 def find_tasks(snapshot: Snapshot, references: Sequence[str]) -> list[Task]:
@@ -84,7 +84,7 @@ def find_tasks(snapshot: Snapshot, references: Sequence[str]) -> list[Task]:
 
 
 def resolve_task(snapshot: Snapshot, reference: str) -> Task | None:
-    """Return the task that a name, slot, id or prefix means. Raises InvalidArgument when it is ambiguous."""
+    """Resolve a task's name, slot, id or id prefix. Raises InvalidArgument when it is ambiguous."""
     service_name = service_in(reference)
     service = snapshot.service(service_name) or snapshot.service_by_name(service_name)
     tasks = snapshot.tasks_of_service(service.id) if service else find_tasks(snapshot, [id_in(reference)])
@@ -109,11 +109,11 @@ def one_secret(snapshot: Snapshot, reference: str, is_shown: Callable[[Secret], 
     return _by_prefix(filter(is_shown, snapshot.secrets()), "secret", reference)
 
 
-def find_secrets(snapshot: Snapshot, wanted: Sequence[str]) -> list[Secret]:
-    """Return the secrets named by `wanted`, in that order; all of them, sorted by name, when it is empty."""
-    if not wanted:
+def find_secrets(snapshot: Snapshot, names: Sequence[str]) -> list[Secret]:
+    """Return the secrets named by `names`, in that order; all of them, sorted by name, when it is empty."""
+    if not names:
         return sorted(snapshot.secrets(), key=lambda s: (s.spec.name.casefold(), s.id))
-    return [one_secret(snapshot, name) for name in wanted]
+    return [one_secret(snapshot, name) for name in names]
 
 
 def one_config(snapshot: Snapshot, reference: str, is_shown: Callable[[Config], bool] = _always) -> Config:
@@ -124,11 +124,11 @@ def one_config(snapshot: Snapshot, reference: str, is_shown: Callable[[Config], 
     return _by_prefix(filter(is_shown, snapshot.configs()), "config", reference)
 
 
-def find_configs(snapshot: Snapshot, wanted: Sequence[str]) -> list[Config]:
-    """Return the configs named by `wanted`, in that order; all of them, sorted by name, when it is empty."""
-    if not wanted:
+def find_configs(snapshot: Snapshot, names: Sequence[str]) -> list[Config]:
+    """Return the configs named by `names`, in that order; all of them, sorted by name, when it is empty."""
+    if not names:
         return sorted(snapshot.configs(), key=lambda c: (c.spec.name.casefold(), c.id))
-    return [one_config(snapshot, name) for name in wanted]
+    return [one_config(snapshot, name) for name in names]
 
 
 def one_network(snapshot: Snapshot, reference: str, is_shown: Callable[[Network], bool] = _always) -> Network:
@@ -142,15 +142,15 @@ def one_network(snapshot: Snapshot, reference: str, is_shown: Callable[[Network]
     return _by_prefix(filter(is_shown, present_networks(snapshot)), "network", reference)
 
 
-def find_networks(snapshot: Snapshot, wanted: Sequence[str], is_shown: Callable[[Network], bool]) -> list[Network]:
-    """Return the networks named by `wanted`, in that order; all that are shown, sorted by name, when it is empty."""
-    if not wanted:
+def find_networks(snapshot: Snapshot, names: Sequence[str], is_shown: Callable[[Network], bool]) -> list[Network]:
+    """Return the networks named by `names`, in that order; all visible ones, sorted by name, when it is empty."""
+    if not names:
         return sorted(filter(is_shown, present_networks(snapshot)), key=lambda n: (n.spec.name.casefold(), n.id))
-    return [one_network(snapshot, name, is_shown) for name in wanted]
+    return [one_network(snapshot, name, is_shown) for name in names]
 
 
 def _by_prefix(candidates: Iterable[T], kind: str, reference: str) -> T:
-    return _single_match([each for each in candidates if reference and each.id.startswith(reference)], kind, reference)
+    return _single_match([obj for obj in candidates if reference and obj.id.startswith(reference)], kind, reference)
 
 
 def _single_match(matches: Sequence[T], kind: str, reference: str) -> T:

@@ -1,7 +1,7 @@
-"""Create the audit records of the call being served: of its writes, and of its refusal.
+"""Create the audit records for the writes and refusals of the call being served.
 
-The writer commits the former (store/writer.py); the latter go to this manager's own logs. Outside a call nothing is
-recorded, so the managers' own loops leave no records.
+The writer commits the records of writes (store/writer.py); refusals go to this manager's own logs. Outside a call
+nothing is recorded, so the managers' own loops leave no records.
 """
 
 import asyncio
@@ -54,7 +54,7 @@ class Call:
     has_write_record: bool = False
     recorded_refusal: SwarmError | None = None
     request: object = None
-    """The message of a stream that is being served."""
+    """The stream message that is currently being served."""
     key_id: str = ""
     """The key that a caller without a certificate has signed its request with."""
 
@@ -87,7 +87,7 @@ class Auditor:
         self._store = store
         self._clock = clock
         self._node_id = node_id
-        # A separate limit, so that anonymous callers cannot use up that of other callers.
+        # Each log has its own limit, so that anonymous callers cannot use up the limit of other callers.
         self._limits = {logs.local: RefusalLimit(), logs.anonymous: RefusalLimit()}
 
     def describe(self, snapshot: Snapshot, writes: Sequence[Sequence[Change]]) -> AuditPayload | None:
@@ -102,17 +102,17 @@ class Auditor:
         return self.records_of([describe_write(snapshot, changes, action) for changes in writes])
 
     def records_of(self, operations: Sequence[Operation]) -> AuditPayload:
-        """Return the records of what the current caller is allowed to do."""
+        """Return the records for operations that the current caller was allowed to perform."""
         call = current_call.get()
         return self._payload(self._actor(current_caller(), call.method if call else ""), operations, OK)
 
     def on_write_refused(self, snapshot: Snapshot, changes: Sequence[Change], error: SwarmError) -> None:
-        """A refusal without changes is left to the gate, which has the request. In a stream, it never gets there."""
+        """A refusal without changes is left to the gate, which has the request. A stream's never reaches the gate."""
         call = current_call.get()
         if call is not None and changes:
             self.on_operation_refused(describe_write(snapshot, changes, _write_action(call.method)), error)
         elif call is not None and call.method == _WRITE_STREAM:
-            self.on_operation_refused(_described(snapshot, call.method, call.request), error)
+            self.on_operation_refused(_describe_request(snapshot, call.method, call.request), error)
 
     def on_operation_refused(self, operation: Operation, error: SwarmError) -> None:
         if (call := current_call.get()) is not None:
@@ -120,13 +120,13 @@ class Auditor:
             self.record_refusal(current_caller(), call.method, operation, error.message)
 
     def on_refused(self, caller: Caller | None, method: str, error: SwarmError, request: object) -> None:
-        """The gate's hook."""
+        """Called by the gRPC gate for each refused call."""
         call, snapshot = current_call.get(), self._store.view
         if call is not None and call.recorded_refusal is error:
             return
         caller, operation = caller or Caller(), Operation(action_of(method))
         if caller.user_id or caller.node_id or caller.is_local:
-            operation = _described(snapshot, method, call.request if call and request is None else request)
+            operation = _describe_request(snapshot, method, call.request if call and request is None else request)
         elif call is not None and (user_id := _holder_of(snapshot, call.key_id)):
             caller = Caller(peer=_anonymous_source(snapshot, caller), user_id=user_id, key_id=call.key_id)
             operation = Operation(operation.action, _name_of_user(snapshot, user_id), user_id)
@@ -180,7 +180,7 @@ class Auditor:
         return Actor(name, _address(caller.peer), node_id=caller.node_id)
 
 
-def _described(snapshot: Snapshot, method: str, request: object) -> Operation:
+def _describe_request(snapshot: Snapshot, method: str, request: object) -> Operation:
     from pyswarm.manager.audit.requests import describe_request  # most clusters refuse nothing
 
     return describe_request(snapshot, method, request)

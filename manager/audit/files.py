@@ -33,7 +33,7 @@ class LogFiles:
         self._file_bytes_max = file_bytes_max
 
     def recover(self) -> int:
-        """Remove a last line that a crash or a full disk has torn. Return the last record's number, or 0."""
+        """Remove a last line that a crash or a full disk has cut off. Return the last record's number, or 0."""
         with suppress(FileNotFoundError), self.path.open("r+b") as file:
             size = file.seek(0, os.SEEK_END)
             if (end := _line_start(file, size)) < size:
@@ -45,7 +45,7 @@ class LogFiles:
         return 0
 
     def append(self, lines: Sequence[bytes]) -> None:
-        """Raises OSError; some of the lines may have been written then, and `recover` must come next."""
+        """Raises OSError; some of the lines may have been written then, so call `recover` next."""
         data = b"".join(lines)
         try:
             size = self.path.stat().st_size

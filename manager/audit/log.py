@@ -79,7 +79,7 @@ class AuditLog:
         self.write_error = ""
 
     def append(self, payload: AuditPayload, *, first_number: int = 0, index: int = 0) -> None:
-        """Queue records. Those of a local log need no number."""
+        """Queue records. Records of a local log need no number."""
         with self._queue_lock:
             first_number = first_number or self._appended + 1
             self._appended = first_number + payload.count - 1
@@ -145,7 +145,7 @@ class AuditLog:
         with self._queue_lock:
             queued = list(self._queue)
         lines: list[bytes] = []
-        size = taken = 0
+        size = dequeued = 0
         for position, (payload, first_number, index) in enumerate(queued, 1):
             first = first_number + self._offset
             lines += to_lines(payload.data, first_number=first, index=index)[max(0, self._written + 1 - first) :]
@@ -154,8 +154,8 @@ class AuditLog:
                 if lines:
                     self._files.append(lines)
                     self._written = first + payload.count - 1
-                self._dequeue(position - taken, size)
-                lines, size, taken = [], 0, position
+                self._dequeue(position - dequeued, size)
+                lines, size, dequeued = [], 0, position
 
     def _dequeue(self, count: int, size: int) -> None:
         with self._queue_lock:
@@ -167,7 +167,7 @@ class AuditLog:
 class AuditLogs:
     """The three logs of one manager.
 
-    They outlive a demotion, unlike the marker file beside the manager's Raft state. Logs without that marker are of an
+    They outlive a demotion, unlike the marker file beside the manager's Raft state. Logs without that marker are from an
     earlier membership, perhaps in another cluster, and their numbers do not apply.
     """
 
@@ -184,11 +184,11 @@ class AuditLogs:
         """Write the logs until cancelled, and then what is left in their queues."""
         try:
             async with asyncio.TaskGroup() as group:
-                for name, each in self.by_name.items():
-                    group.create_task(each.run(), name=f"{name}-log")
+                for name, audit_log in self.by_name.items():
+                    group.create_task(audit_log.run(), name=f"{name}-log")
         finally:
-            for each in self.by_name.values():
-                await asyncio.to_thread(each.flush)
+            for audit_log in self.by_name.values():
+                await asyncio.to_thread(audit_log.flush)
 
     def _log(self, name: str, *, files_max: int, is_replicated: bool) -> AuditLog:
         files = LogFiles(self._directory / f"{name}.log", files_max=files_max)

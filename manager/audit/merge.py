@@ -24,13 +24,13 @@ class Gap(NamedTuple):
     first_at: float
     last_at: float
 
-    def concerns(self, wanted: AuditFilter) -> bool:
-        return self.last_at >= wanted.since and (not wanted.until or self.first_at <= wanted.until)
+    def concerns(self, audit_filter: AuditFilter) -> bool:
+        return self.last_at >= audit_filter.since and (not audit_filter.until or self.first_at <= audit_filter.until)
 
 
-def select_spans(lines: Iterable[Line], wanted: AuditFilter) -> list[AuditSpan]:
+def select_spans(lines: Iterable[Line], audit_filter: AuditFilter) -> list[AuditSpan]:
     """Return a span for each record that matches, and one without a record for each run of the others."""
-    since, until, user = wanted.since, wanted.until or float("inf"), wanted.user
+    since, until, user = audit_filter.since, audit_filter.until or float("inf"), audit_filter.user
     spans: list[AuditSpan] = []
     skipped: AuditSpan | None = None
     for record, line in lines:
@@ -48,17 +48,17 @@ def select_spans(lines: Iterable[Line], wanted: AuditFilter) -> list[AuditSpan]:
 
 async def merge_copies(copies: Sequence[AsyncIterator[AuditSpan]], *, after: int) -> AsyncIterator[AuditSpan | Gap]:
     """Yield each record after this number once, in order, and a gap wherever no copy has the next one."""
-    done, done_at = after, 0.0
+    last_number, last_at = after, 0.0
     # An empty span sorts after a record of the same number, whose time is the better end of a gap.
     async for _, span in merge_sorted(copies, key=lambda span: span.first + 0.5 * (span.last < span.first)):
-        if span.last <= done:
+        if span.last <= last_number:
             continue
-        if span.first > done + 1:
-            yield Gap(done + 1, span.first - 1, done_at, span.first_at)
+        if span.first > last_number + 1:
+            yield Gap(last_number + 1, span.first - 1, last_at, span.first_at)
         if span.first <= span.last:
             yield span
-            done_at = span.last_at
-        done = span.last
+            last_at = span.last_at
+        last_number = span.last
 
 
 async def merge_sorted(
@@ -68,15 +68,15 @@ async def merge_sorted(
     # Concurrently, so that unreachable managers time out together.
     async with asyncio.TaskGroup() as group:
         firsts = [group.create_task(_next(stream)) for stream in streams]
-    heap = [(key(item), place, item) for place, task in enumerate(firsts) if (item := task.result()) is not None]
+    heap = [(key(item), index, item) for index, task in enumerate(firsts) if (item := task.result()) is not None]
     heapq.heapify(heap)
     while heap:
-        _, place, item = heap[0]
-        yield place, item
-        if (following := await anext(streams[place], None)) is None:
+        _, index, item = heap[0]
+        yield index, item
+        if (next_item := await anext(streams[index], None)) is None:
             heapq.heappop(heap)
         else:
-            heapq.heapreplace(heap, (key(following), place, following))
+            heapq.heapreplace(heap, (key(next_item), index, next_item))
 
 
 async def _next(stream: AsyncIterator[T]) -> T | None:

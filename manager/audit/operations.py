@@ -20,12 +20,12 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Network, Object, Task
 
 ALSO_MAX: Final = 200
-"""Further objects that one record lists."""
+"""The maximum number of additional objects in one record."""
 
 TEXT_CHARACTERS_MAX: Final = 300
 
 ENGINE_PREFIX: Final = "docker."
-"""Starts the actions of Docker's API."""
+"""The prefix of actions from Docker's API."""
 
 _ACTIONS: Final[Mapping[str, str]] = {
     "ApplyStack": "stack.deploy",
@@ -50,7 +50,7 @@ _ACTIONS: Final[Mapping[str, str]] = {
 
 _WORD: Final = re.compile(r"[A-Z][a-z]+|[A-Z]+(?![a-z])")
 
-_OF_ANY_KIND: Final = frozenset({"", "payload"})
+_GENERIC_NOUNS: Final = frozenset({"", "payload"})
 """Nouns that the written object's kind replaces."""
 
 _DERIVED_KINDS: Final = frozenset({"revision", "task", "home", "scale", "owner", "removed_user"})
@@ -101,11 +101,11 @@ def describe_write(snapshot: Snapshot, changes: Sequence[Change], action: str) -
     if not operations:
         return Operation(action or "control.write")
     noun, _, verb = action.partition(".")
-    subject = next((each for each in operations if each.action.startswith(f"{noun}.")), operations[0])
-    if noun in _OF_ANY_KIND:
+    subject = next((op for op in operations if op.action.startswith(f"{noun}.")), operations[0])
+    if noun in _GENERIC_NOUNS:
         kind, _, own_verb = subject.action.partition(".")
         action = f"{kind}.{verb or own_verb}"
-    others = [each for each in operations if each is not subject]
+    others = [op for op in operations if op is not subject]
     return replace(subject, action=action, also=tuple(others[:ALSO_MAX]), omitted=max(0, len(others) - ALSO_MAX))
 
 
@@ -119,7 +119,7 @@ def name_of_node(snapshot: Snapshot, node_id: str) -> str:
 
 
 def shorten(text: str) -> str:
-    """Bound text that a caller chose, and make it valid Unicode."""
+    """Truncate text supplied by a caller, and make it valid Unicode."""
     if len(text) <= TEXT_CHARACTERS_MAX and text.isascii():
         return text
     cut = text if len(text) <= TEXT_CHARACTERS_MAX else text[: TEXT_CHARACTERS_MAX - 1] + "…"
@@ -137,7 +137,7 @@ def _operations(snapshot: Snapshot, changes: Sequence[Change]) -> list[Operation
         return operations
     # Only tasks are written, as by a rebalance: name their services.
     ids = dict.fromkeys(c.object.service_id for c in changes if isinstance(c, Update) and isinstance(c.object, Task))
-    return [Operation("service.update", each.spec.name, each.id) for each in map(snapshot.service, ids) if each]
+    return [Operation("service.update", s.spec.name, s.id) for s in map(snapshot.service, ids) if s]
 
 
 def _operation(snapshot: Snapshot, change: Create | Update | Delete, kind: Any) -> Operation:
@@ -162,8 +162,8 @@ def _changed_fields(old: Struct, new: Struct, prefix: str, unlisted: frozenset[s
             continue
         if isinstance(before, Struct) and type(before) is type(after):
             yield from _changed_fields(before, after, prefix if name in _CONTAINERS else f"{prefix}{name}.")
-        elif name == "companions" and [each.name for each in before] == [each.name for each in after]:
-            for was, now in zip(before, after, strict=True):
-                yield from _changed_fields(was, now, f"{prefix}{name}.{now.name}.")
+        elif name == "companions" and [c.name for c in before] == [c.name for c in after]:
+            for old_item, new_item in zip(before, after, strict=True):
+                yield from _changed_fields(old_item, new_item, f"{prefix}{name}.{new_item.name}.")
         else:
             yield prefix + name

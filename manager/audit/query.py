@@ -55,12 +55,12 @@ class AuditQuery:
     async def read_new(self, sources: Sequence[LogSource]) -> AsyncGenerator[pb.ListAuditRecordsResponse, None]:
         """Make one pass over what the logs hold after the cursor. Yields at least one response."""
         sequences = [_Sequence(_REPLICATED, _REPLICATED, sources)]
-        sequences += [_Sequence(f"{each.raft_id}/{log}", log, [each]) for each in sources for log in _LOCAL_LOGS]
+        sequences += [_Sequence(f"{source.raft_id}/{log}", log, [source]) for source in sources for log in _LOCAL_LOGS]
         size = 0
         async with AsyncExitStack() as stack:
             streams = [self._open(sequence, stack) for sequence in sequences]
-            async for place, item in merge_sorted(streams, key=lambda item: item.first_at):
-                sequence = sequences[place]
+            async for index, item in merge_sorted(streams, key=lambda item: item.first_at):
+                sequence = sequences[index]
                 if isinstance(item, Gap):
                     if item.concerns(self._filter):
                         self.warn(_gap_warning(item, sequence), subject=f"{sequence.cursor_key} {item.first}")
@@ -102,11 +102,11 @@ class AuditQuery:
                     for span in response.spans:
                         yield span
         except TimeoutError:
-            why = f"no answer within {ANSWER_SECONDS:g} s"
+            reason = f"no answer within {ANSWER_SECONDS:g} s"
         except SwarmError as error:
-            why = "it runs an older version" if error.reason == Reason.UNKNOWN_METHOD else error.message
+            reason = "it runs an older version" if error.reason == Reason.UNKNOWN_METHOD else error.message
         self.warn(
-            f"cannot read the audit log of manager {source.name}, so the requests that it refused are missing: {why}",
+            f"cannot read the audit log of manager {source.name}, so the requests that it refused are missing: {reason}",
             subject=source.raft_id,
         )
 

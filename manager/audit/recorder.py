@@ -66,7 +66,7 @@ class Recorder:
         self._auditor.on_operation_refused(Operation(action, object), error)
 
     async def commit(self, action: str, object: str) -> None:
-        """Commit a record of the current caller on this manager, which must lead. Raises as `Writer.write`."""
+        """Commit a record of the current caller on this manager, the leader. Raises like `Writer.write`."""
         if not can_replicate_records(self._store.view):
             raise FailedPrecondition("audit records are not replicated until all managers are upgraded")
         records = self._auditor.records_of([Operation(action, object)])

@@ -23,7 +23,7 @@ class _Tally:
 class RefusalLimit:
     def __init__(self) -> None:
         self._tallies: dict[str, _Tally] = {}
-        self._of_others = 0
+        self._other_refusals = 0
 
     @property
     def is_idle(self) -> bool:
@@ -35,7 +35,7 @@ class RefusalLimit:
         tally = self._tallies.get(caller)
         if tally is None:
             if len(self._tallies) >= CALLERS_PER_WINDOW:
-                self._of_others += 1
+                self._other_refusals += 1
                 return False
             tally = self._tallies[caller] = _Tally(actor)
         tally.refusals += 1
@@ -44,6 +44,6 @@ class RefusalLimit:
     def end_window(self) -> list[tuple[Actor, int]]:
         """Return how many refusals of each caller got no record, and start again."""
         counts = [(tally.actor, tally.refusals - REFUSALS_PER_WINDOW) for tally in self._tallies.values()]
-        counts.append((OTHER_CALLERS, self._of_others))
-        self._tallies, self._of_others = {}, 0
+        counts.append((OTHER_CALLERS, self._other_refusals))
+        self._tallies, self._other_refusals = {}, 0
         return [(actor, count) for actor, count in counts if count > 0]

@@ -30,9 +30,9 @@ def describe_request(snapshot: Snapshot, method: str, request: object) -> Operat
         message = next(iter(message.writes), None)
     elif isinstance(message, relay_pb2.RelayInput | relay_pb2.AuthorizeRelayRequest):
         message = message.request
-    if isinstance(message, control_pb2.ClusterWrite) and (what := message.WhichOneof("what")):
-        verb, _, kind = what.partition("_")
-        action, message = f"{kind}.{verb}", getattr(message, what)
+    if isinstance(message, control_pb2.ClusterWrite) and (operation := message.WhichOneof("what")):
+        verb, _, kind = operation.partition("_")
+        action, message = f"{kind}.{verb}", getattr(message, operation)
     elif isinstance(message, relay_pb2.RelayRequest):
         action = audit_action_of(message) or action
     elif isinstance(message, audit_pb2.RecordEngineRequestRequest) and message.action.startswith(ENGINE_PREFIX):

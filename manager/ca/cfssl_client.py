@@ -20,7 +20,7 @@ from pyswarm.manager.ca.cfssl_protocol import ExternalCAFailure
 from pyswarm.proto.model.objects import ExternalCA
 
 _RESPONSE_BYTES_MAX: Final = 256 * 1024
-_REACH_REMEDY: Final = "Check that cfssl runs, and that the managers can reach it."
+_UNREACHABLE_REMEDY: Final = "Check that cfssl runs, and that the managers can reach it."
 _TLS_REMEDY: Final = (
     "Check that cfssl serves TLS (-tls-cert, -tls-key). If it requires a client certificate (-mutual-tls-ca), "
     "add cert=FILE,key=FILE to --external-ca."
@@ -40,7 +40,7 @@ async def post(
             context = await asyncio.to_thread(_tls_context, server, root_pem, own)
             return await _exchange(server.url, body, context)
     except TimeoutError as error:
-        raise ExternalCAFailure(f"did not answer within {timeout_seconds:g} s", _REACH_REMEDY) from error
+        raise ExternalCAFailure(f"did not answer within {timeout_seconds:g} s", _UNREACHABLE_REMEDY) from error
     except ssl.SSLCertVerificationError as error:
         raise ExternalCAFailure(
             f"has a TLS certificate that is not trusted: {error.verify_message}",
@@ -54,7 +54,7 @@ async def post(
         raise ExternalCAFailure(f"cannot be resolved: {error.strerror}", "Check the host name and DNS.") from error
     except OSError as error:
         reason = os.strerror(error.errno) if error.errno else str(error)
-        raise ExternalCAFailure(f"is unreachable: {reason}", _REACH_REMEDY) from error
+        raise ExternalCAFailure(f"is unreachable: {reason}", _UNREACHABLE_REMEDY) from error
 
 
 @lru_cache(maxsize=EXTERNAL_CAS_MAX)

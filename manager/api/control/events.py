@@ -63,15 +63,15 @@ def _messages(commit: Commit, kinds: set[str], rights: Rights) -> list[pb.Cluste
     events = [_redacted(event, rights) for event in commit.events]
     return [
         pb.ClusterEvent(
-            type=h.type,
-            action=h.action,
-            id=h.id,
-            attributes={key: rights.mask(text) for key, text in h.attributes.items()},
+            type=e.type,
+            action=e.action,
+            id=e.id,
+            attributes={key: rights.mask(text) for key, text in e.attributes.items()},
             at=at,
             index=commit.version,
         )
-        for h in user_events(events, commit.snapshot)
-        if h.type in kinds
+        for e in user_events(events, commit.snapshot)
+        if e.type in kinds
     ]
 
 

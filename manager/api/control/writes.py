@@ -77,7 +77,7 @@ class WriteMethods:
     async def _write_batched(
         self, writes: Sequence[pb.ClusterWrite], decisions: Sequence[Decide]
     ) -> list[pb.WriteResult]:
-        """Commit a prefix of `decisions` as one entry. Return its results, or none if the first must be written alone."""
+        """Commit a prefix of `decisions` as one entry. Return its results, or [] if the first must be written alone."""
         gathered = gather(self._store.view, decisions)
         if len(gathered.plans) < 2:
             return []

@@ -96,14 +96,14 @@ class UsersServicer(users_pb2_grpc.UsersServicer):
         return to_message(plan.written(User, version) or decide.find_user(self._store.view, request.user), pb.User)
 
     async def RevokeUserKeys(self, request: pb.RevokeUserKeysRequest, context: Any) -> pb.RevokeUserKeysResponse:
-        decided_on: list[User] = []
+        attempts: list[User] = []
 
         def revoke(snapshot: Snapshot) -> Plan:
-            decided_on.append(decide.find_user(snapshot, request.user))
-            return decide.revoke_keys(decided_on[-1], request.key)
+            attempts.append(decide.find_user(snapshot, request.user))
+            return decide.revoke_keys(attempts[-1], request.key)
 
         await self._writer.update(revoke)
-        user = decided_on[-1]
+        user = attempts[-1]
         keys = decide.keys_to_revoke(user, request.key)
         log.info("user's keys revoked", user=user.spec.name, keys=",".join(key.id for key in keys))
         return pb.RevokeUserKeysResponse(

@@ -40,7 +40,7 @@ class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
             report = pb.NodeStorageReport.FromString(
                 await self._query_node(request.node_id, request.SerializeToString())
             )
-        except SwarmError as error:  # an agent's text
+        except SwarmError as error:  # the agent's message may name other stacks' objects
             if (masked := rights.mask(error.message)) != error.message:
                 error.message, error.remedy, error.args = masked, "Ask an admin.", (masked,)
             raise
@@ -55,7 +55,7 @@ def visible_volumes(
 ) -> pb.NodeStorageReport:
     """Return the volumes that the caller may see, with the names of their services (pure).
 
-    A scope has the volumes that it owns, and those that its services use, such as anonymous ones.
+    A scoped user sees the volumes that the scope owns, and those that its services use, such as anonymous ones.
     """
     data_owners: dict[str, set[str]] = {}
     for volume_name, service_name in service_volumes_on(snapshot, node_id):
@@ -76,8 +76,8 @@ def visible_volumes(
         names = sorted({service.spec.name for service in services if service is not None and rights.shows(service)})
         if rights.scope is None or names or rights.scope.has_volume(snapshot, name):
             size_bytes = entry.size_bytes if entry.HasField("size_bytes") else None
-            shown = visible.volumes.add(volume=entry.volume, size_bytes=size_bytes, services=names)
-            shown.is_lost = name not in present
+            row = visible.volumes.add(volume=entry.volume, size_bytes=size_bytes, services=names)
+            row.is_lost = name not in present
             if rights.scope is not None:
-                shown.volume.containers[:] = [HIDDEN] * len(entry.volume.containers)
+                row.volume.containers[:] = [HIDDEN] * len(entry.volume.containers)
     return visible

@@ -1,6 +1,6 @@
 """The TargetBackups service: browse a backup target, read a file from it, protect a backup, restore a removed volume.
 
-Every call is audited, also those that only read. restic's client and the decisions are imported by the first call.
+Every call is audited, including reads. restic's client and the decisions are imported by the first call.
 """
 
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -27,8 +27,7 @@ if TYPE_CHECKING:
     from pyswarm.manager.volumes.target_contents import TargetVolume
 
 CALLS_MAX: Final = 4
-"""Concurrent calls by admins, and separately by others. Each runs restic, which holds an index in memory.
-"""
+"""The limit on concurrent calls, for admins and others separately. Each runs restic, which holds an index in memory."""
 
 
 class TargetBackupsServicer:
@@ -132,13 +131,15 @@ class TargetBackupsServicer:
         from pyswarm.manager.volumes import target_contents as contents
 
         reader = await self._reader(request)
-        target, named = reader.target.id, await reader.backup_of(await reader.one_volume(), request.id)
-        others = contents.made_together(self._store.view, target, named.snapshot.operation_id)
-        others.pop(named.volume, None)
-        volumes = [named.volume, *others]
+        target, requested = reader.target.id, await reader.backup_of(await reader.one_volume(), request.id)
+        others = contents.made_together(self._store.view, target, requested.snapshot.operation_id)
+        others.pop(requested.volume, None)
+        volumes = [requested.volume, *others]
         contents.check_protectable(self._store.view, target, volumes)
-        backups = [named, *[await reader.backup_of(volume, id) for volume, id in others.items()]]
-        async with cluster_repository_lock(reader.target) if named.volume == contents.CLUSTER_STATE else nullcontext():
+        backups = [requested, *[await reader.backup_of(volume, id) for volume, id in others.items()]]
+        async with (
+            cluster_repository_lock(reader.target) if requested.volume == contents.CLUSTER_STATE else nullcontext()
+        ):
             for backup in backups:
                 await self._recorder.record(action, shorten(_audited_name(reader, backup)))
                 await reader.set_protection(backup, is_protected=is_protected)

@@ -219,7 +219,7 @@ def list_volumes(
     unrecorded = unrecorded_volumes(snapshot) if request.with_unrecorded else []
     stored = (*stored, *(volume for volume in unrecorded if request.name in ("", volume.name)))
     volumes = [volume for volume in stored if rights.scope is None or rights.scope.has_volume(snapshot, volume.name)]
-    for volume in map(rights.redact, sorted(volumes, key=lambda each: (each.name, each.node_name, each.id))):
+    for volume in map(rights.redact, sorted(volumes, key=lambda v: (v.name, v.node_name, v.id))):
         response.volumes.append(to_message(volume, pb.ManagedVolume))
         if not request.with_backups:
             del response.volumes[-1].backups[:-1]
@@ -237,6 +237,6 @@ def list_volumes(
         response.pools.extend(filter(None, (pool_status(snapshot, pools, id) for id in sorted(node_ids))))
     ids = {volume.id for volume in volumes}
     for operation in map(rights.redact, snapshot.found_by(VolumeOperation, "running", YES)):
-        if any(each.volume_id in ids for each in operation.volumes):
+        if any(part.volume_id in ids for part in operation.volumes):
             response.operations.append(to_message(operation, pb.VolumeOperation))
     return response
