@@ -42,11 +42,11 @@ class ServiceListEncoder:
             pb.ListServicesResponse(version=snapshot.version),
             (self._services.of(redact(service)) for service, _ in services),
             (self._networks.of(redact(network)) for network in networks),
-            statuses=(_status_message(service, counts) for service, counts in services),
+            statuses=(status_message(service, counts) for service, counts in services),
         )
 
 
-def _status_message(service: Service, counts: ReplicaCounts) -> pb.ServiceStatus:
+def status_message(service: Service, counts: ReplicaCounts) -> pb.ServiceStatus:
     return pb.ServiceStatus(
         service_id=service.id, running=counts.running, desired=counts.desired, completed=counts.completed
     )

@@ -203,23 +203,18 @@ class LogBroker:
     async def _follow(self, subscription: _Subscription, service_ids: Sequence[str], rights: Rights) -> None:
         """Add newly assigned tasks to a `follow` subscription, for as long as its services exist for the reader."""
         failure: SwarmError | None = None
-        snapshot, commits = self._store.view_and_watch(
-            (), selectors=[Selector("task", "service", id) for id in service_ids]
-        )
+        selectors = [Selector("task", "service", id) for id in service_ids]
+        snapshot, commits = self._store.view_and_watch((), selectors=selectors)
         try:
             with commits:
-                self._request_logs(
-                    snapshot, subscription, _assigned(t for id in service_ids for t in snapshot.tasks_of_service(id))
-                )
+                tasks = _assigned(t for id in service_ids for t in snapshot.tasks_of_service(id))
+                self._request_logs(snapshot, subscription, tasks)
                 async for commit in commits:
                     snapshot = commit.snapshot
-                    if any(
-                        service is None or not rights.shows(service) for service in map(snapshot.service, service_ids)
-                    ):
+                    if any(s is None or not rights.shows(s) for s in map(snapshot.service, service_ids)):
                         return
-                    self._request_logs(
-                        snapshot, subscription, _assigned(e.object for e in commit.events if e.action != "delete")
-                    )
+                    tasks = _assigned(e.object for e in commit.events if e.action != "delete")
+                    self._request_logs(snapshot, subscription, tasks)
         except Overrun as error:
             failure = error
         finally:
@@ -357,12 +352,10 @@ def _requested_tasks(snapshot: Snapshot, service_ids: Sequence[str], task_ids: S
     tasks = [task for task in tasks if not task.node_id or snapshot.node(task.node_id) is not None]
     for reference in task_ids:
         matches = find_tasks(snapshot, [reference])
-        if len(matches) != 1:
-            raise NotFound(
-                f"no such task: {reference}"
-                if not matches
-                else f"{reference} is ambiguous: it matches {len(matches)} tasks"
-            )
+        if not matches:
+            raise NotFound(f"no such task: {reference}")
+        if len(matches) > 1:
+            raise NotFound(f"{reference} is ambiguous: it matches {len(matches)} tasks")
         tasks += matches
     return tasks
 

@@ -128,9 +128,8 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
             if is_standalone_id(request.container_id):
                 network = _visible_network(snapshot, request.network, worker)
                 return disconnect_standalone(snapshot, network, request.container_id, node_id=worker), None
-            return disconnect(
-                snapshot, *_network_and_task(snapshot, request.network, request.container_id, worker)
-            ), None
+            network, task = _network_and_task(snapshot, request.network, request.container_id, worker)
+            return disconnect(snapshot, network, task), None
 
         await self._write(decide)
         return pb.DisconnectContainerResponse()

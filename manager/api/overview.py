@@ -7,7 +7,7 @@ from pyswarm.common.clock import Clock
 from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights
-from pyswarm.manager.api.listing import with_reachability
+from pyswarm.manager.api.listing import status_message, with_reachability
 from pyswarm.manager.api.selection import one_service
 from pyswarm.manager.operations.services import service_counts
 from pyswarm.manager.raft.port import Consensus
@@ -17,8 +17,8 @@ from pyswarm.manager.store.transition import Event
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import VersionTooOld
 from pyswarm.proto.model.objects import Service
-from pyswarm.proto.v1 import control_pb2, overview_pb2_grpc, types_pb2
 from pyswarm.proto.v1 import overview_pb2 as pb
+from pyswarm.proto.v1 import overview_pb2_grpc, types_pb2
 
 
 class OverviewServicer(overview_pb2_grpc.OverviewServicer):
@@ -46,7 +46,7 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
                 version=snapshot.version,
                 is_complete=selection.is_complete,
                 removed_ids=selection.removed_ids,
-                statuses=[_status(snapshot, service) for service in selection.counted_services],
+                statuses=[status_message(s, service_counts(snapshot, s)) for s in selection.counted_services],
                 service_counts=[counter.of_service(service) for service in selection.counted_services],
                 node_counts=[counter.of_node(node.id) for node in selection.counted_nodes],
             )
@@ -97,13 +97,6 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
         except VersionTooOld:
             return None
         return [event for commit in commits if commit.version <= version for event in commit.events]
-
-
-def _status(snapshot: Snapshot, service: Service) -> control_pb2.ServiceStatus:
-    counts = service_counts(snapshot, service)
-    return control_pb2.ServiceStatus(
-        service_id=service.id, running=counts.running, desired=counts.desired, completed=counts.completed
-    )
 
 
 def _restriction(snapshot: Snapshot, rights: Rights, service: Service) -> str:

@@ -132,9 +132,8 @@ class AuditLog:
         self.flush()
         with self._files_lock:
             last = max(appended + (self._offset or 0), self._written or 0)
-            return LogReading(
-                read_lines(self._files.open_all(stack) if last > after else (), after=after, last=last), last
-            )
+            files = self._files.open_all(stack) if last > after else ()
+            return LogReading(read_lines(files, after=after, last=last), last)
 
     def _write_queued(self) -> None:
         if self._written is None:

@@ -37,13 +37,12 @@ class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
                 remedy="`pyswarm volume ls --nodes` shows the sizes of your stacks' volumes.",
             )
         try:
-            report = pb.NodeStorageReport.FromString(
-                await self._query_node(request.node_id, request.SerializeToString())
-            )
+            answer = await self._query_node(request.node_id, request.SerializeToString())
         except SwarmError as error:  # the agent's message may name other stacks' objects
             if (masked := rights.mask(error.message)) != error.message:
                 error.message, error.remedy, error.args = masked, "Ask an admin.", (masked,)
             raise
+        report = pb.NodeStorageReport.FromString(answer)
         if request.totals:
             return pb.NodeStorageReport(totals=report.totals)
         # A node can have thousands of volumes, which is too slow for the event loop.
