@@ -19,7 +19,7 @@ _UNUSABLE_TLS_1_2_SUITE: Final = "AES128-GCM-SHA256"
 IS_TLS_1_3_ONLY: Final = (
     "grpc" not in sys.modules or os.environ.get("GRPC_SSL_CIPHER_SUITES") == _UNUSABLE_TLS_1_2_SUITE
 )
-"""False when gRPC was imported before this package: `common/rpc/tls.py` makes no credentials then."""
+"""False when gRPC was imported before this package: `common/rpc/tls.py` then refuses to create credentials."""
 
 os.environ["GRPC_SSL_CIPHER_SUITES"] = _UNUSABLE_TLS_1_2_SUITE
 

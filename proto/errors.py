@@ -8,7 +8,7 @@ code, remedy) and rebuilds the same class on the other side, so that the CLI can
         InvalidReference   a malformed image reference
         InvalidStackFile   with file and line
       NotFound             no such service, node, task, image, container
-      AlreadyExists        a name or port that is taken
+      AlreadyExists        a name or port is already in use
       OutOfSequence        the object changed since the caller read it
       FailedPrecondition   a valid request at the wrong time or on the wrong node
         NotLeader          this manager is not the leader (`leader` names the leader, if known)
@@ -75,7 +75,7 @@ class SwarmError(Exception):
     code: ClassVar[str] = "internal"
     remedy: str = ""
     node_condition: str = ""
-    """Set on an error from another daemon of this node that the node itself caused (rules/node_faults.py)."""
+    """The condition type, if another daemon on this node reports that the node is at fault (rules/node_faults.py)."""
 
     def __init__(self, message: str, *, remedy: str | None = None, reason: str = "") -> None:
         super().__init__(message)
@@ -106,8 +106,8 @@ def _shorten(text: str) -> str:
         return text
     half = LINE_CHARACTERS_MAX // 2
     lines = text.split("\n", LINES_MAX)
-    shown = [f"{line[:half]} … {line[-half:]}" if len(line) > LINE_CHARACTERS_MAX else line for line in lines]
-    return "\n".join([*shown[:LINES_MAX], "…"] if len(lines) > LINES_MAX else shown)
+    shortened = [f"{line[:half]} … {line[-half:]}" if len(line) > LINE_CHARACTERS_MAX else line for line in lines]
+    return "\n".join([*shortened[:LINES_MAX], "…"] if len(lines) > LINES_MAX else shortened)
 
 
 class InvalidReference(InvalidArgument):

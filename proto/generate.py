@@ -1,4 +1,4 @@
-"""Generate what is not committed: Python from `proto/v1/*.proto`, and `proto/_version.py`.
+"""Generate the files that are not committed: Python from `proto/v1/*.proto`, and `proto/_version.py`.
 
 Run as a script (`python proto/generate.py`) or from the package build. protoc writes imports relative to its own root;
 they are rewritten to `pyswarm.proto.v1`. The generated code needs grpcio and protobuf at least as new as the tools that
@@ -28,13 +28,11 @@ def generate(package: Path = HERE) -> None:
     _write_version(package / "_version.py")
     sources = sorted((HERE / "v1").glob("*.proto"))
     plugins = _plugins_for_types()
-    endings = ("_pb2.py", "_pb2.pyi") if plugins else ("_pb2.py",)
-    wanted = [package / "v1" / (source.stem + ending) for source in sources for ending in endings]
+    suffixes = ("_pb2.py", "_pb2.pyi") if plugins else ("_pb2.py",)
+    outputs = [package / "v1" / (source.stem + ending) for source in sources for ending in suffixes]
     newest_source = max(source.stat().st_mtime for source in [*sources, Path(__file__)])
     # A copy in a build may have been made by other tools, however new it is.
-    if package != HERE or not all(
-        generated.exists() and generated.stat().st_mtime >= newest_source for generated in wanted
-    ):
+    if package != HERE or not all(file.exists() and file.stat().st_mtime >= newest_source for file in outputs):
         _run_protoc(sources, plugins, package / "v1")
 
 
@@ -48,7 +46,7 @@ def _write_version(file: Path) -> None:
 
 
 def _plugins_for_types() -> dict[str, str]:
-    """Return mypy-protobuf's programs by their names for protoc; a node's environment has none."""
+    """Return mypy-protobuf's programs by protoc plugin name. They are not installed on nodes."""
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ.get("PATH", "")])
     return {
         name: program for name in ("mypy", "mypy_grpc") if (program := shutil.which(f"protoc-gen-{name}", path=path))

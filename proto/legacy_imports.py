@@ -166,7 +166,7 @@ def install() -> None:
 
 
 class _MovedModuleImporter:
-    """A finder and loader that makes the old name refer to the very module that has the new one."""
+    """A finder and loader that makes the old name an alias of the same module object as the new name."""
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
         return ModuleSpec(name, self) if name in MOVED_MODULES else None  # type: ignore[arg-type]

@@ -6,7 +6,7 @@ machine, each in its own network namespace.
     <root>/etc/pyswarm/config.toml              the administrator's settings of this node
     <root>/etc/pyswarm/registries.json          its registry logins, in the format of Docker's config.json
     <root>/var/lib/pyswarm/node.json            this node's identity and role (written by pyswarmd)
-    <root>/var/lib/pyswarm/settings.json        the settings in force
+    <root>/var/lib/pyswarm/settings.json        the settings in effect
     <root>/var/lib/pyswarm/certificates/        root-ca.crt node.crt node.key: the agent's TLS credentials
     <root>/var/lib/pyswarm/manager/             encrypted journal and snapshots, the manager's keys and certificate
     <root>/var/lib/pyswarm/worker/              the agent's journal
@@ -26,7 +26,7 @@ API_PORT = 2377
 BOOTSTRAP_PORT = 2378
 RAFT_PORT = 7946
 PORTS = (API_PORT, BOOTSTRAP_PORT, RAFT_PORT)
-"""All that a manager listens on: docs/reference/ports.md."""
+"""The ports that a manager listens on; see docs/reference/ports.md."""
 LAYERS_PORT = 7947
 """Open on any node while peers may download an image from it."""
 
@@ -57,9 +57,7 @@ class NodePaths:
 
     @property
     def registry_certificates(self) -> tuple[Path, ...]:
-        """Directories with a subdirectory per registry: pyswarm's, and Docker's, where users may already have
-        certificates.
-        """
+        """Directories with a subdirectory per registry: pyswarm's own, and Docker's for existing certificates."""
         return self.root / "etc/pyswarm/certs.d", self.root / "etc/docker/certs.d"
 
     @property
@@ -89,7 +87,7 @@ class NodePaths:
 
     @property
     def kept_images_file(self) -> Path:
-        """Which images the node is to keep, and why (node/kept_images.py)."""
+        """Which images the node must keep, and why (node/kept_images.py)."""
         return self.worker / "images.json"
 
     @property

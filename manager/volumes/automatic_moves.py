@@ -73,10 +73,10 @@ def _idle_sets(snapshot: Snapshot, nodes: ClusterNodes) -> Iterator[tuple[Node, 
         node = snapshot.node(volume.node_id)
         if volume.cluster is None or volume.id in visited or node is None or node.status.state is not NodeState.READY:
             continue
-        volumes = [v for v in nodes.records_of_set(volume.name) if v.node_id == node.id]
-        visited.update(v.id for v in volumes)
-        is_busy = any(snapshot.ids_by(VolumeOperation, "volume", v.name) for v in volumes)
-        if volumes and not is_busy and all(is_healthy(snapshot, v) for v in volumes):
+        volumes = [vol for vol in nodes.records_of_set(volume.name) if vol.node_id == node.id]
+        visited.update(vol.id for vol in volumes)
+        is_busy = any(snapshot.ids_by(VolumeOperation, "volume", vol.name) for vol in volumes)
+        if volumes and not is_busy and all(is_healthy(snapshot, vol) for vol in volumes):
             yield node, volumes
 
 
@@ -84,8 +84,8 @@ def _set_id_updates(volumes: Sequence[ManagedVolume]) -> tuple[Update, ...]:
     """Record a set, so that it also moves as a whole after its services were removed."""
     if len(volumes) < 2:
         return ()
-    set_id = hashlib.sha256(" ".join(v.id for v in volumes).encode()).hexdigest()[:16]
-    return tuple(Update(with_cluster(v, set_id=set_id)) for v in volumes if cluster_of(v).set_id != set_id)
+    set_id = hashlib.sha256(" ".join(vol.id for vol in volumes).encode()).hexdigest()[:16]
+    return tuple(Update(with_cluster(vol, set_id=set_id)) for vol in volumes if cluster_of(vol).set_id != set_id)
 
 
 class _MovePlanner:

@@ -1,4 +1,4 @@
-"""Which nodes can take a set of cluster volumes and run its services, and which is best (pure but for its caches)."""
+"""Find the nodes that can take a set of cluster volumes and run its services, and pick one (pure but for caches)."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -40,7 +40,7 @@ def retry_at(failures: Sequence[VolumeOperation], *, now: float) -> float:
 
 
 class ClusterNodes:
-    """`available_bytes` is by node id and `used_bytes` by volume id. A node without a figure may have room."""
+    """`available_bytes` is by node id and `used_bytes` by volume id. A node with no entry is assumed to have room."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class ClusterNodes:
         self._locations = VolumeLocations(snapshot)
 
     def records_of_set(self, name: str) -> list[ManagedVolume]:
-        return list(filter(None, (find_cluster_volume(self._snapshot, each) for each in self.users.set_of(name))))
+        return list(filter(None, (find_cluster_volume(self._snapshot, n) for n in self.users.set_of(name))))
 
     def active_users(self, volumes: Sequence[ManagedVolume]) -> list[VolumeUser]:
         """Return the slots that constrain the volumes' node: all but those of jobs that will not run again."""
@@ -66,8 +66,8 @@ class ClusterNodes:
 
     def refusal(self, volumes: Sequence[ManagedVolume], node: Node) -> str:
         """Return a clause such as "node w2 is drained", or "" if the volumes and their tasks can go to the node."""
-        why_not = next(self._refusals(volumes, node), "")
-        return why_not and f"node {node_name(node)} {why_not}"
+        reason = next(self._refusals(volumes, node), "")
+        return reason and f"node {node_name(node)} {reason}"
 
     def choose(
         self,
@@ -82,7 +82,7 @@ class ClusterNodes:
         if len(candidates) < 2:
             return candidates[0] if candidates else None
         failed = Counter(operation.destination_node_id for operation in failures)
-        standbys = {each.cluster.standby_node_id for each in volumes if each.cluster and prefers_standby}
+        standbys = {vol.cluster.standby_node_id for vol in volumes if vol.cluster and prefers_standby}
         load_of = self._load_function(volumes)
         return min(
             candidates,
@@ -96,7 +96,7 @@ class ClusterNodes:
         )
 
     def reserve(self, volumes: Sequence[ManagedVolume], node: Node) -> None:
-        """Count a decision that is not written yet."""
+        """Reserve space and capacity on a node for a decision that is not written yet."""
         self._reserved_bytes[node.id] += self._needed_bytes(volumes, node.id)
         self._book(self._table, volumes, node.id)
 
@@ -118,8 +118,8 @@ class ClusterNodes:
 
     def _refusals(self, volumes: Sequence[ManagedVolume], node: Node) -> Iterator[str]:
         """The checks that need the node table come last, because building it reads all tasks."""
-        if why_not := self.storage_refusal(volumes, node):
-            yield why_not
+        if reason := self.storage_refusal(volumes, node):
+            yield reason
         if node.spec.availability is not Availability.ACTIVE:
             yield unready_state(node)
         users = self.active_users(volumes)
@@ -128,15 +128,15 @@ class ClusterNodes:
             if not satisfies(node, spec.task_template.placement.constraints):
                 yield f"cannot run tasks of service {name}: {CONSTRAINTS[0]}"
             # Data on a lost node must not keep a volume from being restored or failed over.
-            local = [each for each in self.local_data(user) if not is_lost(self._snapshot.node(each.node_id))]
-            if local and all(each.node_id != node.id for each in local):
+            local = [data for data in self.local_data(user) if not is_lost(self._snapshot.node(data.node_id))]
+            if local and all(data.node_id != node.id for data in local):
                 yield f"lacks the `local` volume {shown(local[0].volume)} of service {name}, which must be moved first"
         for revision in {user.service.id: self._revision(user) for user in users}.values():
             # A job's affinity is usually for the service that arrives together with the volumes.
             is_follower = len(users) > 1 and revision.service_id != _main_user(users).service.id
             affinities = None if is_follower else affinity_filter_for(self._snapshot, revision, self._table)
-            if why_not := refusal(self._table.infos[node.id], revision, affinities, is_tied=True):
-                yield f"cannot run tasks of service {shown(revision.service_name)}: {why_not}"
+            if reason := refusal(self._table.infos[node.id], revision, affinities, is_tied=True):
+                yield f"cannot run tasks of service {shown(revision.service_name)}: {reason}"
 
     def _load_function(self, volumes: Sequence[ManagedVolume]) -> Callable[[Node], tuple[float, ...]]:
         """Order nodes as the scheduler does for the volumes' service: by its strategy and spread preferences."""
@@ -183,7 +183,7 @@ class ClusterNodes:
             return
         user, info = _main_user(users), table.infos[node_id]
         task = Task(f"{user.tasks[0].id}-expected", service_id=user.service.id, slot=user.slot)
-        is_counted = task.id in table.booked or any(each.node_id == node_id for each in user.tasks)
+        is_counted = task.id in table.booked or any(task.node_id == node_id for task in user.tasks)
         if not is_counted and not refusal(info, self._revision(user), is_tied=True):
             table.book(task, info, self._revision(user))
 
@@ -192,7 +192,7 @@ class ClusterNodes:
         for volume in self._snapshot.all(ManagedVolume):
             if volume.cluster is not None:
                 operations = self._snapshot.found_by(VolumeOperation, "volume", volume.name)
-                arrivals = (each.destination_node_id for each in operations if each.kind is not OperationKind.VERIFY)
+                arrivals = (op.destination_node_id for op in operations if op.kind is not OperationKind.VERIFY)
                 yield volume, next(arrivals, "") or (volume.node_id if volume.cluster.epoch else "")
 
     @cached_property
@@ -204,7 +204,7 @@ class ClusterNodes:
 
     @cached_property
     def _table(self) -> NodeTable:
-        """Also counts the tasks that will follow their volumes to a node."""
+        """The node table, including the tasks that will follow their volumes to a node."""
         table = NodeTable(self._snapshot)
         table.read_cluster_images(self._snapshot)
         for volume, node_id in self._expected_nodes():

@@ -53,8 +53,9 @@ def name_of_node(snapshot: Snapshot, node_id: str) -> str:
 
 
 def is_only_for_cleanup(snapshot: Snapshot, volume: ManagedVolume) -> bool:
-    """Whether a record holds nothing but copies to discard on its own node, as after a failed restore into a new
-    `local` volume. Such a record is no evidence that the volume exists.
+    """Whether a record only lists copies to discard on its own node, as after a failed restore into a new volume.
+
+    Such a record is no evidence that the volume exists.
     """
     blank = ManagedVolume(
         volume.id, volume.version, volume.created_at, volume.updated_at, volume.name, volume.node_id, volume.node_name
@@ -63,7 +64,7 @@ def is_only_for_cleanup(snapshot: Snapshot, volume: ManagedVolume) -> bool:
     return (
         {(copy.state, copy.node_id) for copy in volume.copies} == {(CopyState.DISCARDING, volume.node_id)}
         and replace(volume, copies=()) == blank
-        and not any(each.volume_id == volume.id for operation in operations for each in operation.volumes)
+        and not any(part.volume_id == volume.id for operation in operations for part in operation.volumes)
     )
 
 

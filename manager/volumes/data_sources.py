@@ -1,7 +1,7 @@
-"""Where the data of an unusable volume still is, safest source first, and the advice that follows from it (pure).
+"""Find where the data of an unusable volume survives, and give recovery advice, safest source first (pure).
 
 Every message that tells a user how to get a volume's data back takes its text from here, for both drivers. The order
-is: what loses no write; then the standby, retained copies and backups, by the time up to which they have the writes.
+is: steps that lose no write; then the standby, retained copies and backups, newest data first.
 Which node a slot's data is on is decided in scheduler/volume_locations.py.
 """
 
@@ -67,7 +67,7 @@ def local_data_problem(snapshot: Snapshot, volume: ManagedVolume) -> DataProblem
     """Return why the data of a `local` volume cannot be used. cluster/status.py does so for the other driver."""
     if volume.cluster is not None or not is_unusable(snapshot, volume):
         return None
-    node, name, remedy = data_node(snapshot, volume.node_id), _node_of(volume), recovery_remedy(snapshot, volume)
+    node, name, remedy = data_node(snapshot, volume.node_id), _node_label(volume), recovery_remedy(snapshot, volume)
     if node is None:
         return DataProblem("lost", f"its node {name} was removed", remedy)
     if is_lost(node):
@@ -90,11 +90,11 @@ def recovery_remedy(snapshot: Snapshot, volume: ManagedVolume) -> str:
 def recovery_steps(
     snapshot: Snapshot, volume: ManagedVolume, sources: Iterable[DataSource] | None = None
 ) -> tuple[str, ...]:
-    """Return the ways to continue with an unusable volume, safest first. A caller may have ruled `sources` out."""
+    """Return the ways to continue with an unusable volume, safest first. A caller may pass a subset of `sources`."""
     steps = list(_lossless_steps(snapshot, volume))
     advice = [source.advice for source in (data_sources(snapshot, volume) if sources is None else sources)]
     if not advice:
-        steps.append(_without_source(snapshot, volume))
+        steps.append(_no_source_message(snapshot, volume))
     steps += [f"{'Or, for older data,' if index else 'Otherwise'} {text}." for index, text in enumerate(advice)]
     if volume.cluster is None and not is_lost(node := data_node(snapshot, volume.node_id)) and node is not None:
         steps.append(f"To start empty on purpose, run `pyswarm volume create {volume.name}` on node {node_name(node)}.")
@@ -106,14 +106,14 @@ def data_sources(snapshot: Snapshot, volume: ManagedVolume, *, standby_at: float
 
     `standby_at` is for a caller that has the standby's report. The store knows only enough of it to give the order.
     """
-    sources = [*_standby(snapshot, volume, standby_at), *_copies(snapshot, volume)]
+    sources = [*_standby_source(snapshot, volume, standby_at), *_copy_sources(snapshot, volume)]
     if (backup := _latest_backup(snapshot, volume)) is not None:
         # Without an ID, the node takes the repository's latest, which may be later than a restored cluster knows.
-        is_newest = not any(each.is_reachable and each.data_at > backup.created_at for each in sources)
+        is_newest = not any(source.is_reachable and source.data_at > backup.created_at for source in sources)
         command = f"pyswarm volume restore {volume.name}{'' if is_newest else f' {backup.id}'}"
-        made = f", of {utc_time(backup.created_at)}" if backup.id else ", if it has one"
+        date_suffix = f", of {utc_time(backup.created_at)}" if backup.id else ", if it has one"
         if backup.id or is_newest:
-            advice = f"`{command}{_selector(snapshot, volume)}` continues from the latest backup{made}"
+            advice = f"`{command}{_node_option(snapshot, volume)}` continues from the latest backup{date_suffix}"
             sources.append(DataSource(SourceKind.BACKUP, backup.created_at, advice))
     return sorted(sources, key=lambda source: -source.data_at)
 
@@ -131,24 +131,24 @@ def newer_sources(sources: Iterable[DataSource], kind: SourceKind) -> list[DataS
 
 def newer_than_standby(snapshot: Snapshot, volume: ManagedVolume) -> str:
     """Return how to continue from the newest data, or "" if a failover does that."""
-    return next((each.advice for each in newer_sources(data_sources(snapshot, volume), SourceKind.STANDBY)), "")
+    return next((source.advice for source in newer_sources(data_sources(snapshot, volume), SourceKind.STANDBY)), "")
 
 
 def with_replica_time(snapshot: Snapshot, volume: ManagedVolume, replicated_at: float) -> ManagedVolume:
     """Store the time of a reported replica if that changes the order of the sources, which few reports do."""
     if not can_store(snapshot, "ClusterVolume.replicated_at"):
         return volume
-    times = [0.0, *(each.created_at for each in volume.copies), *(each.created_at for each in volume.backups[-1:])]
+    times = [0.0, *(copy.created_at for copy in volume.copies), *(backup.created_at for backup in volume.backups[-1:])]
     has_overtaken = any(cluster_of(volume).replicated_at <= at < replicated_at for at in times)
     return with_cluster(volume, replicated_at=replicated_at) if has_overtaken else volume
 
 
 def _lossless_steps(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[str]:
-    name, node, hostname = volume.name, data_node(snapshot, volume.node_id), _node_of(volume)
+    name, node, hostname = volume.name, data_node(snapshot, volume.node_id), _node_label(volume)
     for operation in snapshot.found_by(VolumeOperation, "volume", name):
         is_committed_move = operation.kind is OperationKind.MOVE and operation.phase is OperationPhase.ACTIVATING
         if is_committed_move and operation.destination_node_id == volume.node_id:
-            command = f"pyswarm volume cancel {name}{_selector(snapshot, volume)}"
+            command = f"pyswarm volume cancel {name}{_node_option(snapshot, volume)}"
             source = name_of_node(snapshot, operation.source_node_id)
             yield f"`{command}` gives the move up and returns to node {source}, which has every write."
     if node is not None and not is_lost(node):
@@ -157,14 +157,13 @@ def _lossless_steps(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[str]:
         else:
             yield f"If a disk of node {hostname} is only unmounted, mount it and reboot: no write is lost then."
         return
-    twin = _lookups(snapshot).ready_nodes.get(hostname)
-    if twin is not None and (node is None or twin.created_at > node.created_at):
-        subject = f"If node {hostname} is the same machine and has only joined again,"
+    if (newer := _rejoined_node(snapshot, hostname, node)) is not None:
+        prefix = f"If node {hostname} is the same machine and has only joined again,"
         if node is not None:
-            yield f"{subject} no write is lost. Remove its former entry: `pyswarm node rm --force {node.id}`."
+            yield f"{prefix} no write is lost. Remove its former entry: `pyswarm node rm --force {node.id}`."
             return
         if volume.cluster is None:
-            yield f"{subject} no write is lost. Reattach its volumes: `{reattach_command(volume.node_id, twin.id)}`."
+            yield f"{prefix} no write is lost. Reattach its volumes: `{reattach_command(volume.node_id, newer.id)}`."
             return
     if node is not None:
         yield f"Bring node {hostname} back: no write is lost then."
@@ -177,7 +176,13 @@ def _lossless_steps(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[str]:
         )
 
 
-def _without_source(snapshot: Snapshot, volume: ManagedVolume) -> str:
+def _rejoined_node(snapshot: Snapshot, name: str, former: Node | None) -> Node | None:
+    """Return a ready node with this name that joined after `former`: probably the same machine."""
+    node = _lookups(snapshot).ready_nodes.get(name)
+    return node if node is not None and (former is None or node.created_at > former.created_at) else None
+
+
+def _no_source_message(snapshot: Snapshot, volume: ManagedVolume) -> str:
     name = volume.name
     if volume.backups and _latest_backup(snapshot, volume) is None:
         target = volume.backups[-1].target or volume.policy.target
@@ -187,7 +192,7 @@ def _without_source(snapshot: Snapshot, volume: ManagedVolume) -> str:
     return f"Volume {name} has no {'standby, ' if volume.cluster else ''}backup or retained copy to continue from."
 
 
-def _standby(snapshot: Snapshot, volume: ManagedVolume, standby_at: float | None) -> Iterator[DataSource]:
+def _standby_source(snapshot: Snapshot, volume: ManagedVolume, standby_at: float | None) -> Iterator[DataSource]:
     node = None if volume.cluster is None else snapshot.node(volume.cluster.standby_node_id)
     if node is None and standby_at is None:
         return
@@ -205,7 +210,7 @@ def _standby(snapshot: Snapshot, volume: ManagedVolume, standby_at: float | None
         yield DataSource(SourceKind.STANDBY, standby_at, advice, is_reachable=False)
 
 
-def _copies(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[DataSource]:
+def _copy_sources(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[DataSource]:
     """Yield the newest copy that can be restored now, and before it a newer one whose node is down."""
     has_unreachable = False
     for copy in sorted(filter(is_former_data, volume.copies), key=lambda copy: -copy.created_at):
@@ -217,31 +222,33 @@ def _copies(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[DataSource]:
             continue
         subject = f"the copy on node {node_name(node)}, with the writes from before it was {copy.reason}"
         if not is_lost(node):
-            command = f"pyswarm volume restore {volume.name} {copy.id}{_selector(snapshot, volume)}"
+            command = f"pyswarm volume restore {volume.name} {copy.id}{_node_option(snapshot, volume)}"
             advice = f"`{command}` continues from {subject} at {utc_time(copy.created_at)}"
             yield DataSource(SourceKind.COPY, copy.created_at, advice)
             return
         if not has_unreachable:
             has_unreachable = True
             yield DataSource(
-                SourceKind.COPY, copy.created_at, _reaching(snapshot, volume, copy, node), is_reachable=False
+                SourceKind.COPY,
+                copy.created_at,
+                _unreachable_copy_advice(snapshot, volume, copy, node),
+                is_reachable=False,
             )
 
 
-def _reaching(snapshot: Snapshot, volume: ManagedVolume, copy: VolumeCopy, node: Node) -> str:
+def _unreachable_copy_advice(snapshot: Snapshot, volume: ManagedVolume, copy: VolumeCopy, node: Node) -> str:
     """Return how to recover a copy whose node is down."""
-    name, made = node_name(node), utc_time(copy.created_at)
-    twin = _lookups(snapshot).ready_nodes.get(name)
-    if twin is None or twin.created_at <= node.created_at:
-        return f"bring node {name} back, which has a copy of {made}"
+    name, date = node_name(node), utc_time(copy.created_at)
+    if _rejoined_node(snapshot, name, node) is None:
+        return f"bring node {name} back, which has a copy of {date}"
     subject = f"if node {name} is the same machine and has only joined again,"
     if volume.cluster is None:  # unlike a pool, the new node does not report its copies
-        return f"{subject} take the files of its copy {copy.id}, of {made}, from its data root"
-    return f"{subject} `pyswarm node rm --force {node.id}` lets you restore its copy of {made}"
+        return f"{subject} take the files of its copy {copy.id}, of {date}, from its data root"
+    return f"{subject} `pyswarm node rm --force {node.id}` lets you restore its copy of {date}"
 
 
 def _latest_backup(snapshot: Snapshot, volume: ManagedVolume) -> Backup | None:
-    """Return an empty one if the cluster was restored, and so may not know of the volume's backups."""
+    """Return the latest backup; an empty `Backup` if the cluster was restored and may not know of the backups."""
     for backup in reversed(volume.backups):
         if snapshot.find(BackupTarget, backup.target or volume.policy.target) is not None:
             return backup
@@ -249,13 +256,13 @@ def _latest_backup(snapshot: Snapshot, volume: ManagedVolume) -> Backup | None:
     return Backup() if was_restored and snapshot.find(BackupTarget, volume.policy.target) is not None else None
 
 
-def _selector(snapshot: Snapshot, volume: ManagedVolume) -> str:
+def _node_option(snapshot: Snapshot, volume: ManagedVolume) -> str:
     """Return the option that commands need if several nodes have a volume of this name."""
     is_ambiguous = volume.cluster is None and len(snapshot.ids_by(ManagedVolume, "volume", volume.name)) > 1
     return f" --node {volume.node_id}" if is_ambiguous else ""
 
 
-def _node_of(volume: ManagedVolume) -> str:
+def _node_label(volume: ManagedVolume) -> str:
     return volume.node_name or volume.node_id
 
 
@@ -268,7 +275,7 @@ class _Lookups:
 
     @cached_property
     def ready_nodes(self) -> dict[str, Node]:
-        """By name; of nodes with one name, the one that joined last."""
+        """The ready nodes by name. If several share a name, the one that joined last."""
         nodes = (node for node in self._snapshot.nodes() if node.status.state is NodeState.READY)
         return {node_name(node): node for node in sorted(nodes, key=lambda node: node.created_at)}
 

@@ -1,4 +1,4 @@
-"""When a volume's next backup is due, and whether its backups are in order (pure). schedule.py starts them."""
+"""When a volume's next backup is due, and whether its backups are healthy (pure). schedule.py starts them."""
 
 from typing import Final, NamedTuple
 from zlib import crc32
@@ -70,7 +70,7 @@ def next_backup_at(volume: ManagedVolume) -> float:
         due_at = volume.policy_since + FIRST_BACKUP_DELAY_SECONDS
     if not _has_failed(volume):
         return due_at
-    # Waiting as long as the failures have lasted doubles the delay each time, without a counter.
+    # Waiting for as long as the failures have lasted doubles the delay each time, without a counter.
     failing_since = due_at if due_at <= attempted_at else max(succeeded_at, volume.policy_since)
     delay_seconds = min(max(attempted_at - failing_since, RETRY_SECONDS_MIN), RETRY_SECONDS_MAX)
     return min(attempted_at + delay_seconds, _scheduled_after(volume, attempted_at))
@@ -90,7 +90,7 @@ def _has_failed(volume: ManagedVolume) -> bool:
 def _scheduled_after(volume: ManagedVolume, after: float) -> float:
     if volume.policy.schedule:
         return next_run_time(CronSchedule(volume.policy.schedule), after)
-    # The time follows from the node's id, not the volume's, because the volumes of a set must agree on it.
+    # The time is derived from the node's id, not the volume's, because the volumes of a set must agree on it.
     offset_seconds = crc32(volume.node_id.encode()) % DAY_SECONDS
     return ((after - offset_seconds) // DAY_SECONDS + 1) * DAY_SECONDS + offset_seconds
 

@@ -33,7 +33,7 @@ from pyswarm.proto.model.volumes import (
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
 MANUAL_BACKUP: Final = "manual"
-"""The `reason` of a backup that a user has asked for. It lets no other backup expire."""
+"""The `reason` of a backup that a user requested. It does not cause other backups to expire."""
 
 _COPY_ACTIONS: Final = {CopyState.RETIRING: pb.VolumeJob.RETIRE, CopyState.DISCARDING: pb.VolumeJob.DISCARD}
 
@@ -69,10 +69,10 @@ def assigned_jobs(snapshot: Snapshot, node_id: str) -> Iterator[OperationJob | C
         for action in filter(None, actions):
             yield OperationJob(_job_id(operation.id, action, operation.retry.attempt), action, operation)
     # The source keeps its data under the volume's name until the operation has succeeded, so that it can go back.
-    awaited_copy_ids = {each.old_copy_id for operation in operations for each in operation.volumes}
+    awaited_copy_ids = {part.old_copy_id for operation in operations for part in operation.volumes}
     # While a volume is being activated, its record names the destination, but its seal is on the source.
     activating = [operation for operation in operations if operation.phase is OperationPhase.ACTIVATING]
-    arriving_ids = {each.volume_id for operation in activating for each in operation.volumes}
+    arriving_ids = {part.volume_id for operation in activating for part in operation.volumes}
     for volume in snapshot.found_by(ManagedVolume, "node", node_id):
         if (cluster := volume.cluster) is not None:
             yield from pool_jobs(snapshot, volume, node_id)
@@ -91,7 +91,7 @@ def assigned_jobs(snapshot: Snapshot, node_id: str) -> Iterator[OperationJob | C
             # A snapshot has the same id in every volume of its set, and keeps it when it becomes a retained copy.
             owner_id = copy.id if cluster is None else f"{copy.id}.{volume.id}"
             job = CleanupJob(_job_id(owner_id, action, copy.retry.attempt), action, volume, copy)
-            # With both ids, the report of a job that did not look for the copy cannot be taken for its absence.
+            # Put both ids in the job's id, so that a job that did not look for the copy cannot report it as absent.
             yield job._replace(id=f"{job.id}.{retained.id}") if (retained := copy_to_confirm(job)) else job
 
 
@@ -122,7 +122,7 @@ def target_problem(snapshot: Snapshot, operation: VolumeOperation) -> tuple[str,
 
 
 def replaced_copy_id(operation: VolumeOperation, volume: OperationVolume) -> str:
-    """Return the id that data which has the volume's name on the destination gets when the new copy is activated."""
+    """Return the copy id that existing data of the same name on the destination gets when the new copy is activated."""
     is_in_place = operation.source_node_id == operation.destination_node_id
     return volume.old_copy_id if is_in_place else volume.displaced_copy_id
 
@@ -134,8 +134,8 @@ def copy_to_confirm(job: CleanupJob) -> VolumeCopy | None:
     """
     if job.copy is None or job.action != pb.VolumeJob.DISCARD or job.volume.cluster is not None:
         return None
-    wanted = (CopyState.RETAINED, job.copy.node_id, job.copy.created_at)
-    return next((copy for copy in job.volume.copies if (copy.state, copy.node_id, copy.created_at) == wanted), None)
+    key = (CopyState.RETAINED, job.copy.node_id, job.copy.created_at)
+    return next((copy for copy in job.volume.copies if (copy.state, copy.node_id, copy.created_at) == key), None)
 
 
 def can_run_jobs(snapshot: Snapshot, node_id: str) -> bool:

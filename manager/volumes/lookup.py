@@ -1,4 +1,4 @@
-"""Resolve the volume, target and nodes that a request names, and refuse what cannot work on them (pure)."""
+"""Resolve the volume, target and nodes that a request names, and check the request's preconditions (pure)."""
 
 from collections.abc import Mapping, Sequence
 
@@ -49,7 +49,7 @@ def one_volume(snapshot: Snapshot, name: str, node: str) -> ManagedVolume:
 
 
 def _named_node(snapshot: Snapshot, name: str, reference: str, nodes: Mapping[str, str]) -> str:
-    """Nodes that have the volume come first: a replacement may have the hostname of a removed node."""
+    """Return the node's id. Nodes with the volume win, because a new node may reuse a removed node's hostname."""
     matches = [id for id, known_name in nodes.items() if reference in (id, known_name)]
     if len(matches) > 1:
         raise InvalidArgument(
@@ -97,7 +97,7 @@ def writable_target(snapshot: Snapshot, name: str) -> BackupTarget:
 
 def available_backups(snapshot: Snapshot, volume: ManagedVolume) -> list[Backup]:
     """Return the backups whose target exists, oldest first. The others stay listed, in case it is created again."""
-    return [each for each in volume.backups if snapshot.find(BackupTarget, each.target or volume.policy.target)]
+    return [backup for backup in volume.backups if snapshot.find(BackupTarget, backup.target or volume.policy.target)]
 
 
 def removed_target_error(volume: ManagedVolume, backup: Backup) -> FailedPrecondition:
@@ -109,7 +109,7 @@ def removed_target_error(volume: ManagedVolume, backup: Backup) -> FailedPrecond
 
 def target_name_of(snapshot: Snapshot, volume: ManagedVolume) -> str:
     """Return the target that has the volume's backups, as far as its record tells."""
-    return volume.policy.target or next((each.target for each in reversed(available_backups(snapshot, volume))), "")
+    return volume.policy.target or next((backup.target for backup in reversed(available_backups(snapshot, volume))), "")
 
 
 def check_available(snapshot: Snapshot, volumes: Sequence[ManagedVolume]) -> None:
@@ -156,11 +156,11 @@ def check_idle(snapshot: Snapshot, name: str, node_id: str) -> None:
 
 
 def check_is_directory(snapshot: Snapshot, name: str, node_id: str) -> None:
-    """Raise if a service mounts the volume with a driver or options. The node refuses those that no service uses."""
+    """Raise if a service mounts the volume with a driver or options. The node checks unused volumes itself."""
     if find_cluster_volume(snapshot, name) is not None:
         return
     uses = [(revision, 0) for revision in snapshot.found_by(Revision, "volume", name)]
-    uses += [(each, task.slot) for task in snapshot.tasks_of_node(node_id) if (each := snapshot.revision_of(task))]
+    uses += [(rev, task.slot) for task in snapshot.tasks_of_node(node_id) if (rev := snapshot.revision_of(task))]
     for revision, slot in uses:
         service = snapshot.service(revision.service_id)
         if service is None or service.spec_version != revision.spec_version:
@@ -178,11 +178,11 @@ def check_is_directory(snapshot: Snapshot, name: str, node_id: str) -> None:
 def check_destination(
     snapshot: Snapshot, volumes: Sequence[ManagedVolume], node_id: str, *, with_tasks: bool = True
 ) -> None:
-    """Raise unless another node can take these volumes and, `with_tasks`, run the services that use them."""
+    """Raise unless another node can take these volumes and, if `with_tasks`, run the services that use them."""
     names, node = [volume.name for volume in volumes], snapshot.node(node_id)
-    if why_not := refusal_of_destination(snapshot, names, volumes[0].node_id, node_id, with_tasks=with_tasks):
+    if reason := refusal_of_destination(snapshot, names, volumes[0].node_id, node_id, with_tasks=with_tasks):
         raise FailedPrecondition(
-            f"volume {names[0]} cannot go there: {why_not}",
+            f"volume {names[0]} cannot go there: {reason}",
             remedy="Choose another node, or fix the cause. `pyswarm node ls` lists the nodes.",
         )
     assert node is not None, "an unknown node is refused"

@@ -28,10 +28,10 @@ log = get_logger(__name__)
 KINDS: Final[tuple[Kind, ...]] = ("target", "volume", "operation")
 
 NODE_POLL_SECONDS: Final = 1.0
-"""How often unfinished operations look at their nodes."""
+"""How often the nodes of unfinished operations are checked."""
 
 HOUSEKEEPING_SECONDS: Final = 5.0
-"""How often all volumes are looked at. Polling also notices services' labels, removed nodes and a changed clock."""
+"""How often all volumes are checked. Polling also notices services' labels, removed nodes and a changed clock."""
 
 LOG_INTERVAL_SECONDS: Final = 60.0
 """How often an unexpected error is logged while it lasts."""
@@ -58,17 +58,17 @@ class _VolumeLoop:
     def __init__(self, store: Store, writer: Writer, clock: Clock, entropy: Entropy, pools: PoolReports) -> None:
         self._pools = pools
         self._store, self._writer, self._clock, self._entropy = store, writer, clock, entropy
-        self._began = self._housekeeping_at = self._moves_at = self._next_log_at = clock.monotonic()
+        self._started_at = self._housekeeping_at = self._moves_at = self._next_log_at = clock.monotonic()
         self._jumps = JumpDetector(clock)
         self._standby_options: dict[str, str] = {}
 
     async def run_once(self) -> float:
-        """Commit what is due, and return the seconds until more may be."""
+        """Commit the decisions that are due, and return the seconds until the next check."""
         from pyswarm.manager.volumes.transitions import advance, unfinished_operations
 
         clock = self._clock
         if self._jumps.has_jumped():
-            self._began = clock.monotonic()  # stored timestamps no longer show how long a node has been down
+            self._started_at = clock.monotonic()  # stored timestamps no longer show how long a node has been down
             self._pools.reset(now=clock.now())
         standby_options = _standby_options(self._store.view)
         if clock.monotonic() >= self._housekeeping_at or standby_options != self._standby_options:
@@ -76,7 +76,7 @@ class _VolumeLoop:
             delays = [await self._commit(decide) for decide in self._housekeeping(self._store.view)]
             self._housekeeping_at = clock.monotonic() + min(HOUSEKEEPING_SECONDS, *delays)
         delays = [self._housekeeping_at - clock.monotonic()]
-        leading_since = clock.now() - (clock.monotonic() - self._began)
+        leading_since = clock.now() - (clock.monotonic() - self._started_at)
         for operation in unfinished_operations(self._store.view):
             decide = partial(advance, operation_id=operation.id, leading_since=leading_since)
             delays += [NODE_POLL_SECONDS, await self._commit(decide)]
@@ -146,6 +146,6 @@ class _VolumeLoop:
 
 
 def _standby_options(snapshot: Snapshot) -> dict[str, str]:
-    """By volume id. A standby that a user asks for does not wait for the next housekeeping."""
+    """Return the `standby` options by volume id. A change triggers housekeeping at once."""
     volumes = snapshot.all(ManagedVolume)
-    return {each.id: option for each in volumes if each.cluster and (option := each.cluster.options.get("standby"))}
+    return {vol.id: option for vol in volumes if vol.cluster and (option := vol.cluster.options.get("standby"))}

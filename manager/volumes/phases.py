@@ -107,7 +107,7 @@ def is_beside(snapshot: Snapshot, operation: VolumeOperation) -> bool:
 def _undo_commit(
     snapshot: Snapshot, operation: VolumeOperation, volume: OperationVolume, record: ManagedVolume, *, now: float
 ) -> ManagedVolume:
-    """Go back to the source. No task has written to the new copy, but the destination may have activated it."""
+    """Revert to the source. No task has written to the new copy, but the destination may have activated it."""
     node_id = operation.destination_node_id
     if node_id == operation.source_node_id:
         # The volume has either the old or the restored data. The old data is never under the new copy's id, so that

@@ -47,7 +47,7 @@ def _labelled_uses(snapshot: Snapshot, service: Service) -> Iterator[tuple[str, 
     """Yield a volume's name and policy, with the id of a node that has it, or "" if no task shows where it is."""
     for mount in labelled_mounts(service.spec.task_template):
         if any(backup_label_problems(mount)):
-            continue  # an older version has stored them unchecked
+            continue  # an older version stored these labels without validation
         policy = policy_of(mount)
         yield expand_placeholders(mount.source, slot_values(service.spec.name)), policy, ""
         for task in snapshot.tasks_of_service(service.id):
@@ -55,13 +55,13 @@ def _labelled_uses(snapshot: Snapshot, service: Service) -> Iterator[tuple[str, 
                 continue
             node, revision = data_node(snapshot, task.node_id), snapshot.revision_of(task)
             name = name_on_node(expand_placeholders(mount.source, slot_values(service.spec.name, task.slot)), node)
-            is_there = (
+            has_data = (
                 has_run(task)
                 and revision is not None
                 and name in volumes_on_node(revision, task.slot, node)
                 and relocation_of(snapshot, name, task.node_id, used_at=placed_at(task)) is None
             )
-            yield name, policy, node.id if node is not None and is_there else ""
+            yield name, policy, node.id if node is not None and has_data else ""
 
 
 def policy_changes(snapshot: Snapshot, labelled: Mapping[str, LabelledVolume], *, now: float) -> Iterator[Change]:
@@ -89,7 +89,7 @@ def policy_changes(snapshot: Snapshot, labelled: Mapping[str, LabelledVolume], *
 
 
 def with_policy(volume: ManagedVolume, policy: BackupPolicy, *, now: float) -> ManagedVolume:
-    """Return the record with a policy. A new target gets its first backup soon, and the old one's errors end."""
+    """Return the record with a policy. A new target is backed up to soon, and the old target's errors are cleared."""
     if policy.target == volume.policy.target:
         return replace(volume, policy=policy)
     status = BackupStatus(volume.status.attempted_at, volume.status.succeeded_at)

@@ -27,14 +27,14 @@ from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
 SETS_PER_PLAN: Final = 16
-"""The most volumes in one plan, since each is compared with all nodes. The next plan takes the rest."""
+"""The maximum number of sets in one plan, since each is compared with all nodes. The next plan takes the rest."""
 
 FIRST_TASK_SECONDS: Final = 1.0
 FIRST_TASK_POLL_SECONDS: Final = 0.05
 """A service's first task is written just after its volumes, and the leader's volume loop does not follow tasks."""
 
 AFTER_RESTORE_SECONDS: Final = 600.0
-"""For how long after a restore of the managers creations wait for nodes that are connecting."""
+"""After the managers are restored, how long the creation of volumes waits for nodes that are connecting."""
 
 
 def plan_provisioning(
@@ -46,7 +46,7 @@ def plan_provisioning(
     used_bytes: Mapping[str, int] = NO_FIGURES,
     pools: PoolReports | None = None,
 ) -> Plan:
-    """A forecast has no `pools`, and leaves the stored holds as they are."""
+    """Plan the creation of new volumes. A dry run passes no `pools`, and leaves the stored holds as they are."""
     if changes := (*_policy_changes(snapshot, now), *_converted_homes(snapshot)):
         return Plan(changes, why="cluster volumes were configured or converted")
     new = {volume.name: volume for volume in snapshot.all(ManagedVolume) if is_new(volume)}
@@ -64,9 +64,9 @@ def plan_provisioning(
         if name not in new or started == SETS_PER_PLAN:
             continue
         whole_set = nodes.records_of_set(name)
-        volumes = [new.pop(each.name) for each in whole_set if each.name in new]
+        volumes = [new.pop(vol.name) for vol in whole_set if vol.name in new]
         users = nodes.active_users(volumes)
-        is_busy = any(snapshot.ids_by(VolumeOperation, "volume", each.name) for each in whole_set)
+        is_busy = any(snapshot.ids_by(VolumeOperation, "volume", vol.name) for vol in whole_set)
         if is_busy or any(map(is_held, whole_set)) or not any(map(_is_waiting, users)):
             continue
         failures = failures_by_id.get(volumes[0].id, [])
@@ -74,7 +74,7 @@ def plan_provisioning(
             plan += Plan(recheck_at=due_at)
         elif (node := _node_for(snapshot, nodes, whole_set, failures)) is not None:
             nodes.reserve(volumes, node)
-            converted = [each.name for each in volumes if each.node_id and _must_have_data(snapshot, each, users)]
+            converted = [vol.name for vol in volumes if vol.node_id and _must_have_data(snapshot, vol, users)]
             creation = start_create(snapshot, volumes, node, now, new_id, converted=converted)
             plan += Plan(tuple(creation), why=f"cluster volume {name} is created")
             started += 1
@@ -102,7 +102,7 @@ def _node_for(
 
 
 def _must_have_data(snapshot: Snapshot, volume: ManagedVolume, users: Sequence[VolumeUser]) -> bool:
-    """Whether a missing `local` volume is an error. That of a removed service may have been deleted on purpose."""
+    """Whether a missing `local` volume is an error. A removed service's volume may have been deleted on purpose."""
     return bool(volume.backups) or any(
         volume.name in local_volumes(revision.task_template, revision.service_name, task.slot)
         for user in users
@@ -123,7 +123,7 @@ def _policy_changes(snapshot: Snapshot, now: float) -> Iterator[Change]:
 def _rolled_back_conversions(
     snapshot: Snapshot, new: Mapping[str, ManagedVolume], users: ClusterUsers
 ) -> Iterator[Change]:
-    """An automatic rollback writes only its service, and a volume gets no backups while it awaits its conversion."""
+    """Cancel conversions that an automatic rollback left pending, because such a volume gets no backups."""
     changes = {name: change for name in new if (change := withdraw_conversion(snapshot, new[name], users)) is not None}
     for service in snapshot.services() if changes else ():
         for name, _ in named_mounts(snapshot, service):
@@ -141,9 +141,9 @@ def _converted_homes(snapshot: Snapshot) -> Iterator[Change]:
         # If its service still mounts the volume as `local`, the orchestrator would record it again.
         mounted = {} if service is None else local_volumes(service.spec.task_template, service_name, int(slot))
         expanded = ((source, expand_placeholders(source, values)) for source in home.volumes)
-        kept = tuple(source for source, name in expanded if name not in names or name in mounted)
-        if kept != home.volumes:
-            yield Update(replace(home, volumes=kept)) if kept else Delete("home", home.id, home.version)
+        remaining = tuple(source for source, name in expanded if name not in names or name in mounted)
+        if remaining != home.volumes:
+            yield Update(replace(home, volumes=remaining)) if remaining else Delete("home", home.id, home.version)
 
 
 def is_held(volume: ManagedVolume) -> bool:
@@ -170,7 +170,7 @@ def hold_changes(
 
 
 def _may_report_soon(node: Node, pools: PoolReports, now: float) -> bool:
-    """A node without a pool sends no report, so a connected one gets a fixed time."""
+    """Whether a node's first report may still come. Nodes without a pool send none, so the wait is limited."""
     if node.id in pools.by_node:
         return False
     if node.status.state is NodeState.READY and CLUSTER_VOLUMES in node.description.features:

@@ -38,7 +38,7 @@ _FIRST_PHASES: Final = {
 
 
 def find_record(snapshot: Snapshot, name: str, node_id: str) -> ManagedVolume | None:
-    records = (with_present_node(snapshot, each) for each in snapshot.found_by(ManagedVolume, "volume", name))
+    records = (with_present_node(snapshot, vol) for vol in snapshot.found_by(ManagedVolume, "volume", name))
     return next((record for record in records if record.node_id == node_id), None)
 
 
@@ -52,8 +52,10 @@ def record_for(snapshot: Snapshot, name: str, node_id: str, known_node_name: str
 
 
 def _ids_for(name: str, node_id: str) -> Iterator[str]:
-    """The id is not random, so that two writers who create the same record conflict, and so that a cluster restored
-    from an older state finds the volume's repository. An id is taken if its volume has moved away.
+    """Yield candidate record ids. An id is taken if its volume has moved away.
+
+    They are not random, so that two writers that create the same record conflict, and so that a cluster restored from
+    an older state finds the volume's repository.
     """
     for number in count():
         digest = hashlib.sha256(f"{name} {node_id} {number}".encode()).digest()
@@ -76,8 +78,8 @@ def operation_on(snapshot: Snapshot, name: str, node_id: str) -> VolumeOperation
         return current_operation(snapshot, volume) or restore_reading(snapshot, volume)
     record = find_record(snapshot, name, node_id)
     for operation in snapshot.found_by(VolumeOperation, "node", node_id):
-        for each in operation.volumes:
-            if each.name == name or (record is not None and each.volume_id == record.id):
+        for part in operation.volumes:
+            if part.name == name or (record is not None and part.volume_id == record.id):
                 return operation
     return None
 
@@ -105,9 +107,9 @@ def node_refusal(snapshot: Snapshot, volume: ManagedVolume) -> FailedPreconditio
 def backup_mismatch(volumes: Sequence[ManagedVolume], backup_ids: Sequence[str]) -> tuple[str, str] | None:
     """Return the error and the remedy if these backups, one for each volume, are known to be from different moments."""
     operation_ids = [{backup.id: backup.operation_id for backup in volume.backups} for volume in volumes]
-    if len({known.get(id, "") for known, id in zip(operation_ids, backup_ids, strict=True)}) == 1:
+    if len({by_id.get(id, "") for by_id, id in zip(operation_ids, backup_ids, strict=True)}) == 1:
         return None
-    shared = set(operation_ids[0].values()).intersection(*(known.values() for known in operation_ids)) - {""}
+    shared = set(operation_ids[0].values()).intersection(*(by_id.values() for by_id in operation_ids)) - {""}
     remedy = "If the volumes need not match, restore each alone with --only."
     if ids := [id for id, operation_id in operation_ids[0].items() if operation_id in shared]:
         remedy = f"`pyswarm volume restore {volumes[0].name} {ids[-1]}` restores the last ones that were. {remedy}"

@@ -29,7 +29,9 @@ def end_after_cluster_restore(snapshot: Snapshot, *, now: float) -> Plan:
 
     A committed one continues: its record names the destination, where a task would start empty without the activation.
     """
-    plan = Plan(tuple(Update(kept) for each in snapshot.all(ManagedVolume) if (kept := _kept(snapshot, each)) != each))
+    plan = Plan(
+        tuple(Update(new) for vol in snapshot.all(ManagedVolume) if (new := _cancel_deletions(snapshot, vol)) != vol)
+    )
     if snapshot.cluster is not None and can_store(snapshot, "Cluster.restored_at"):
         plan += Plan((Update(replace(snapshot.cluster, restored_at=now)),))
     for operation in unfinished_operations(snapshot):
@@ -48,7 +50,7 @@ def end_after_cluster_restore(snapshot: Snapshot, *, now: float) -> Plan:
     return plan
 
 
-def _kept(snapshot: Snapshot, volume: ManagedVolume) -> ManagedVolume:
+def _cancel_deletions(snapshot: Snapshot, volume: ManagedVolume) -> ManagedVolume:
     """Withdraw a cluster volume's automatic deletions, which were decided on facts that may no longer hold."""
     if volume.cluster is None or volume.cluster.is_removing:
         return volume

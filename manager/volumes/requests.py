@@ -100,7 +100,7 @@ def move(snapshot: Snapshot, volume: ManagedVolume, *, to_node: str, now: float,
     """Move the volume's set. Without `to_node`, the best node that can run its services is chosen."""
     volumes = lookup.whole_set(snapshot, volume)
     lookup.check_available(snapshot, volumes)
-    names = [each.name for each in volumes]
+    names = [vol.name for vol in volumes]
     for service in services_using(snapshot, names, volume.node_id):
         if service.spec.mode.is_per_node:
             raise FailedPrecondition(
@@ -152,7 +152,7 @@ def discard(snapshot: Snapshot, volume: ManagedVolume, copy_id: str) -> Plan:
             remedy="Try again when the node is up. If it is lost, remove it with `pyswarm node rm` first.",
         )
     discarded = replace(copy, state=CopyState.DISCARDING, retry=JobRetry())
-    copies = tuple(discarded if each is copy else each for each in volume.copies)
+    copies = tuple(discarded if c is copy else c for c in volume.copies)
     return Plan((Update(replace(volume, copies=copies)),), why=f"copy {copy.id} of volume {volume.name} is discarded")
 
 
@@ -198,7 +198,7 @@ def one_operation(snapshot: Snapshot, reference: str) -> VolumeOperation:
     """Return the operation with this id or unique id prefix."""
     if (operation := snapshot.find(VolumeOperation, reference)) is not None:
         return operation
-    matches = [each for each in snapshot.all(VolumeOperation) if reference and each.id.startswith(reference)]
+    matches = [op for op in snapshot.all(VolumeOperation) if reference and op.id.startswith(reference)]
     if not matches:
         raise NotFound(
             f"no such volume operation: {reference}",

@@ -16,9 +16,9 @@ _SNAPSHOT_ID: Final = re.compile(r"[0-9a-f]{8,64}")
 
 
 class Origin(NamedTuple):
-    """A backup in a `target`, the latest without an `id`; or a snapshot or copy on `node_id`.
+    """The data to restore: a backup in `target` (the latest if `id` is empty), or a snapshot or copy on `node_id`.
 
-    A `repository` is given for a backup of another volume, such as a removed one of the same name.
+    `repository` is set for a backup of another volume, such as a removed volume of the same name.
     """
 
     id: str = ""
@@ -33,12 +33,12 @@ def find_origin(snapshot: Snapshot, volume: ManagedVolume, id: str) -> Origin:
 
 def restored_together(snapshot: Snapshot, volume: ManagedVolume, origin: Origin) -> list[ManagedVolume]:
     """Return the volume, and those of its set whose present data would not match the restored data."""
-    others = [each for each in lookup.whole_set(snapshot, volume)[1:] if not is_new(each)]
+    others = [vol for vol in lookup.whole_set(snapshot, volume)[1:] if not is_new(vol)]
     if volume.cluster is not None and origin.id and origin.id == volume.cluster.copy_id:
-        others = [each for each in others if each.cluster is not None and each.cluster.conflict]
+        others = [vol for vol in others if vol.cluster is not None and vol.cluster.conflict]
     elif origin.target and is_lost(snapshot.node(volume.node_id)) and lookup.target_name_of(snapshot, volume):
         # A volume without backups stays on the lost node, and its tasks keep waiting for it.
-        others = [each for each in others if lookup.target_name_of(snapshot, each)]
+        others = [vol for vol in others if lookup.target_name_of(snapshot, vol)]
     return [volume, *others]
 
 
@@ -47,7 +47,7 @@ def matching_ids(volumes: Sequence[ManagedVolume], origin: Origin) -> list[str]:
     first, ids = volumes[0], [origin.id]
     if not origin.id:
         # The repositories may have later backups than the records, so results.py checks again.
-        if mismatch := backup_mismatch(volumes, [_latest_id_in(origin.target, each) for each in volumes]):
+        if mismatch := backup_mismatch(volumes, [_latest_id_in(origin.target, vol) for vol in volumes]):
             raise FailedPrecondition(mismatch[0], remedy=mismatch[1])
         return ids * len(volumes)
     for other in volumes[1:]:
@@ -64,21 +64,21 @@ def matching_ids(volumes: Sequence[ManagedVolume], origin: Origin) -> list[str]:
 
 
 def _latest_id_in(target: str, volume: ManagedVolume) -> str:
-    return next((each.id for each in reversed(volume.backups) if each.target in ("", target)), "")
+    return next((backup.id for backup in reversed(volume.backups) if backup.target in ("", target)), "")
 
 
 def _counterparts(volume: ManagedVolume, origin: Origin, other: ManagedVolume) -> list[str]:
     if origin.target:
-        operation_ids = {each.operation_id for each in volume.backups if each.id == origin.id} - {""}
-        return [each.id for each in other.backups if each.operation_id in operation_ids]
+        operation_ids = {backup.operation_id for backup in volume.backups if backup.id == origin.id} - {""}
+        return [backup.id for backup in other.backups if backup.operation_id in operation_ids]
     if volume.cluster is not None and other.cluster is not None and origin.id == volume.cluster.copy_id:
         return [other.cluster.copy_id]
-    copies = [each for each in other.copies if each.node_id == origin.node_id and each.state is CopyState.RETAINED]
+    copies = [copy for copy in other.copies if copy.node_id == origin.node_id and copy.state is CopyState.RETAINED]
     # A snapshot has the same id in each volume, also after it has become a retained copy.
-    if matching_snapshots(other, origin.id) or any(each.id == origin.id for each in copies):
+    if matching_snapshots(other, origin.id) or any(copy.id == origin.id for copy in copies):
         return [origin.id]
-    keys = [_retention_key(each) for each in volume.copies if each.id == origin.id]
-    return [each.id for each in copies if _retention_key(each) in keys]
+    keys = [_retention_key(copy) for copy in volume.copies if copy.id == origin.id]
+    return [copy.id for copy in copies if _retention_key(copy) in keys]
 
 
 def _retention_key(copy: VolumeCopy) -> tuple[float, str, bool]:
@@ -87,7 +87,7 @@ def _retention_key(copy: VolumeCopy) -> tuple[float, str, bool]:
 
 
 def _latest_backup(snapshot: Snapshot, volume: ManagedVolume) -> Origin:
-    """The node takes the latest from the repository, which may have more than the record lists."""
+    """Return an origin without an id: the node picks the latest in the repository, which may be unrecorded."""
     if backups := lookup.available_backups(snapshot, volume):
         return Origin(target=backups[-1].target or volume.policy.target)
     if volume.backups:
@@ -103,8 +103,8 @@ def _latest_backup(snapshot: Snapshot, volume: ManagedVolume) -> Origin:
 
 def _named_origin(snapshot: Snapshot, volume: ManagedVolume, id: str) -> Origin:
     # Records have restic's short ids, and users may give its long ones.
-    backups = [each for each in volume.backups if each.id.startswith(id) or id.startswith(each.id)]
-    copies = [each for each in volume.copies if each.id.startswith(id)]
+    backups = [backup for backup in volume.backups if backup.id.startswith(id) or id.startswith(backup.id)]
+    copies = [copy for copy in volume.copies if copy.id.startswith(id)]
     in_pool = _pool_origins(snapshot, volume, id)
     if (count := len(backups) + len(copies) + len(in_pool)) > 1:
         raise InvalidArgument(f"{id} is ambiguous: it matches {count} backups and copies", remedy="Use the full ID.")
@@ -135,7 +135,7 @@ def _pool_origins(snapshot: Snapshot, volume: ManagedVolume, id: str) -> list[Or
     if (cluster := volume.cluster) is None:
         return []
     node_id = (has_failed_primary(snapshot, volume) and cluster.standby_node_id) or volume.node_id
-    origins = [Origin(each.id, node_id=node_id) for each in matching_snapshots(volume, id)]
+    origins = [Origin(snap.id, node_id=node_id) for snap in matching_snapshots(volume, id)]
     if cluster.conflict and cluster.copy_id.startswith(id):
         origins.append(Origin(cluster.copy_id, node_id=volume.node_id))
     return origins

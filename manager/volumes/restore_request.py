@@ -85,7 +85,7 @@ def _restore(
         )
     why = f"a restore of volume {volume.name} was requested"
     parts = [
-        replace(part_of(each), backup_id=id) for each, id in zip(volumes, matching_ids(volumes, origin), strict=True)
+        replace(part_of(vol), backup_id=id) for vol, id in zip(volumes, matching_ids(volumes, origin), strict=True)
     ]
     if origin.repository:
         parts[0] = replace(parts[0], repository=origin.repository)
@@ -100,7 +100,7 @@ def _restore(
         node_id = node_id or _default_node(snapshot, volume, [volume.name])
         _check_replacement(snapshot, volumes, origin, node_id)
         parts = [
-            replace(each, new_copy_id=new_id(), old_copy_id=new_id(), displaced_copy_id=new_id()) for each in parts
+            replace(part, new_copy_id=new_id(), old_copy_id=new_id(), displaced_copy_id=new_id()) for part in parts
         ]
     operation = replace(
         new_operation(OperationKind.RESTORE, new_id(), volumes, now=now),
@@ -113,7 +113,7 @@ def _restore(
 
 def unchanged_volumes(snapshot: Snapshot, volume: ManagedVolume, operation: VolumeOperation) -> list[str]:
     """Return the names of the volumes, of any driver, that the same tasks mount and the restore leaves as they are."""
-    restored = {each.name for each in operation.volumes}
+    restored = {part.name for part in operation.volumes}
     names = set(volume_set(snapshot, volume.name, volume.node_id))
     for task in tasks_using(snapshot, restored, volume.node_id):
         if (revision := snapshot.revision_of(task)) is not None:
@@ -145,7 +145,7 @@ def _restore_in_pool(
             remedy="Install btrfs-progs there, or choose another node with --to.",
         )
     if not new_name and node_id != volume.node_id:
-        if all(is_healthy(snapshot, each) for each in volumes):
+        if all(is_healthy(snapshot, vol) for vol in volumes):
             _check_replacement(snapshot, volumes, origin, node_id)
         else:
             _check_destination(snapshot, volumes, origin, node_id)
@@ -171,7 +171,7 @@ def _default_node(snapshot: Snapshot, volume: ManagedVolume, names: list[str]) -
         names = list(volume_set(snapshot, volume.name, volume.node_id))
     related = mounted_with(snapshot, names, volume.node_id)
     for operation in snapshot.found_by(VolumeOperation, "node", volume.node_id):
-        if operation.kind is OperationKind.RESTORE and any(each.name in related for each in operation.volumes):
+        if operation.kind is OperationKind.RESTORE and any(part.name in related for part in operation.volumes):
             return operation.destination_node_id
     for name in sorted(related) if volume.cluster is None else ():
         if (restored := find_cluster_volume(snapshot, name)) and _is_ready(snapshot, restored.node_id):
@@ -185,13 +185,13 @@ def _default_node(snapshot: Snapshot, volume: ManagedVolume, names: list[str]) -
 
 
 def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], origin: Origin, node_id: str) -> None:
-    volume, names = volumes[0], {each.name for each in volumes}
+    volume, names = volumes[0], {vol.name for vol in volumes}
     if node_id == volume.node_id:
         lookup.check_available(snapshot, volumes)
         return
     if not is_lost(snapshot.node(volume.node_id)):
         lookup.check_available(snapshot, volumes)
-        if others := [each.name for each in lookup.whole_set(snapshot, volume) if each.name not in names]:
+        if others := [vol.name for vol in lookup.whole_set(snapshot, volume) if vol.name not in names]:
             raise FailedPrecondition(
                 f"volume {volume.name} must stay on one node with {', '.join(others)}, which the same tasks mount",
                 remedy=f"Move them all with `pyswarm volume move {volume.name}` first, or restore with --as NEW.",
@@ -201,14 +201,14 @@ def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], ori
 
 def _check_destination(snapshot: Snapshot, volumes: Sequence[ManagedVolume], origin: Origin, node_id: str) -> None:
     """A copy can be restored only where it is, which is often a drained node. The volume can move on from there."""
-    is_rescue = bool(origin.node_id) and any(is_unusable(snapshot, each) for each in volumes)
+    is_rescue = bool(origin.node_id) and any(is_unusable(snapshot, vol) for vol in volumes)
     lookup.check_destination(snapshot, volumes, node_id, with_tasks=not is_rescue)
 
 
 def _check_backup_is_newest(snapshot: Snapshot, volume: ManagedVolume) -> None:
     sources = data_sources(snapshot, volume)
     # A standby that has never reported a snapshot does not count.
-    if newer := [each for each in newer_sources(sources, SourceKind.BACKUP) if each.data_at]:
+    if newer := [source for source in newer_sources(sources, SourceKind.BACKUP) if source.data_at]:
         message = f"volume {volume.name} has a {newer[0].kind.value}, which may have newer data than any backup"
     elif not snapshot.count("target") and not volume.backups:
         message = f"volume {volume.name} has no backups"
@@ -219,9 +219,9 @@ def _check_backup_is_newest(snapshot: Snapshot, volume: ManagedVolume) -> None:
 
 def _check_node(snapshot: Snapshot, volume: ManagedVolume, node_id: str) -> None:
     """A volume under a new name has no services, so any node that can run the job will do."""
-    if why_not := refusal_of_destination(snapshot, (), node_id, node_id):
+    if reason := refusal_of_destination(snapshot, (), node_id, node_id):
         raise FailedPrecondition(
-            f"volume {volume.name} cannot be restored there: {why_not}",
+            f"volume {volume.name} cannot be restored there: {reason}",
             remedy="Upgrade the node and bring it online, or restore a backup on another node with --to.",
         )
 
@@ -230,5 +230,5 @@ def _check_unused(snapshot: Snapshot, name: str) -> None:
     check_volume_name(name)
     running = snapshot.found_by(VolumeOperation, "running", YES)
     is_known = nodes_with_volume(snapshot, name) or find_cluster_volume(snapshot, name)
-    if is_known or any(each.name == name for one in running for each in one.volumes):
+    if is_known or any(part.name == name for op in running for part in op.volumes):
         raise AlreadyExists(f"a volume {name} already exists", remedy="Choose another name for --as.")

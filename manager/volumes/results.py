@@ -42,7 +42,7 @@ from pyswarm.proto.model.volumes import (
 )
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
-_OLDEST_LISTED: Final = 100
+_OLDEST_BACKUPS_KEPT: Final = 100
 
 TEXT_LENGTH_MAX: Final = 2000
 _ID_LENGTH_MAX: Final = 64
@@ -68,7 +68,7 @@ def apply_result(snapshot: Snapshot, node_id: str, result: pb.VolumeJobResult, *
     if not error and job.action == pb.VolumeJob.SERVE:
         return Plan()
     names = [volume.name for volume in operation.volumes]
-    if not error and job.action not in _WITHOUT_DETAILS and [each.name for each in result.volumes] != names:
+    if not error and job.action not in _WITHOUT_DETAILS and [vol.name for vol in result.volumes] != names:
         error, remedy = "its report does not cover the job's volumes", "Check the logs of that node's agent."
     if not error:
         return _after_success(snapshot, job, result, now)
@@ -98,7 +98,7 @@ def _after_cleanup(job: CleanupJob, result: pb.VolumeJobResult, error: str, now:
             volume = without_copy(volume, retained.id)
     if job.action == pb.VolumeJob.DISCARD or (result.volumes and not result.volumes[0].has_replaced):
         return without_copy(volume, copy.id)
-    size_bytes = max((each.replaced_size_bytes or each.size_bytes for each in result.volumes), default=0)
+    size_bytes = max((vol.replaced_size_bytes or vol.size_bytes for vol in result.volumes), default=0)
     return with_copies(volume, replace(copy, state=CopyState.RETAINED, size_bytes=size_bytes, retry=JobRetry()))
 
 
@@ -114,7 +114,7 @@ def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobRe
         return after_precopy(snapshot, job.operation, result.pause_seconds, now=now)
     if job.action == pb.VolumeJob.COMPARE:
         return after_comparison(snapshot, job.operation, now=now)
-    results = {each.name: each for each in result.volumes}
+    results = {vol.name: vol for vol in result.volumes}
     volumes = tuple(
         replace(
             volume,
@@ -139,7 +139,7 @@ def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobRe
     ]
     if operation.phase is OperationPhase.RUNNING:
         return enter(operation, OperationPhase.SUCCEEDED, records, now=now)
-    if len(records) > 1 and (mismatch := backup_mismatch(records, [each.backup_id for each in volumes])):
+    if len(records) > 1 and (mismatch := backup_mismatch(records, [vol.backup_id for vol in volumes])):
         return fail(snapshot, operation, *mismatch, now=now, changed=records)
     phase = OperationPhase.ACTIVATING if is_beside(snapshot, operation) else OperationPhase.STOPPING
     return enter(operation, phase, records, now=now)
@@ -148,10 +148,10 @@ def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobRe
 def _after_repository_job(
     snapshot: Snapshot, operation: VolumeOperation, volume: ManagedVolume, result: pb.JobVolumeResult, now: float
 ) -> ManagedVolume:
-    """Replace the list of this target's backups. What the node's listing lacks is carried over."""
-    known = {backup.id: backup for backup in volume.backups if backup.target == operation.target}
+    """Replace the list of this target's backups. Fields that the node's listing lacks keep their stored values."""
+    stored_by_id = {backup.id: backup for backup in volume.backups if backup.target == operation.target}
     if operation.kind is OperationKind.BACKUP:
-        known[result.backup_id] = Backup(
+        stored_by_id[result.backup_id] = Backup(
             size_bytes=result.size_bytes, pause_seconds=operation.pause_seconds, operation_id=operation.id
         )
         # A backup to another target must not hide that the scheduled ones are failing or overdue.
@@ -163,7 +163,7 @@ def _after_repository_job(
     may_store_protection = can_store(snapshot, "Backup.is_protected")
     for message in result.backups:
         backup = from_message(message, Backup)
-        stored = known.get(backup.id, backup)
+        stored = stored_by_id.get(backup.id, backup)
         backups.append(
             replace(
                 backup,
@@ -180,12 +180,9 @@ def _after_repository_job(
 
 
 def _within_limit(backups: Sequence[Backup]) -> tuple[Backup, ...]:
-    """Trim the list by dropping backups from the middle.
-
-    The last two days of a frequent schedule can fill the list by themselves.
-    """
+    """Trim the list from the middle, because the last two days of a frequent schedule can fill it by themselves."""
     by_priority = sorted(
-        range(len(backups)), key=lambda index: (backups[index].is_protected, index < _OLDEST_LISTED, index)
+        range(len(backups)), key=lambda index: (backups[index].is_protected, index < _OLDEST_BACKUPS_KEPT, index)
     )
     return tuple(backups[index] for index in sorted(by_priority[-BACKUPS_MAX:]))
 
@@ -236,16 +233,16 @@ def after_comparison(snapshot: Snapshot, operation: VolumeOperation, *, now: flo
 def after_snapshot(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Plan:
     records = []
     for part, record in records_of(snapshot, operation):
-        taken = VolumeSnapshot(part.new_copy_id, operation.label, now, operation.reason == SCHEDULE_REASON)
-        record = with_cluster(record, snapshot_error="") if taken.is_scheduled else record
-        records.append(with_cluster(record, snapshots=(*cluster_of(record).snapshots, taken)))
+        snap = VolumeSnapshot(part.new_copy_id, operation.label, now, operation.reason == SCHEDULE_REASON)
+        record = with_cluster(record, snapshot_error="") if snap.is_scheduled else record
+        records.append(with_cluster(record, snapshots=(*cluster_of(record).snapshots, snap)))
     return enter(operation, OperationPhase.SUCCEEDED, records, now=now)
 
 
 def after_pool_job(job: PoolJob, retry: JobRetry | None) -> Plan:
     """`retry` is None after a success."""
     volume, cluster = job.volume, cluster_of(job.volume)
-    jobs = tuple(each for each in cluster.pending_jobs if each != job.pending)
+    jobs = tuple(other for other in cluster.pending_jobs if other != job.pending)
     why = f"volume job {job.id}: {'done' if retry is None else retry.error}"
     if retry is not None:
         jobs += (replace(job.pending, retry=retry),)

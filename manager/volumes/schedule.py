@@ -64,28 +64,28 @@ def next_verify_at(volume: ManagedVolume) -> float | None:
 def _plan_node(
     snapshot: Snapshot, node_id: str, volumes: Sequence[ManagedVolume], now: float, new_id: Callable[[], str]
 ) -> Plan:
-    """What is due but has to wait needs no timer: the end of an operation, or a node's return, is a write."""
+    """Start a node's due operations. Those that must wait need no timer: whatever unblocks them is a store write."""
     backup_at = {volume.id: next_backup_at(volume) for volume in volumes}
     verify_at = {volume.id: at for volume in volumes if (at := next_verify_at(volume)) is not None}
     recheck_at = min((at for at in (*backup_at.values(), *verify_at.values()) if at > now), default=None)
     operations = snapshot.found_by(VolumeOperation, "node", node_id)
-    busy = {each.volume_id for operation in operations for each in operation.volumes}
-    busy.update(each.id for each in volumes if each.cluster is not None and restore_reading(snapshot, each))
-    due = sorted((each for each in volumes if backup_at[each.id] <= now), key=lambda each: backup_at[each.id])
+    busy = {part.volume_id for operation in operations for part in operation.volumes}
+    busy.update(vol.id for vol in volumes if vol.cluster is not None and restore_reading(snapshot, vol))
+    due = sorted((vol for vol in volumes if backup_at[vol.id] <= now), key=lambda vol: backup_at[vol.id])
 
     if node_refusal(snapshot, volumes[0]) is not None:
         failures = tuple(_failed_attempt(snapshot, volume, now) for volume in due if volume.id not in busy)
         return Plan(failures, recheck_at, "a node cannot back up its volumes" if failures else "")
 
     changes: list[Change] = []
-    room = OPERATIONS_PER_NODE_MAX - len(operations)
+    free_slots = OPERATIONS_PER_NODE_MAX - len(operations)
     to_verify = [volume for volume in volumes if verify_at.get(volume.id, now + 1) <= now < backup_at[volume.id]]
     for kind, candidates in ((OperationKind.BACKUP, due), (OperationKind.VERIFY, to_verify)):
         for volume in candidates:
-            if room <= 0 or volume.id in busy:
+            if free_slots <= 0 or volume.id in busy:
                 continue
             group = _backed_up_with(snapshot, volume, volumes, due) if kind is OperationKind.BACKUP else [volume]
-            if busy.isdisjoint(each.id for each in group):
+            if busy.isdisjoint(vol.id for vol in group):
                 operation = replace(
                     new_operation(kind, new_id(), group, now=now),
                     target=volume.policy.target,
@@ -95,26 +95,26 @@ def _plan_node(
                 if kind is OperationKind.VERIFY and not is_lost(snapshot.node(standby_id)):
                     operation = with_comparison(operation, standby_id)
                 changes += starting(snapshot, operation, group)
-                busy.update(each.id for each in group)
-                room -= 1
+                busy.update(vol.id for vol in group)
+                free_slots -= 1
     return Plan(tuple(changes), recheck_at, "backups or checks are due" if changes else "")
 
 
 def _backed_up_with(
     snapshot: Snapshot, volume: ManagedVolume, volumes: Sequence[ManagedVolume], due: Sequence[ManagedVolume]
 ) -> list[ManagedVolume]:
-    """Return the volumes of the set that share this backup. One without such a policy is never uploaded unasked."""
+    """Return the volumes of the set that share this backup. Volumes without a matching policy are never uploaded."""
     names, policy = set(volume_set(snapshot, volume.name, volume.node_id)), volume.policy
-    due_ids = {each.id for each in due}
+    due_ids = {vol.id for vol in due}
     group = [
-        each
-        for each in volumes
-        if each.name in names
-        and (each.cluster is None) == (volume.cluster is None)
-        and (each.policy.target, each.policy.is_live) == (policy.target, policy.is_live)
-        and (each.policy.schedule == policy.schedule or each.id in due_ids)
+        vol
+        for vol in volumes
+        if vol.name in names
+        and (vol.cluster is None) == (volume.cluster is None)
+        and (vol.policy.target, vol.policy.is_live) == (policy.target, policy.is_live)
+        and (vol.policy.schedule == policy.schedule or vol.id in due_ids)
     ]
-    return sorted(group, key=lambda each: each.name)
+    return sorted(group, key=lambda vol: vol.name)
 
 
 def _failed_attempt(snapshot: Snapshot, volume: ManagedVolume, now: float) -> Change:

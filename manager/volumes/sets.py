@@ -1,8 +1,8 @@
-"""Where a volume is, which volumes and tasks belong to it, and which nodes can take them (pure).
+"""Find a volume's nodes, the volumes and tasks connected with it, and the nodes that can take them (pure).
 
 A *set* is the volumes on one node that are connected by the mounts of tasks, such as a database's data and log. The
 answers agree with the scheduler's, because both read the same evidence (scheduler/volume_locations.py).
-A set has volumes of one driver. For cluster volumes, scheduler/cluster_users.py and cluster_nodes.py answer.
+A set has volumes of one driver. Cluster volumes are handled by scheduler/cluster_users.py and cluster_nodes.py.
 """
 
 from collections.abc import Collection, Iterator
@@ -33,7 +33,7 @@ from pyswarm.proto.model.volumes import CopyState, ManagedVolume, VolumeOperatio
 
 
 class _SlotData(NamedTuple):
-    """The volumes that one slot uses together: those on the node in question, and the nodes that others went to."""
+    """The volumes that one slot uses on a given node, and the nodes to which its other volumes have moved."""
 
     service_name: str
     slot: int
@@ -57,10 +57,10 @@ def nodes_with_volume(snapshot: Snapshot, name: str) -> dict[str, str]:
 
 
 def volume_set(snapshot: Snapshot, name: str, node_id: str) -> tuple[str, ...]:
-    """Return the sorted names of the volumes on a node that are connected with `name`, which is among them."""
+    """Return the sorted names of the volumes on a node that shared mounts connect with `name`, including itself."""
     if (volume := find_cluster_volume(snapshot, name)) is not None:
         records = ClusterNodes(snapshot).records_of_set(name)
-        return tuple(each.name for each in records if each.node_id == volume.node_id)
+        return tuple(vol.name for vol in records if vol.node_id == volume.node_id)
     groups = {slot.volumes for slot in _slots_on(snapshot, node_id)}
     names = {name}
     while connected := [group for group in groups if not names.isdisjoint(group)]:
@@ -70,7 +70,7 @@ def volume_set(snapshot: Snapshot, name: str, node_id: str) -> tuple[str, ...]:
 
 
 def mounted_with(snapshot: Snapshot, names: Collection[str], node_id: str) -> set[str]:
-    """Return these names, and those of either driver that a slot on the node has mounted together with one of them."""
+    """Return these names, plus the volumes of either driver that a slot on the node has mounted alongside them."""
     mounted = set(names)
     for service_name, slot, volumes, _ in _uses_of(snapshot, node_id):
         service = snapshot.service_by_name(service_name)
@@ -106,7 +106,7 @@ def services_using(snapshot: Snapshot, names: Collection[str], node_id: str) -> 
 def refusal_of_destination(
     snapshot: Snapshot, names: Collection[str], source_node_id: str, node_id: str, *, with_tasks: bool = True
 ) -> str:
-    """Return why the volumes, `with_tasks` or alone, cannot go from the source to another node, or "" if they can.
+    """Return why the volumes, with their tasks if `with_tasks`, cannot go to a node, or "".
 
     The text is a clause that names the node, such as "node w2 is drained".
     """
@@ -117,20 +117,20 @@ def refusal_of_destination(
     ):
         if with_tasks:
             return ClusterNodes(snapshot).refusal(volumes, node)
-        why_not = ClusterNodes(snapshot).storage_refusal(volumes, node)
-        return why_not and f"node {node_name(node)} {why_not}"
+        reason = ClusterNodes(snapshot).storage_refusal(volumes, node)
+        return reason and f"node {node_name(node)} {reason}"
     return _Destinations(snapshot, names, source_node_id).refusal(node_id, with_tasks=with_tasks)
 
 
 def choose_destination(snapshot: Snapshot, names: Collection[str], source_node_id: str) -> str:
     """Return the id of the best node for the volumes other than the source, or "" if none can take them.
 
-    If other volumes of the same tasks have gone to a node that is up, no other node will do: the tasks could not start.
+    If other volumes of the same tasks have gone to a node that is up, only that node qualifies: the tasks could not start elsewhere.
     Otherwise it is the node with the fewest volumes, including those on their way to it, and tasks.
     """
     if volumes := _cluster_records(snapshot, names):
         nodes = ClusterNodes(snapshot)
-        rest = (snapshot.node(each.node_id) for each in nodes.records_of_set(volumes[0].name) if each.name not in names)
+        rest = (snapshot.node(vol.node_id) for vol in nodes.records_of_set(volumes[0].name) if vol.name not in names)
         if joined := next((node for node in rest if node and node.id != source_node_id and not is_lost(node)), None):
             return "" if nodes.refusal(volumes, joined) else joined.id
         return best.id if (best := nodes.choose(volumes)) else ""
@@ -139,7 +139,7 @@ def choose_destination(snapshot: Snapshot, names: Collection[str], source_node_i
     def rank(node: Node) -> tuple[bool, int, int, str]:
         volumes = len(snapshot.ids_by(ManagedVolume, "node", node.id))
         operations = snapshot.found_by(VolumeOperation, "node", node.id)
-        volumes += sum(len(each.volumes) for each in operations if each.source_node_id != node.id)
+        volumes += sum(len(op.volumes) for op in operations if op.source_node_id != node.id)
         tasks = sum(task.is_live for task in snapshot.tasks_of_node(node.id))
         return bool(node.status.conditions), volumes, tasks, node.id
 
@@ -196,8 +196,8 @@ class _Destinations:
             return ""
         if with_tasks and not is_ready(info):
             return f"{subject} is {'drained' if node.spec.availability is Availability.DRAIN else 'paused'}"
-        if why_not := self._name_conflict(node_id):
-            return f"{subject} {why_not}"
+        if reason := self._name_conflict(node_id):
+            return f"{subject} {reason}"
         for service, slot in self._users if with_tasks else ():
             name = service.spec.name
             if service.spec.mode.is_per_node:
@@ -206,8 +206,8 @@ class _Destinations:
             if any(".Node." in volume for volume in volumes):
                 return f"service {name} has a .Node placeholder in a volume's name, which would not match on {subject}"
             revision = snapshot.revision(revision_id(service.id, service.spec_version))
-            if revision is not None and (why_not := refusal(info, revision, is_tied=True)):
-                return f"{subject} cannot run service {name}: {why_not}"
+            if revision is not None and (reason := refusal(info, revision, is_tied=True)):
+                return f"{subject} cannot run service {name}: {reason}"
         return ""
 
     def _name_conflict(self, node_id: str) -> str:
@@ -234,19 +234,19 @@ def _users(snapshot: Snapshot, names: Collection[str], node_id: str) -> Iterator
 
 
 def _slots_on(snapshot: Snapshot, node_id: str, *, with_arrivals: bool = True) -> Iterator[_SlotData]:
-    """Yield the slots with data on a node, also those that last ran on a node from which their data has come here."""
+    """Yield the slots with data on a node, including those whose data was moved here after they last ran."""
     node_ids = {node_id}
     if with_arrivals:
         for record in snapshot.found_by(ManagedVolume, "node", node_id):
             node_ids.update(record.former_node_ids)
         homes = snapshot.all(VolumeHome)
-        node_ids.update(home.node_id for home in homes if _present_id(snapshot, home.node_id) == node_id)
+        node_ids.update(home.node_id for home in homes if _current_node_id(snapshot, home.node_id) == node_id)
     for ran_on in sorted(node_ids):
         for service_name, slot, volumes, used_at in _uses_of(snapshot, ran_on):
             nodes: dict[str, str] = {}
             for volume in (name for name in volumes if find_cluster_volume(snapshot, name) is None):
                 relocation = relocation_of(snapshot, volume, ran_on, used_at=used_at)
-                nodes[volume] = _present_id(snapshot, ran_on if relocation is None else relocation.node_id)
+                nodes[volume] = _current_node_id(snapshot, ran_on if relocation is None else relocation.node_id)
             if here := frozenset(volume for volume, id in nodes.items() if id == node_id):
                 yield _SlotData(service_name, slot, here, frozenset(nodes.values()) - {node_id})
 
@@ -275,6 +275,6 @@ def _uses_of(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, int, list[
         yield service_name, int(slot), [name for name in names if "{{" not in name], home.updated_at
 
 
-def _present_id(snapshot: Snapshot, node_id: str) -> str:
+def _current_node_id(snapshot: Snapshot, node_id: str) -> str:
     node = data_node(snapshot, node_id)
     return node_id if node is None else node.id

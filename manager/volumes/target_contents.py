@@ -92,7 +92,7 @@ def default_target(snapshot: Snapshot, records: Iterable[ManagedVolume]) -> Back
 
 
 def snapshot_path(path: str) -> str:
-    """Return where restic has a path that is given from the volume's root. Raises InvalidArgument."""
+    """Convert a path relative to the volume's root to its path in a restic snapshot. Raises InvalidArgument."""
     parts = [part for part in path.split("/") if part not in ("", ".")]
     if ".." in parts or "\0" in path or len(path.encode()) > _PATH_BYTES_MAX:
         raise InvalidArgument(
@@ -123,7 +123,7 @@ def check_protectable(snapshot: Snapshot, target: str, volumes: Iterable[TargetV
     repositories = {volume.repository for volume in volumes}
     for operation in unfinished_operations(snapshot):
         is_writing = operation.target == target and operation.kind is not OperationKind.RESTORE
-        if is_writing and (busy := [each.name for each in operation.volumes if each.repository in repositories]):
+        if is_writing and (busy := [part.name for part in operation.volumes if part.repository in repositories]):
             raise FailedPrecondition(
                 f"a {operation.kind.name.lower()} of volume {busy[0]} is in progress (operation {operation.id})",
                 remedy=f"Run this command again when it has ended, or after `pyswarm volume cancel {busy[0]}`.",
@@ -133,16 +133,18 @@ def check_protectable(snapshot: Snapshot, target: str, volumes: Iterable[TargetV
 def record_protection(
     snapshot: Snapshot, target: str, backups: Sequence[tuple[TargetVolume, str]], *, is_protected: bool
 ) -> Plan:
-    """Show in the volumes' records what the markers now say about these backups, given by their short ids."""
+    """Update the volumes' records to match the protection markers of these backups, given by their short ids."""
     changes = []
     for volume, backup_id in backups:
         if (record := record_of(snapshot, volume)) is not None:
-            listed = tuple(
-                replace(each, is_protected=is_protected) if (each.target, each.id) == (target, backup_id) else each
-                for each in record.backups
+            updated = tuple(
+                replace(backup, is_protected=is_protected)
+                if (backup.target, backup.id) == (target, backup_id)
+                else backup
+                for backup in record.backups
             )
-            if listed != record.backups:
-                changes.append(Update(replace(record, backups=listed)))
+            if updated != record.backups:
+                changes.append(Update(replace(record, backups=updated)))
     return Plan(tuple(changes), why="the protection of backups was changed")
 
 
@@ -198,7 +200,7 @@ def _replaced_volume(snapshot: Snapshot, destination: RestoreDestination) -> Man
             remedy="Give --replace, which keeps any data that it has as a retained copy. Or restore beside it with "
             "--as NAME.",
         )
-    others = [each.name for each in lookup.whole_set(snapshot, volume)[1:]]
+    others = [vol.name for vol in lookup.whole_set(snapshot, volume)[1:]]
     if others and any(task.is_wanted for task in tasks_using(snapshot, [volume.name], volume.node_id)):
         raise FailedPrecondition(
             f"running tasks mount volume {volume.name} with {', '.join(others)}, whose data would not match",

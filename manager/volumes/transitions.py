@@ -1,4 +1,4 @@
-"""Advance volume operations on time, tasks and nodes; cancel them; prune the finished ones (pure).
+"""Advance volume operations as time passes and tasks and nodes change; also cancel and prune them (pure).
 
 results.py applies what nodes report, and phases.py builds the writes.
 """
@@ -40,8 +40,7 @@ FINISHED_MAX: Final = 1000
 """How long, and how many, finished operations are kept so that clients can read the outcome."""
 
 TASK_POLL_SECONDS: Final = 0.1
-"""The polling interval while tasks stop. Polling one node's tasks costs less than watching all tasks.
-"""
+"""The polling interval while tasks stop. Polling one node's tasks costs less than watching all tasks."""
 
 HANDOVER_POLL_SECONDS: Final = 0.02
 HANDOVER_SECONDS: Final = 3.0
@@ -66,7 +65,7 @@ def advance(snapshot: Snapshot, operation_id: str, *, leading_since: float, now:
         return fail(snapshot, operation, *problem, now=now)
     waiting = Plan()
     for node_id in _required_nodes(operation):
-        deadline = _given_up_at(snapshot, node_id, leading_since, now)
+        deadline = _node_deadline(snapshot, node_id, leading_since, now)
         if (deadline is not None and deadline <= now) or not can_run_jobs(snapshot, node_id):
             return fail(snapshot, operation, *_node_problem(snapshot, node_id), now=now)
         waiting += Plan(recheck_at=deadline)
@@ -80,7 +79,7 @@ def cancel(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Pla
 
     Raises FailedPrecondition otherwise, or if the operation has succeeded. Cancelling it again changes nothing.
     """
-    subject = f"the {operation.kind.name.lower()} of volume {', '.join(each.name for each in operation.volumes)}"
+    subject = f"the {operation.kind.name.lower()} of volume {', '.join(part.name for part in operation.volumes)}"
     if operation.phase is OperationPhase.SUCCEEDED:
         raise FailedPrecondition(f"cannot cancel {subject}: it has already succeeded")
     if operation.phase in (OperationPhase.REVERTING, OperationPhase.FAILED):
@@ -116,8 +115,8 @@ def plan_takeover(snapshot: Snapshot, node_id: str, decide: Callable[[Snapshot],
         return decide(snapshot)
     plan = decide(snapshot.with_changes(failures.changes, version=snapshot.version + 1))
     failed_ids = {change.object.id for change in failures.changes if isinstance(change, Update)}
-    own = [change for change in plan.changes if not (isinstance(change, Update) and change.object.id in failed_ids)]
-    return replace(plan, changes=(*own, *failures.changes))
+    changes = [change for change in plan.changes if not (isinstance(change, Update) and change.object.id in failed_ids)]
+    return replace(plan, changes=(*changes, *failures.changes))
 
 
 def tidy_volume(snapshot: Snapshot, volume_id: str, *, now: float) -> Plan:
@@ -143,9 +142,9 @@ def tidy_volume(snapshot: Snapshot, volume_id: str, *, now: float) -> Plan:
 def prune_operations(snapshot: Snapshot, *, now: float) -> Plan:
     finished = [operation for operation in snapshot.all(VolumeOperation) if operation.is_finished]
     finished.sort(key=lambda operation: operation.phase_since, reverse=True)
-    kept = [operation for operation in finished[:FINISHED_MAX] if operation.phase_since + FINISHED_SECONDS > now]
-    deletions = tuple(Delete("operation", operation.id) for operation in finished[len(kept) :][-FINISHED_MAX:])
-    recheck_at = kept[-1].phase_since + FINISHED_SECONDS if kept else None
+    retained = [operation for operation in finished[:FINISHED_MAX] if operation.phase_since + FINISHED_SECONDS > now]
+    deletions = tuple(Delete("operation", operation.id) for operation in finished[len(retained) :][-FINISHED_MAX:])
+    recheck_at = retained[-1].phase_since + FINISHED_SECONDS if retained else None
     return Plan(deletions, recheck_at, "finished volume operations have expired" if deletions else "")
 
 
@@ -185,7 +184,7 @@ def _cluster_problem(snapshot: Snapshot, operation: VolumeOperation) -> tuple[st
         if record.cluster is not None and record.cluster.conflict and not resolves_conflict:
             remedy = f"Choose the data to continue from with `pyswarm volume restore {record.name} ID`."
             return f"volume {record.name} is in conflict: {record.cluster.conflict}", remedy
-    if operation.kind is OperationKind.FAILOVER and not any(may_fail_over(snapshot, each) for each in records):
+    if operation.kind is OperationKind.FAILOVER and not any(may_fail_over(snapshot, vol) for vol in records):
         return f"node {records[0].node_name} is back", "The volume continues there, and no writes are lost."
     return None
 
@@ -197,7 +196,7 @@ def _required_nodes(operation: VolumeOperation) -> Iterator[str]:
         yield operation.destination_node_id
 
 
-def _given_up_at(snapshot: Snapshot, node_id: str, leading_since: float, now: float) -> float | None:
+def _node_deadline(snapshot: Snapshot, node_id: str, leading_since: float, now: float) -> float | None:
     """Return when operations stop waiting for a node that is down or removed; None if it is up."""
     node = snapshot.node(node_id)
     if node is None:
@@ -224,7 +223,7 @@ def _finish_stopping(snapshot: Snapshot, operation: VolumeOperation, leading_sin
     names = [volume.name for volume in operation.volumes]
     for node_id in sorted({operation.source_node_id, operation.destination_node_id}):
         # A restore does not wait for a lost source. What its tasks still write ends up in the retained copy.
-        deadline = _given_up_at(snapshot, node_id, leading_since, now)
+        deadline = _node_deadline(snapshot, node_id, leading_since, now)
         if deadline is None or (deadline > now and operation.kind is not OperationKind.FAILOVER):
             node = snapshot.node(node_id)
             if not all(cannot_have_started(task, node) for task in tasks_using(snapshot, names, node_id)):
@@ -246,8 +245,8 @@ def _finish_stopping(snapshot: Snapshot, operation: VolumeOperation, leading_sin
 
 def _await_activation(snapshot: Snapshot, operation: VolumeOperation, now: float) -> Plan:
     node_id = operation.destination_node_id
-    is_given_up = operation.retry.error and (is_beside(snapshot, operation) or operation.volumes[0].source_volume_id)
-    if is_given_up:
+    is_fatal = operation.retry.error and (is_beside(snapshot, operation) or operation.volumes[0].source_volume_id)
+    if is_fatal:
         return fail(snapshot, operation, operation.error, operation.remedy, now=now)
     if not can_run_jobs(snapshot, node_id):
         return fail(snapshot, operation, *_node_problem(snapshot, node_id), now=now)

@@ -15,16 +15,14 @@ def unrecorded_volumes(snapshot: Snapshot) -> list[ManagedVolume]:
     """Return records that are not stored, one for each volume."""
     services = (service for service in snapshot.services() if is_pinned_to_data(snapshot, service))
     volumes = {volume.id: volume for service in services for volume in _volumes_of(snapshot, service)}
-    return [
-        each for id, each in volumes.items() if not snapshot.find(ManagedVolume, id) and is_unusable(snapshot, each)
-    ]
+    return [vol for id, vol in volumes.items() if not snapshot.find(ManagedVolume, id) and is_unusable(snapshot, vol)]
 
 
 def _volumes_of(snapshot: Snapshot, service: Service) -> Iterator[ManagedVolume]:
-    """Slots that were scaled away do not count, except the first."""
+    """Yield a record for each volume of a service. Slots that were scaled away are skipped, except slot 1."""
     name, template = service.spec.name, service.spec.task_template
     last_tasks = ran_last(snapshot, service.id, volumes_of(template))
     for slot in sorted({1, *(task.slot for task in snapshot.tasks_of_service(service.id) if task.is_live)}):
-        for volume, at in own_volume_nodes(snapshot, template, name, slot, last_tasks.get(slot)).items():
+        for volume, location in own_volume_nodes(snapshot, template, name, slot, last_tasks.get(slot)).items():
             if "{{" not in volume and find_cluster_volume(snapshot, volume) is None:
-                yield record_for(snapshot, volume, at.node_id, at.name)
+                yield record_for(snapshot, volume, location.node_id, location.name)

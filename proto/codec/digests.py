@@ -20,7 +20,7 @@ def digest_of(value: object) -> int:
 
 
 def status_digest(task_id: str, status: TaskStatus) -> int:
-    """Return the digest of what an agent reports of a task. The times are left out, because the leader sets them."""
+    """Return the digest of a task's status. The times are left out, because the leader sets them."""
     return digest_of((task_id, replace(status, timestamp=0.0, running_at=0.0)))
 
 

@@ -52,7 +52,7 @@ _STATUS_OF: Final[Mapping[type[SwarmError], int]] = {
     Internal: INTERNAL,
     Unavailable: 14,
 }
-"""The nearest of these among an error's classes gives its status."""
+"""An error's status is that of its nearest base class in this table."""
 
 ERROR_STATUSES: Final = frozenset(_STATUS_OF.values())
 
@@ -82,15 +82,12 @@ def to_status(error: SwarmError) -> tuple[int, str, tuple[tuple[str, str | bytes
         metadata.append((REASON_KEY, str(error.reason)))
     if isinstance(error, NotLeader) and error.leader:
         metadata.append((LEADER_KEY, error.leader))
-    return status, _shorten(error.message, MESSAGE_BYTES_MAX, outside_ascii=3), tuple(metadata)
+    return status, _shorten(error.message, MESSAGE_BYTES_MAX, escape_bytes=3), tuple(metadata)
 
 
 def from_status(code: int, details: str, metadata: Mapping[str, str | bytes]) -> SwarmError:
     """Convert a peer's status back to its error; `metadata` is the trailing metadata, by key."""
-    known = _classes()
-    cls = known.get(_text(metadata.get(CODE_KEY, "")))
-    if cls is None:
-        cls = _CLASS_OF_STATUS.get(code, Internal)
+    cls = _classes().get(_text(metadata.get(CODE_KEY, ""))) or _CLASS_OF_STATUS.get(code, Internal)
     message = details or f"the peer answered with status {code} and no message"
     # Prefer the peer's remedy; without one, the class's default applies.
     remedy = _text(metadata[REMEDY_KEY]) if REMEDY_KEY in metadata else None
@@ -119,8 +116,8 @@ def _text(value: str | bytes) -> str:
     return value if isinstance(value, str) else value.decode(errors="replace")
 
 
-def _shorten(text: str, most: int, *, outside_ascii: int = 1) -> str:
-    """Truncate the text to at most `most` encoded bytes. An escaped byte counts as `outside_ascii` bytes."""
-    sizes = accumulate(1 if " " <= c <= "~" and c != "%" else outside_ascii * len(c.encode()) for c in text)
-    fits = sum(1 for _ in takewhile(lambda size: size <= most - 3 * outside_ascii, sizes))
-    return text if fits == len(text) else f"{text[:fits]}…"
+def _shorten(text: str, max_bytes: int, *, escape_bytes: int = 1) -> str:
+    """Truncate the text to at most `max_bytes` encoded bytes. An escaped byte counts as `escape_bytes` bytes."""
+    sizes = accumulate(1 if " " <= c <= "~" and c != "%" else escape_bytes * len(c.encode()) for c in text)
+    length = sum(1 for _ in takewhile(lambda size: size <= max_bytes - 3 * escape_bytes, sizes))
+    return text if length == len(text) else f"{text[:length]}…"

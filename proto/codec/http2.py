@@ -17,7 +17,7 @@ _CONNECTION, _STREAM = 0, 1
 _FRAME_HEADER_BYTES: Final = 9
 _MESSAGE_HEADER_BYTES: Final = 5
 _FRAME_BYTES_MAX: Final = 16_384
-"""What every server accepts before it has sent its settings."""
+"""The largest frame that every server accepts before it has sent its settings."""
 _INITIAL_WINDOW_BYTES: Final = 65_535
 _WINDOW_BYTES: Final = 2**31 - 1
 _STATIC_TABLE_SIZE: Final = 61
@@ -45,7 +45,7 @@ class Reply(NamedTuple):
 
 
 def encode_call(method: str, request: bytes, *, timeout_seconds: float, authority: str = "localhost") -> bytes:
-    """Return all that the client sends for a call to `method` (`/package.Service/Method`). Raises Unsupported."""
+    """Return the bytes that the client sends for a call to `method` (`/package.Service/Method`). Raises Unsupported."""
     timeout_ms = int(timeout_seconds * 1000) + 1
     if _MESSAGE_HEADER_BYTES + len(request) > _FRAME_BYTES_MAX or not 0 < timeout_ms < 10**8:
         raise Unsupported("the request or its timeout is too large")
@@ -143,36 +143,36 @@ def _encode_string(text: str) -> bytes:
 
 def _decode_headers(block: bytes) -> Iterator[tuple[str, bytes]]:
     """Yield the fields with literal names. The static table has only HTTP's own names, which no caller needs."""
-    at = 0
-    while at < len(block):
-        first = block[at]
+    offset = 0
+    while offset < len(block):
+        first = block[offset]
         is_indexed, is_table_size_update = first >= 0x80, 0x20 <= first < 0x40
         prefix_bits = 7 if is_indexed else 6 if first >= 0x40 else 5 if is_table_size_update else 4
-        index, at = _decode_integer(block, at, prefix_bits)
+        index, offset = _decode_integer(block, offset, prefix_bits)
         if is_table_size_update:
             continue
         if index > _STATIC_TABLE_SIZE:
             raise Unsupported("a header refers to the dynamic table")
         if not is_indexed:
-            name, at = (b"", at) if index else _decode_string(block, at)
-            value, at = _decode_string(block, at)
+            name, offset = (b"", offset) if index else _decode_string(block, offset)
+            value, offset = _decode_string(block, offset)
             if name:
                 yield name.decode(errors="replace"), value
 
 
-def _decode_string(block: bytes, at: int) -> tuple[bytes, int]:
+def _decode_string(block: bytes, offset: int) -> tuple[bytes, int]:
     """Return the string at this offset, and the offset after it."""
-    length, start = _decode_integer(block, at, 7)
-    if block[at] & 0x80 or start + length > len(block):
+    length, start = _decode_integer(block, offset, 7)
+    if block[offset] & 0x80 or start + length > len(block):
         raise Unsupported("a header is Huffman-coded or truncated")
     return block[start : start + length], start + length
 
 
-def _decode_integer(block: bytes, at: int, prefix_bits: int) -> tuple[int, int]:
+def _decode_integer(block: bytes, offset: int, prefix_bits: int) -> tuple[int, int]:
     """Return the integer at this offset, and the offset after it."""
     mask, value = (1 << prefix_bits) - 1, 0
-    for count, byte in enumerate(block[at : at + 5]):
+    for count, byte in enumerate(block[offset : offset + 5]):
         value += (byte & 0x7F) << 7 * (count - 1) if count else byte & mask
         if byte < 0x80 if count else value < mask:
-            return value, at + count + 1
+            return value, offset + count + 1
     raise Unsupported("an integer in a header is truncated or too large")

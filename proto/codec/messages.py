@@ -75,11 +75,7 @@ _Decoder = Callable[[Any], Any]
 
 
 def to_message(record: Struct, message_class: type[M]) -> M:
-    """Return `record` as a message.
-
-    Raises:
-        InvalidArgument: a value does not fit the wire: a number beyond 64 bits, text that is not Unicode.
-    """
+    """Return `record` as a message. Raises InvalidArgument for a number beyond 64 bits, or invalid Unicode."""
     fields = _encoder(type(record))(record)
     try:
         return message_class(**fields)
@@ -91,11 +87,7 @@ def to_message(record: Struct, message_class: type[M]) -> M:
 
 
 def from_message(message: Message, record_class: type[R]) -> R:
-    """Return `message` as a record.
-
-    Raises:
-        InvalidArgument: it holds a value of an enumeration that this version does not know.
-    """
+    """Return `message` as a record. Raises InvalidArgument for an enum value that this version does not know."""
     check_match(record_class, message.DESCRIPTOR)
     try:
         record = _decoder(record_class)(message)
@@ -109,12 +101,10 @@ def from_message(message: Message, record_class: type[R]) -> R:
 
 
 def check_understood(request: Message) -> None:
-    """Reject a request that this version would carry out only in part. Status reports may have unknown fields.
+    """Raise InvalidArgument if a request has unknown fields, because this version would carry out only part of it.
 
-    A field that a later version adds is not sent while unused, because its default is zero, empty or None.
-
-    Raises:
-        InvalidArgument: the request has fields that this version does not know.
+    A field that a later version adds is not sent while unused, because its default is zero, empty or None. Status
+    reports may have unknown fields.
     """
     size = request.ByteSize()
     request.DiscardUnknownFields()
@@ -134,8 +124,8 @@ def check_match(record_class: type[Struct], descriptor: Descriptor) -> None:
     if (flagged := FLAGGED_VALUES.get(record_class)) and fields.pop(flagged.flag, None) is None:
         raise TypeError(f"message {descriptor.name} lacks {flagged.flag}")
     if infos.keys() != fields.keys():
-        odd = sorted(infos.keys() ^ fields.keys())
-        raise TypeError(f"{record_class.__name__} and message {descriptor.name} differ in {', '.join(odd)}")
+        differing = sorted(infos.keys() ^ fields.keys())
+        raise TypeError(f"{record_class.__name__} and message {descriptor.name} differ in {', '.join(differing)}")
     for name, info in infos.items():
         _check_type(f"{record_class.__name__}.{name}", info.type, fields[name])
 
@@ -163,36 +153,36 @@ _WIRE_TYPES: Final[Mapping[type, str]] = {
 }
 
 
-def _check_type(what: str, annotation: Any, field: Any) -> None:
+def _check_type(path: str, annotation: Any, field: Any) -> None:
     origin, args = get_origin(annotation), get_args(annotation)
     if origin is Mapping:
         entry = field.message_type
         if entry is None or not entry.GetOptions().map_entry:
-            raise TypeError(f"{what}: the protobuf field is not a map")
+            raise TypeError(f"{path}: the protobuf field is not a map")
         for argument, name in zip(args, ("key", "value"), strict=True):
-            _check_single(f"{what}[{name}]", argument, entry.fields_by_name[name])
+            _check_single(f"{path}[{name}]", argument, entry.fields_by_name[name])
         return
     if (origin is tuple) != field.is_repeated:
-        raise TypeError(f"{what}: only one of the two is repeated")
+        raise TypeError(f"{path}: only one of the two is repeated")
     optional = origin is UnionType
     if optional and not field.has_presence:
-        raise TypeError(f"{what}: None cannot be distinguished from a default in the message")
-    _check_single(what, args[0] if origin is tuple else _without_none(annotation) if optional else annotation, field)
+        raise TypeError(f"{path}: None cannot be distinguished from a default in the message")
+    _check_single(path, args[0] if origin is tuple else _without_none(annotation) if optional else annotation, field)
 
 
-def _check_single(what: str, annotation: Any, field: Any) -> None:
+def _check_single(path: str, annotation: Any, field: Any) -> None:
     if issubclass(annotation, Struct):
         if field.message_type is None:
-            raise TypeError(f"{what}: the protobuf field is not a message")
+            raise TypeError(f"{path}: the protobuf field is not a message")
         check_match(annotation, field.message_type)
     elif issubclass(annotation, IntEnum):
         if field.enum_type is None:
-            raise TypeError(f"{what}: the protobuf field is not an enum")
+            raise TypeError(f"{path}: the protobuf field is not an enum")
         ours, theirs = set(map(int, sent_values(annotation))), {v.number for v in field.enum_type.values}
         if ours != theirs:
-            raise TypeError(f"{what}: the numbers {sorted(ours ^ theirs)} are in one enumeration only")
+            raise TypeError(f"{path}: the numbers {sorted(ours ^ theirs)} are in one enumeration only")
     elif field.type != getattr(field, _WIRE_TYPES[annotation]):
-        raise TypeError(f"{what}: {annotation.__name__} does not match the protobuf field's type")
+        raise TypeError(f"{path}: {annotation.__name__} does not match the protobuf field's type")
 
 
 def _without_none(annotation: Any) -> Any:
@@ -209,11 +199,11 @@ def _encoder(record_class: type[Struct]) -> Callable[[Struct], dict[str, Any]]:
     fields = _sent_fields(record_class)
     names = tuple(f.name for f in fields)
     read = _reader(names)
-    special = tuple((f.name, e) for f in fields if (e := _field_encoder(f.type)) is not None)
+    converters = tuple((f.name, e) for f in fields if (e := _field_encoder(f.type)) is not None)
 
     def encode(record: Struct) -> dict[str, Any]:
         values = dict(zip(names, read(record), strict=True))
-        for name, convert in special:
+        for name, convert in converters:
             value = values[name]
             if value is not None:
                 values[name] = convert(value)
@@ -240,8 +230,8 @@ def _field_encoder(annotation: Any) -> _Encoder | None:
     if origin is Mapping:
         return lambda values: values or None  # protobuf fills a map, even an empty one, through slow Python code
     if origin is tuple:
-        each = _field_encoder(get_args(annotation)[0])
-        return None if each is None else lambda values: [each(v) for v in values]
+        encode_item = _field_encoder(get_args(annotation)[0])
+        return None if encode_item is None else lambda values: [encode_item(v) for v in values]
     if isinstance(annotation, type) and issubclass(annotation, Struct):
         return _encoder(annotation)
     return None
@@ -256,13 +246,13 @@ def _decoder(record_class: type[Struct]) -> _Decoder:
     fields = _sent_fields(record_class)
     names = tuple(f.name for f in fields)
     read = _reader(names)
-    special = tuple((f.name, d) for f in fields if (d := _field_decoder(f)) is not None)
+    converters = tuple((f.name, d) for f in fields if (d := _field_decoder(f)) is not None)
     if flagged := FLAGGED_VALUES.get(record_class):
-        special = tuple((name, _flag_decoder(flagged, d) if name == flagged.field else d) for name, d in special)
+        converters = tuple((name, _flag_decoder(flagged, d) if name == flagged.field else d) for name, d in converters)
 
     def decode(message: Message) -> Struct:
         values = dict(zip(names, read(message), strict=True))
-        for name, convert in special:
+        for name, convert in converters:
             values[name] = convert(message)
         return record_class(**values)
 
@@ -282,11 +272,11 @@ def _field_decoder(info: FieldInfo) -> _Decoder | None:
         return lambda message: dict(read(message))
     if origin is tuple:
         if issubclass(args[0], Struct):
-            each = _decoder(args[0])
-            return lambda message: tuple([each(m) for m in read(message)])
+            decode_item = _decoder(args[0])
+            return lambda message: tuple([decode_item(m) for m in read(message)])
         if issubclass(args[0], IntEnum):
-            member = args[0]
-            return lambda message: tuple([member(v) for v in read(message)])
+            enum_class = args[0]
+            return lambda message: tuple([enum_class(v) for v in read(message)])
         return lambda message: tuple(read(message))
     if origin is UnionType:
         annotation = _without_none(annotation)

@@ -11,14 +11,14 @@ from pyswarm.proto.model.strict import Struct
 
 OF_THE_NODE: Final = "host"
 OF_CONTAINER: Final = "container:"
-"""Namespace modes: the host's, or with this prefix and an id another container's. Empty means a private one."""
+"""Namespace modes: "host", or "container:ID" for another container's namespace. Empty means a private one."""
 
 UNCONFINED: Final = "unconfined"
 DEFAULT_APPARMOR_PROFILE: Final = "pyswarm-default"
 """Not Docker's name, because loading a profile replaces the one of the same name, and Docker may share the machine."""
 
 GPU: Final = "gpu"
-"""The capability of a GPU request, and the kind of generic resource as which GPUs are assigned."""
+"""The capability of a GPU request, and the generic resource kind under which GPUs are assigned."""
 CDI: Final = "cdi"
 """The driver of a request whose `ids` are names of the Container Device Interface: `vendor.com/class=name`."""
 ALL_DEVICES: Final = -1

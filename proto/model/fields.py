@@ -38,11 +38,11 @@ class SpecField(NamedTuple):
     guarded: bool = True
     """From format 3 on: refuse an update by an older client that drops the field (common/specs/newer_fields.py)."""
     label: str = ""
-    """What that refusal calls the field, if not by its name."""
+    """The field's name in that error message, if it differs from the Python name."""
     switch: str = ""
     """For a boolean of `ContainerSpec` that Docker lacks: its heading in `service inspect --pretty`.
 
-    A switch has the same name in stack files and in `ContainerConfig`, and needs no code on the way between them.
+    A switch has the same name in stack files and in `ContainerConfig`, and is passed on automatically.
     """
 
 
@@ -58,10 +58,8 @@ def declarations(record: type[Struct]) -> Mapping[str, SpecField]:
 
 @cache
 def plain_fields(record: type[Struct]) -> tuple[FieldInfo, ...]:
-    """Like `msgspec.structs.fields`, with types that have no declaration around them."""
-    return tuple(
-        replace(each, type=get_args(each.type)[0]) if _is_annotated(each.type) else each for each in fields(record)
-    )
+    """Like `msgspec.structs.fields`, with the `Annotated` declarations stripped from the types."""
+    return tuple(replace(f, type=get_args(f.type)[0]) if _is_annotated(f.type) else f for f in fields(record))
 
 
 @cache
@@ -87,7 +85,7 @@ def names_used(value: object, names: frozenset[str]) -> Sequence[str]:
     if isinstance(value, Struct):
         return name_finder(type(value), names)(value)
     if isinstance(value, tuple):
-        return [name for each in value for name in names_used(each, names)]
+        return [name for item in value for name in names_used(item, names)]
     if isinstance(value, Enum):
         name = f"{type(value).__name__}.{value.name}"
         return (name,) if name in names else ()
@@ -97,22 +95,24 @@ def names_used(value: object, names: frozenset[str]) -> Sequence[str]:
 @cache
 def name_finder(record: type[Struct], names: frozenset[str]) -> Callable[[Any], Sequence[str]]:
     """Return `names_used` for the records of one class. The scheduler and the store's writer call it for each task."""
-    own = (record.__name__,) if record.__name__ in names else ()
+    record_names = (record.__name__,) if record.__name__ in names else ()
     checks = _fields_to_check(record, names)
     if not checks:
-        return lambda _: own
+        return lambda _: record_names
     field_names, paths, defaults = zip(*checks, strict=True)
     read = attrgetter(*paths)
     if len(checks) == 1:  # `read` returns the value itself, not a tuple
         (name,), (default,) = field_names, defaults
-        if_set = (*own, name) if name in names else own
-        return lambda value: own if (only := read(value)) == default else (*if_set, *names_used(only, names))
+        if_set = (*record_names, name) if name in names else record_names
+        return lambda value: (
+            record_names if (single := read(value)) == default else (*if_set, *names_used(single, names))
+        )
 
     def find(value: Any) -> Sequence[str]:
         # Most records use none of the names: one comparison settles that, however many there are.
         if (values := read(value)) == defaults:
-            return own
-        used = list(own)
+            return record_names
+        used = list(record_names)
         for name, field_value, default in zip(field_names, values, defaults, strict=True):
             if field_value != default:
                 if name in names:

@@ -26,7 +26,7 @@ ANONYMOUS: Final = Login()
 class StoredLogin(Struct, frozen=True, omit_defaults=True, gc=False):
     """A login in the cluster's state. Like a secret's data, it goes only to nodes whose tasks need it.
 
-    `repository` is that of the image with which a service was given the login; "" for a login of the whole cluster.
+    `repository` is that of the service's image when the login was supplied, or "" for a cluster-wide login.
     """
 
     registry: str = ""

@@ -33,12 +33,12 @@ class Peer(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class NetworkSettings(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A network's settings. `mtu` 0 means as much as the nodes' links allow.
+    """A network's settings. An `mtu` of 0 means the largest that the nodes' links allow.
 
     With `subnet6`, every IPv4 address has an IPv6 address at the same offset in that subnet
     (values/network_address.py). `is_local`: containers reach only those on their own node.
 
-    The proxy's network `is_for_routes`: it has no DNS names, and only an endpoint that `is_proxy` may open connections.
+    `is_for_routes` marks the proxy's network: it has no DNS names, and only `is_proxy` endpoints may open connections.
     Its `is_encrypted` can change; all other settings are immutable.
     """
 
@@ -118,7 +118,7 @@ class Share(Struct, frozen=True, omit_defaults=True, gc=False):
 
     `has_ipv6`: their service is on a network with IPv6, so the port is published for IPv6 as well.
 
-    A node that uses Docker Engine has no tunnel and is no `Peer`: it takes connections at `engine_address` and `port`.
+    A node that uses Docker Engine has no tunnel or `Peer`: it takes connections at `engine_address` and `port`.
     Older agents ignore that field, and with it the share.
     """
 

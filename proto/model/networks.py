@@ -22,9 +22,7 @@ BUILT_IN: Final = (BRIDGE, HOST, NONE)
 """Built-in networks, which are not stored. Their ids are their names. A task on one has no other network."""
 
 PROXY_NETWORK_ID: Final = "pyswarmproxy0000000000000"
-"""The network on which the proxy reaches routed services. The managers add it as the last of a service's networks,
-also after `bridge`.
-"""
+"""The network on which the proxy reaches routed services. It is always a service's last, even after `bridge`."""
 
 ENCRYPTED_OPTION: Final = "encrypted"
 MTU_OPTION: Final = "com.docker.network.driver.mtu"
@@ -65,7 +63,7 @@ class NetworkSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def is_encrypted(self) -> bool:
-        """The option counts with any value, as in Docker."""
+        """The option enables encryption whatever its value, as in Docker."""
         return ENCRYPTED_OPTION in self.options
 
 
@@ -89,7 +87,7 @@ class NetworkReference(Struct, frozen=True, omit_defaults=True, gc=False):
     options: Ordinary[Mapping[str, str]] = {}
     """Nodes ignore them, so an operator may set any."""
     ready_aliases: Annotated[tuple[str, ...], SpecField(OPERATOR, since=3, agent="task-names")] = ()
-    """Names that resolve to the ready tasks, also if the service has a virtual IP."""
+    """Names that resolve to the ready tasks, even if the service has a virtual IP."""
     task_aliases: Annotated[tuple[str, ...], SpecField(OPERATOR, since=3, agent="task-names")] = ()
     """Names of each placed task, ready or not, with their placeholders filled in."""
     port_map: Annotated[tuple[PortMapping, ...], SpecField(OPERATOR, since=3, agent="task-names")] = ()

@@ -142,7 +142,7 @@ class StepHistory(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Scale(Struct, frozen=True, omit_defaults=True, gc=False, tag="scale"):
-    """The replica count of an autoscaled service. It has the service's id, and exists exactly while that is autoscaled.
+    """The replica count of an autoscaled service. It has the service's id, and exists only while autoscaling is on.
 
     It is stored apart from the service, so that scaling changes neither the service's version nor its previous spec.
     `previous_replicas` (0 at first) and `reason` describe the last change.
@@ -163,10 +163,9 @@ def revision_id(service_id: str, spec_version: int) -> str:
 
 
 class Revision(Struct, frozen=True, omit_defaults=True, gc=False, tag="revision"):
-    """One version of a service's task template: tasks name it instead of copying the spec.
+    """One version of a service's task template: tasks refer to it instead of copying the spec.
 
-    Written with the service that introduces it, immutable, deleted by the reaper when it is no longer
-    the service's current one and no task names it.
+    It is immutable, and written with its service. The reaper deletes it once it is outdated and no task refers to it.
     """
 
     id: str
@@ -188,7 +187,7 @@ class ContainerStatus(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Listeners(Struct, frozen=True, omit_defaults=True, gc=False):
-    """The TCP ports on which a task's containers listen, ascending. Only they can connect to the `loopback_ports`."""
+    """The TCP ports on which a task's containers listen, ascending. `loopback_ports` are local to the task."""
 
     ports: tuple[int, ...] = ()
     loopback_ports: tuple[int, ...] = ()
@@ -198,7 +197,7 @@ class PortWait(Struct, frozen=True, omit_defaults=True, gc=False):
     """The target ports that an update expects a new task to serve, because the task that it replaces did.
 
     `other_ports` are the further ports on which that task listened. While `is_held`, the agent keeps the new task
-    STARTING until it serves them all. `is_over`: the update went on without some of them.
+    STARTING until it serves them all. `is_over`: the update continued without some of them.
     """
 
     ports: tuple[int, ...] = ()
@@ -208,13 +207,12 @@ class PortWait(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`timestamp` is when `state` was set. `running_at` is when a manager first saw it run, kept after its end; 0 if
-    never.
+    """A task's observed state. `timestamp` is when `state` was set; `running_at` when a manager first saw it run, or 0.
 
     `is_shut`: the task runs but is out of load balancing. `node_condition` is the type of the node condition that made
     the task fail, or "" if the node was not at fault. `host_ports` are the numbers that its node chose for the
     host-mode ports without a published number, in their order. `listeners` is None if its node does not report them.
-    `reason` is that of `err`, or without an error that of `message`.
+    `reason` is the structured form of `err` or, without an error, of `message`.
     """
 
     state: TaskState = TaskState.NEW
@@ -351,10 +349,7 @@ class NodeStatus(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class ManagerStatus(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A manager's membership of the consensus group.
-
-    `leader` and `reachability` are filled in when asked, not stored.
-    """
+    """A manager's Raft membership. `leader` and `reachability` are filled in on request, not stored."""
 
     raft_id: str = ""
     addr: str = ""
@@ -378,7 +373,7 @@ class Node(Struct, frozen=True, omit_defaults=True, gc=False, tag="node"):
     """`spec.role` is the desired role, and `role` the one in the current certificate.
 
     `promotions` counts how often the node became a manager since it joined. A node that missed a demotion, because it
-    was promoted again at once, sees from it that its manager is no longer a Raft member.
+    was promoted again at once, can tell from this that its manager is no longer a Raft member.
 
     `agent_certificate_since` and `manager_certificate_since`: expired certificates issued before these times are not
     renewed, because the node has used newer ones.
@@ -549,7 +544,8 @@ class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):
     volumes: tuple[str, ...] = ()
     writer_id: str = ""
     written_volumes: tuple[str, ...] = ()
-    """Those of `volumes` that the service `writer_id` has written and still needs. One that vanishes is lost."""
+    """The `volumes` that the service `writer_id` has written and still needs. If one vanishes, it is reported as lost.
+    """
     host_paths: tuple[str, ...] = ()
     """The host paths that the slot has written on the node. Its next task prefers that node."""
 

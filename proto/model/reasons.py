@@ -103,7 +103,7 @@ WAIT_CODES: Final = frozenset(
         ReasonCode.LOST_VOLUMES,
     }
 )
-"""A task's message has these after its phase: `preparing: pulling web:1: 120 of 260 MB`."""
+"""The reasons that follow the phase in a task's message: `preparing: pulling web:1: 120 of 260 MB`."""
 
 AGENT_CODES: Final = WAIT_CODES.union(
     (ReasonCode.CHECK_FAILS, ReasonCode.NOT_READY, ReasonCode.UNHEALTHY, ReasonCode.IMAGE_FALLBACK)
@@ -121,7 +121,7 @@ class StateReason(Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def is_known(self) -> bool:
-        """Whether this version has the code, and the arguments are there and of their types."""
+        """Whether this version has the code, and all its arguments are present and valid."""
         return self.code in _CODES and all(
             name in self.args and (name not in NUMBER_ARGUMENTS or re.fullmatch("[0-9]{1,18}", self.args[name]))
             for name in _CODES[self.code].parameters
@@ -129,7 +129,7 @@ class StateReason(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 Why = StateReason | str
-"""A reason, or text that no code reads. `str()` gives the sentence of both."""
+"""A reason, or text that no code reads. `str()` gives the sentence in both cases."""
 
 
 def as_wait(why: Why) -> StateReason:

@@ -7,7 +7,7 @@ from pyswarm.proto.model.fields import Ordinary
 from pyswarm.proto.model.strict import Struct
 
 PIDS_MAX: Final = 4_194_304
-"""The most processes that any kernel supports or accepts as a limit. As a limit, it means unlimited."""
+"""The largest process limit that any kernel accepts. As a limit, it means unlimited."""
 MEMORY_LIMIT_MIN_BYTES: Final = 6 * 1024**2
 """No container starts with less memory than this."""
 
@@ -22,7 +22,7 @@ _ARCHITECTURES: Final = {
     "aarch64": "arm64",
     "loongarch64": "loong64",
 }
-"""The OCI names of what uname reports. `Platform` has no variant, so all 32-bit Arm processors are alike."""
+"""OCI names for the architectures that uname reports. `Platform` has no variant, so all 32-bit Arm is "arm"."""
 
 
 class Platform(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -13,7 +13,7 @@ PROXY_NAME: Final = "pyswarm-proxy"
 """The name of the proxy's service and of its network."""
 
 CONNECTION_DRAIN_SECONDS: Final = 3600
-"""For how long open connections keep a replaced task, or a replaced HAProxy process, running."""
+"""How long open connections keep a replaced task, or a replaced HAProxy process, running."""
 
 CERTIFICATE_LABEL: Final = "pyswarm.proxy.certificate"
 """Marks the secrets of the certificates that the managers obtain. Its value is the host."""
@@ -36,7 +36,7 @@ def is_local_host(host: str) -> bool:
 def is_private_host(host: str) -> bool:
     """Return whether no public CA issues for this host: it is under a local or private domain, or has no dot."""
     is_single_label = bool(host) and "." not in host
-    return is_single_label or is_local_host(host) or any(is_in_domain(host, each) for each in PRIVATE_DOMAINS)
+    return is_single_label or is_local_host(host) or any(is_in_domain(host, domain) for domain in PRIVATE_DOMAINS)
 
 
 def is_in_domain(host: str, domain: str) -> bool:
@@ -51,7 +51,7 @@ def is_lets_encrypt(directory: str) -> bool:
 class Route(Struct, frozen=True, omit_defaults=True, gc=False):
     """Requests for `host` whose path is `path`, or below it, go to `target_port` of a service.
 
-    `host` is in lower-case ASCII. `*.example.com` matches one label, and an empty host any that no other route names.
+    `host` is in lower-case ASCII. `*.example.com` matches one label, and an empty host matches all unrouted hosts.
     `path` is empty for all paths. `protocol` is "https" or "http". `certificate` names a secret with a key and its
     chain in PEM; without one, the managers obtain a certificate.
     """
@@ -92,7 +92,7 @@ class Proxy(Struct, frozen=True, omit_defaults=True, gc=False, tag="proxy"):
     local_ca_pem: str = ""
     local_ca_key_pem: str = ""
     placeholder_pem: str = ""
-    """A key and a certificate for no real name: HAProxy needs one to listen."""
+    """A key and a dummy certificate: HAProxy needs one to listen."""
 
     def __repr__(self) -> str:
         return f"<Proxy {self.spec}>"

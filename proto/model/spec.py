@@ -1,7 +1,7 @@
 """Specs: what the user asked for. The system never edits one.
 
-Defaults are Docker Swarm's (docker/cli cli/command/service/opts.go). A time is in seconds.
-Tuples, not lists, and frozen mappings by convention: a spec is shared by every snapshot that holds it.
+Defaults are Docker Swarm's (docker/cli cli/command/service/opts.go). Times are in seconds.
+Specs use tuples, not lists, and their mappings must not be modified: every snapshot that holds a spec shares it.
 Every field of a service's spec has a declaration in its annotation; see fields.py.
 """
 
@@ -64,8 +64,8 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
     """`source` is a directory of the node, or a volume's name; an anonymous volume is removed with its container.
     A mount of type TASK is a directory that is removed with the task; its containers share it by naming one `source`.
 
-    A new volume is populated with what the image has at `target`, unless `no_copy` is set. What the node mounts below a
-    directory later is visible in the container if the mount is `rslave`.
+    A new volume is populated with what the image has at `target`, unless `no_copy` is set. With `rslave`, later mounts
+    below the directory on the node are visible in the container.
 
     An operator may set any `source`, `target` and `subpath`: the runtime validates the first two again after
     templates, and resolves `subpath` inside the volume.
@@ -95,9 +95,9 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
     create_subpath: Annotated[bool, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="create_subpath")] = (
         False
     )
-    """`subpath` is created if the volume lacks it."""
+    """Create `subpath` if the volume lacks it."""
     in_memory: Annotated[bool, SpecField(OPERATOR, since=3, guarded=False)] = False
-    """A task volume is a tmpfs, of `tmpfs_size_bytes` if that is set."""
+    """Make a task volume a tmpfs, limited to `tmpfs_size_bytes` if that is set."""
 
 
 PIPE_PREFIX = "\\\\.\\pipe\\"
@@ -142,7 +142,7 @@ class SecretReference(Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def path(self) -> str:
-        """Where the container finds it."""
+        """The file's path in the container."""
         return posixpath.join("/run/secrets", self.file.name or self.secret_name)
 
 
@@ -155,13 +155,12 @@ class ConfigReference(Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def path(self) -> str:
-        """Where the container finds it."""
+        """The file's path in the container."""
         return posixpath.join("/", self.file.name or self.config_name)
 
 
 class HealthConfig(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A probe of a running container; a 0 is the image's value, or else Docker's default
-    (worker/agent/healthcheck/state.py).
+    """A probe of a running container. 0 means the image's value, or else Docker's default.
 
     `test` is as in Docker: empty (inherit from the image), ("NONE",), ("CMD", word, ...) or ("CMD-SHELL", line).
     pyswarm adds ("HTTP", "port/path"), ("HTTPS", "port/path"), ("TCP", "port") and ("GRPC", "port[/service]").
@@ -193,7 +192,7 @@ class Ulimit(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 HOST_GATEWAY = "host-gateway"
-"""The address of an extra host that stands for the container's node."""
+"""In `extra_hosts`, a placeholder for the address of the container's node."""
 
 ISOLATION_MODES = ("process", "hyperv")
 
@@ -260,7 +259,7 @@ class ContainerSpec(Struct, frozen=True, omit_defaults=True, gc=False):
             agent="credential-spec",
         ),
     ] = ""
-    """For Windows containers: where the node has the managed service account, "file:NAME" or "registry:NAME"."""
+    """For Windows containers: the location of the gMSA credential spec on the node, "file:NAME" or "registry:NAME"."""
 
 
 SWITCHES: Final = {name: field.switch for name, field in declarations(ContainerSpec).items() if field.switch}
@@ -272,7 +271,7 @@ def switches_of(container: ContainerSpec) -> dict[str, Any]:
 
 
 def payload_id(reference: SecretReference | ConfigReference) -> str:
-    """Return the id of what a container's file holds."""
+    """Return the id of the referenced secret or config."""
     return reference.secret_id if isinstance(reference, SecretReference) else reference.config_id
 
 
@@ -288,7 +287,7 @@ def replaced_files(container: ContainerSpec) -> tuple[SecretReference | ConfigRe
 class RestartPolicy(Struct, frozen=True, omit_defaults=True, gc=False):
     """`window_seconds` 0 counts attempts over the slot's whole history; `max_attempts` 0 never gives up.
 
-    In a crash loop the delay doubles up to `max_delay_seconds`; 0 always waits the same.
+    In a crash loop the delay doubles up to `max_delay_seconds`; 0 keeps the delay constant.
     """
 
     condition: Ordinary[RestartCondition] = RestartCondition.ANY
@@ -370,7 +369,7 @@ def containers_of(task: TaskSpec) -> tuple[ContainerSpec, ...]:
 
 def map_containers(task: TaskSpec, change: Callable[[ContainerSpec], ContainerSpec]) -> TaskSpec:
     main = change(task.container_spec)
-    companions = tuple(replace(each, container_spec=change(each.container_spec)) for each in task.companions)
+    companions = tuple(replace(c, container_spec=change(c.container_spec)) for c in task.companions)
     return replace(task, container_spec=main, companions=companions)
 
 
@@ -415,12 +414,12 @@ def payload_ids_of(task: TaskSpec) -> list[str]:
     ids: list[str] = []
     for container in containers_of(task):
         if container.secrets or container.configs:
-            ids += [each.secret_id for each in container.secrets] + [each.config_id for each in container.configs]
+            ids += [ref.secret_id for ref in container.secrets] + [ref.config_id for ref in container.configs]
     return ids
 
 
 def reservations_of(task: TaskSpec) -> Resources:
-    """Return what a task reserves on its node: of each resource, the most that its containers need at one time.
+    """Return what a task reserves on its node: the peak need of its containers for each resource.
 
     That is the main container with all sidecars, or an init container with the sidecars that start before it.
     """
@@ -443,7 +442,7 @@ class ReplicatedMode(Struct, frozen=True, omit_defaults=True, gc=False):
 class Autoscale(Struct, frozen=True, omit_defaults=True, gc=False):
     """Bounds and targets for the replica count, which the leader then stores as a `Scale`.
 
-    Targets are per replica, and 0 is none. CPU and memory are each either absolute or a percentage of the reservation,
+    Targets are per replica, and 0 means none. CPU and memory are each either absolute or a percentage of the reservation,
     else of the limit. `cpu_pressure_percent` is the share of time that tasks wait for a CPU.
     """
 
@@ -485,7 +484,7 @@ class ServiceMode(Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def name(self) -> str:
-        """What `--mode` calls it."""
+        """The mode's name, as `--mode` takes it."""
         return next((mode for mode, value in zip(MODES, self._all, strict=True) if value is not None), "replicated")
 
     @property
@@ -508,7 +507,7 @@ class ServiceMode(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 MODES = ("replicated", "global", "replicated-job", "global-job")
-"""The service modes, as flags and stack files call them."""
+"""The service modes, as named in flags and stack files."""
 
 
 class CronSchedule(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -546,7 +545,7 @@ class UpdateConfig(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class MoveConfig(Struct, frozen=True, omit_defaults=True, gc=False):
-    """How running tasks are moved off drained nodes, and to spread a service evenly again: the disruption budget.
+    """The disruption budget for moving running tasks, in a drain or a rebalance.
 
     At most `parallelism` slots are disrupted at once, for any reason; 0 means a quarter, rounded up. The
     default order is start-first, except for a single replica that is updated stop-first, which may be unsafe to run
@@ -598,12 +597,12 @@ class ServiceSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     volume_policy: Annotated[VolumePolicy, SpecField(OPERATOR, since=2)] = VolumePolicy.UNSET
     depends_on: Annotated[tuple[Dependency, ...], SpecField(OPERATOR, since=2)] = ()
     autoscale: Annotated[Autoscale | None, SpecField(OPERATOR, since=3, guarded=False)] = None
-    """With it, the mode's `replicas` is only the initial count."""
+    """If set, the mode's `replicas` is only the initial count."""
     stable_slots: Annotated[StableSlots, SpecField(OPERATOR, since=3)] = StableSlots.UNSET
 
     @property
     def replicas_max(self) -> int | None:
-        """The most replicas that the service may have without a change of spec; None unless it is replicated."""
+        """The maximum replica count without a change of spec; None unless the service is replicated."""
         if self.mode.replicated is None:
             return None
         return self.mode.replicated.replicas if self.autoscale is None else self.autoscale.max_replicas
@@ -621,8 +620,8 @@ _NEWER_VALUES: Final = {
 @cache
 def spec_fields() -> Mapping[str, SpecField]:
     """Return all declarations in a service's spec by full name, such as "TaskSpec.fs_group"."""
-    records = (each for each in nested_types(ServiceSpec) if issubclass(each, Struct))
-    fields = {f"{each.__name__}.{name}": field for each in records for name, field in declarations(each).items()}
+    records = (cls for cls in nested_types(ServiceSpec) if issubclass(cls, Struct))
+    fields = {f"{cls.__name__}.{name}": field for cls in records for name, field in declarations(cls).items()}
     return fields | _NEWER_VALUES
 
 
@@ -675,9 +674,7 @@ class ClusterSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     hidden_from_workers: bool = False
     """Whether services, tasks and nodes are hidden from workers (manager/api/discovery.py)."""
     remove_down_nodes_after_seconds: float = 0.0
-    """0 is never (manager/orchestrator/moves/node_departures.py)."""
+    """0 means never (manager/orchestrator/moves/node_departures.py)."""
     labels: Mapping[str, str] = {}
     without_effect: Mapping[str, str] = {}
-    """Docker settings that are stored only so that its clients can read them back, as JSON by path:
-    "Raft.ElectionTick".
-    """
+    """Docker settings stored only so that its clients can read them back: JSON by path, as "Raft.ElectionTick"."""

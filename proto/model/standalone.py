@@ -24,8 +24,7 @@ class StandaloneRestartPolicy(Struct, frozen=True, omit_defaults=True, gc=False)
 class PortBinding(Struct, frozen=True, omit_defaults=True, gc=False):
     """A host port that is mapped to a container port. An empty `host_address` means every address.
 
-    A `host_port` of 0 is any free one; with `host_port_last` it is the first free one up to that. Either is chosen at
-    each start.
+    A `host_port` of 0 means any free port, and `host_port_last` makes it a range. The port is chosen at each start.
     """
 
     protocol: str = ""
@@ -38,7 +37,7 @@ class PortBinding(Struct, frozen=True, omit_defaults=True, gc=False):
 class StandaloneEndpoint(Struct, frozen=True, omit_defaults=True, gc=False):
     """A requested attachment to a network, given by name or id. Empty addresses are allocated.
 
-    `links` are "container:alias": a name that only this container has for another.
+    `links` are "container:alias": an alias for another container that only this container resolves.
     """
 
     network: str = ""

@@ -1,6 +1,6 @@
 """Enumerations of the object model, and the order of task states.
 
-Values equal those of `proto/v1/types.proto`. A task's observed and desired state only ever grow, so
+Values equal those of `proto/v1/types.proto`. A task's observed and desired state only ever increase, so
 any two reports about a task can be ordered without a clock (SwarmKit design/task_model.md).
 """
 

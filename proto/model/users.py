@@ -11,7 +11,7 @@ from pyswarm.proto.model.strict import Struct
 
 
 class UserRole(IntEnum):
-    """Each role may do all that the lower ones may."""
+    """Each role includes the permissions of the lower ones."""
 
     UNSET = 0
     VIEWER = 1
@@ -20,7 +20,7 @@ class UserRole(IntEnum):
 
 
 class PortRange(Struct, frozen=True, omit_defaults=True, gc=False):
-    """Both ends are included."""
+    """An inclusive range of ports."""
 
     first: int = 0
     last: int = 0

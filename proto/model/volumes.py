@@ -129,7 +129,7 @@ class VolumeSnapshot(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
-    """What only a volume of the driver `cluster` has. `common/specs/cluster_volumes.py` interprets `options`.
+    """The state specific to the driver `cluster`. `common/specs/cluster_volumes.py` interprets `options`.
 
     `copy_id` is the one copy that tasks may write to. Each activation of a copy raises `epoch`; at 0 the volume is new
     and has no data. `conflict` is set when a node reports an epoch that this store never granted.
@@ -170,8 +170,7 @@ class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     snapshot_error: str = ""
     """Why the last scheduled snapshot failed."""
     replicated_at: float = 0.0
-    """A standby was reported to have the writes up to at least this time. It is raised only when that makes the standby
-    newer than a backup or a retained copy."""
+    """A standby has all writes up to this time. Raised only when the standby overtakes a backup or retained copy."""
 
 
 class ManagedVolume(Struct, frozen=True, omit_defaults=True, gc=False, tag="volume"):
@@ -182,7 +181,7 @@ class ManagedVolume(Struct, frozen=True, omit_defaults=True, gc=False, tag="volu
     Local volumes of one name on different nodes are different records. What tasks wrote under this name on
     `former_node_ids` before `relocated_at` is now on `node_id`. `backups` lists the repository as the last backup or
     restore found it, oldest first. `verified_at` is when the last check of the repository ended, and `verify_error`
-    is why it failed. `sealed_by` is a failed move after which the volume's node has not unsealed the volume yet.
+    is why it failed. `sealed_by` is the id of a failed move whose seal the volume's node has not lifted yet.
     """
 
     id: str
@@ -284,13 +283,13 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
     retry: JobRetry = JobRetry()
     """The failed attempts of the job ACTIVATE."""
     reason: str = ""
-    """For a move that no `volume move` began: "drain", "rebalance" or "placement". For a snapshot: "schedule".
-    For a backup that a user asked for, which lets nothing expire: "manual".
+    """For an automatic move: "drain", "rebalance" or "placement". For a snapshot: "schedule".
+    For a backup that a user requested, which expires no others: "manual".
     """
     label: str = ""
     """The label of the snapshot to take."""
     images: tuple[str, ...] = ()
-    """What the destination of a cluster volume's move pulls before the tasks stop."""
+    """The images that the destination of a cluster volume's move pulls before the tasks stop."""
 
     @property
     def is_finished(self) -> bool:

@@ -99,7 +99,7 @@ class Agent:
         self._network_task: asyncio.Task[None] | None = None
         self._containers: dict[str, pb.Container] = {}
         self._empty = asyncio.Event()
-        self._is_ending = False
+        self._is_shutting_down = False
         self._resumed = asyncio.Event()
 
     async def run(self) -> None:
@@ -122,9 +122,7 @@ class Agent:
             self._network_task = group.create_task(self._context.network.run(), name="network")
 
     async def resumed(self) -> None:
-        """Return once the journal's tasks and their containers are loaded, which needs the runtime. Only then can
-        assignments be applied and statuses reported.
-        """
+        """Return once the journal's tasks and containers are loaded. Assignments and status reports must wait for that."""
         await self._resumed.wait()
 
     # -- assignments
@@ -159,20 +157,20 @@ class Agent:
 
         `unread` lists the tasks in it that cannot be parsed; one that is already known here continues unchanged.
         """
-        wanted = {a.task.id: a for a in assignments}
-        for task_id in sorted(set(self._controllers) - set(wanted) - set(unread)):
+        assigned = {a.task.id: a for a in assignments}
+        for task_id in sorted(set(self._controllers) - set(assigned) - set(unread)):
             self.forget(task_id)
-        for assignment in wanted.values():
+        for assignment in assigned.values():
             self.assign(assignment)
-        self.remove_leftovers(wanted)
+        self.remove_leftovers(assigned)
 
     def remove_leftovers(self, assigned_ids: Collection[str]) -> None:
         """Remove the task containers that belong to none of the assigned tasks."""
-        known = {*assigned_ids, *self._controllers}
+        known_ids = {*assigned_ids, *self._controllers}
         leftovers: dict[str, list[str]] = {}
-        for container_id in sorted(set(self._containers) - known):
+        for container_id in sorted(set(self._containers) - known_ids):
             config = self._containers[container_id].config
-            if "pyswarm.task" in config.labels and (task_id := task_id_of(container_id, config)) not in known:
+            if "pyswarm.task" in config.labels and (task_id := task_id_of(container_id, config)) not in known_ids:
                 leftovers.setdefault(task_id, []).append(container_id)
         for task_id, container_ids in leftovers.items():
             self._require_group().create_task(self._remove_leftover(task_id, container_ids), name=f"leftover-{task_id}")
@@ -185,7 +183,7 @@ class Agent:
             controller.assign(assignment)
         elif assignment.task.state.is_terminal:
             log.debug("ignoring a task that has already ended", task=assignment.task.id)
-        elif self._is_ending:
+        elif self._is_shutting_down:
             log.info("not starting a new task: the machine is shutting down", task=assignment.task.id)
         else:
             try:
@@ -222,7 +220,7 @@ class Agent:
 
     async def end_tasks(self) -> None:
         """Stop every task gracefully and start no new ones, for machine shutdown. The final states are journaled."""
-        self._is_ending = True
+        self._is_shutting_down = True
         async with asyncio.TaskGroup() as group:
             for controller in self._controllers.values():
                 group.create_task(controller.end(), name=f"end-{controller.task_id}")

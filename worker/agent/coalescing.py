@@ -15,12 +15,12 @@ class Coalescer(Generic[T]):
     def __init__(self, work: Callable[[], Awaitable[T]]) -> None:
         self._work = work
         self._lock = asyncio.Lock()
-        self._begun = 0
+        self._runs_started = 0
         self._last: tuple[int, T | None, Exception | None] = (0, None, None)
 
     async def outcome(self) -> T:
         """Return the result, or raise the error, of a run that began after this call."""
-        needed = self._begun + 1
+        needed = self._runs_started + 1
         async with self._lock:
             if self._last[0] < needed:
                 self._last = await self._run_once()
@@ -30,8 +30,8 @@ class Coalescer(Generic[T]):
         return result  # type: ignore[return-value]  # None only if that is what the work returns
 
     async def _run_once(self) -> tuple[int, T | None, Exception | None]:
-        self._begun += 1
-        number = self._begun
+        self._runs_started += 1
+        number = self._runs_started
         try:
             return number, await self._work(), None
         except Exception as failure:  # noqa: BLE001 - re-raised to every caller that shares this run

@@ -39,7 +39,7 @@ class Credentials:
         self._is_renewed = asyncio.Event()
         self._installed = b""
         """The certificate, for the periodic check of its age, which must not fail when the disk does."""
-        self._changing = asyncio.Lock()
+        self._update_lock = asyncio.Lock()
         """Held during a renewal and a change of the bundle, so that neither undoes the other."""
         self._clock = clock
         self._entropy = entropy
@@ -85,15 +85,15 @@ class Credentials:
             raise
         self._is_renewed.set()
 
-    def _report_expired(self, what: str, *, remedy: str = "") -> None:
-        day = datetime.fromtimestamp(expiry_of(self._certificate()), UTC)
+    def _report_expired(self, detail: str, *, remedy: str = "") -> None:
+        expiry = datetime.fromtimestamp(expiry_of(self._certificate()), UTC)
         today = datetime.fromtimestamp(self._clock.now(), UTC)
-        message = f"this node's certificate expired on {day:%Y-%m-%d}, and its clock says {today:%Y-%m-%d}; {what}"
+        message = f"this node's certificate expired on {expiry:%Y-%m-%d}, and its clock says {today:%Y-%m-%d}; {detail}"
         self._contact.failed(Unavailable(message, remedy=remedy or CLOCK_REMEDY))
 
     async def renew(self) -> None:
         """Generate a new key, have it signed, and install it. Raises SwarmError."""
-        async with self._changing:
+        async with self._update_lock:
             key, csr = make_csr()
             current = self.certificates()
             certificate_pem = (await self._request_certificate(current, csr)).certificate_pem
@@ -106,7 +106,7 @@ class Credentials:
 
     async def install_bundle(self, bundle: bytes) -> None:
         """Replace the trusted roots, durably. Raises SwarmError, leaving the current ones in place."""
-        async with self._changing:
+        async with self._update_lock:
             self._install(self.certificates()._replace(root=bundle))
 
     async def _request_certificate(self, current: Certificates, csr_pem: str) -> ca_pb2.RenewNodeCertificateResponse:
@@ -137,10 +137,7 @@ class Credentials:
             replace_certificates(self._directory, staging)
         except OSError as error:
             recover(self._directory)
-            raise ResourceExhausted(
-                f"failed to write the new certificate: {error}",
-                remedy=DISK_FULL_REMEDY,
-            ) from error
+            raise ResourceExhausted(f"failed to write the new certificate: {error}", remedy=DISK_FULL_REMEDY) from error
         self._installed = certificates.certificate
 
 

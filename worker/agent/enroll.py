@@ -48,9 +48,7 @@ T = TypeVar("T")
 CONNECT_SECONDS = 10.0
 
 ATTEMPTS: Final = 3
-"""How often each step of joining is tried: a manager with busy CPUs may not finish a handshake, and the cluster may
-briefly have no leader.
-"""
+"""How many times each step is tried: a busy manager may not finish a handshake, or there may be no leader."""
 
 _RETRY_BACKOFF: Final = Backoff(first_seconds=0.2, cap_seconds=1.0)
 
@@ -215,18 +213,18 @@ def presented_certificate(host: str, port: int, address: str) -> bytes:
 def _check_clock(presented: bytes, clock: Clock) -> None:
     certificate = x509.load_pem_x509_certificate(presented)
     begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
-    shown = utc_time(clock.now())
+    local_time = utc_time(clock.now())
     if clock.now() > end:
         raise FailedPrecondition(
             f"the manager's certificate expired on {certificate.not_valid_after_utc:%Y-%m-%d}, "
-            f"and this machine's clock says {shown}",
+            f"and this machine's clock says {local_time}",
             remedy="If the clock is correct, the managers were offline for a long time: they renew their certificates "
             "once a majority of them is running (check `pyswarm raft status` on one). Otherwise correct the clock "
             "(for example with chrony or systemd-timesyncd) and join again.",
         )
     if clock.now() < begin:
         raise FailedPrecondition(
-            f"this machine's clock says {shown}, but the manager's certificate is valid "
+            f"this machine's clock says {local_time}, but the manager's certificate is valid "
             f"from {utc_time(begin)} to {utc_time(end)}",
             remedy="Correct this machine's clock (for example with chrony or systemd-timesyncd) and join again.",
         )

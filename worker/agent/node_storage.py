@@ -51,7 +51,7 @@ def storage_totals(
     totals = (
         image_totals(layers_of, usage.layers, (each.image_id for each in containers)),
         container_totals({each.id: ContainerView(each).state for each in containers}, usage.containers),
-        volume_totals({each.name: each.containers for each in volumes}, usage.volumes),
+        volume_totals({vol.name: vol.containers for vol in volumes}, usage.volumes),
         cache_totals(cache),
     )
     return [pb.StorageTotals(**each._asdict()) for each in totals]

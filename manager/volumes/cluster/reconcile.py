@@ -43,11 +43,11 @@ from pyswarm.proto.model.volumes import (
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
 COPIES_MAX: Final = 100
-"""Reports add no copies to a record that has this many, and no records to a node that has this many."""
+"""The limit on the copies per record, and the records per node, that reports may add."""
 
 _EPOCH_MAX: Final = 2**62
 _ID: Final = re.compile(r"[0-9A-Za-z][0-9A-Za-z_-]{0,63}")
-_UNKNOWN: Final = "found on the node; the managers had no record of it"
+_UNRECORDED_REASON: Final = "found on the node; the managers had no record of it"
 
 
 def apply_report(snapshot: Snapshot, node_id: str, pool: PoolState, *, now: float) -> Plan:
@@ -59,13 +59,13 @@ def apply_report(snapshot: Snapshot, node_id: str, pool: PoolState, *, now: floa
         volume = snapshot.find(ManagedVolume, id)
         if volume is None or volume.cluster is None or volume.cluster.is_removing:
             continue
-        if (changed := _reconciled(snapshot, volume, node_id, pool, now)) != volume:
+        if (changed := _reconcile_volume(snapshot, volume, node_id, pool, now)) != volume:
             changes.append(Update(changed))
     return Plan(tuple(changes[:RECORDS_PER_PLAN_MAX]), why=why if changes else "")
 
 
 def _replace_new_volumes(snapshot: Snapshot, node_id: str, pool: PoolState, now: float) -> list[Change]:
-    """Give the name and the options of a volume that has no data yet to the unrecorded one that the node has."""
+    """Replace each new, still empty volume with the node's unrecorded volume of that name, keeping its options."""
     changes: list[Change] = []
     for entry in _forgotten_entries(snapshot, pool):
         new = find_cluster_volume(snapshot, entry.name)
@@ -73,7 +73,7 @@ def _replace_new_volumes(snapshot: Snapshot, node_id: str, pool: PoolState, now:
             continue
         # A failed creation is cleaned up first, because that needs its record.
         if all(copy.state is CopyState.RETAINED or is_lost(snapshot.node(copy.node_id)) for copy in new.copies):
-            earlier, cluster = _record_of(snapshot, node_id, entry, now), cluster_of(new)
+            earlier, cluster = _record_from_report(snapshot, node_id, entry, now), cluster_of(new)
             earlier = with_cluster(earlier, options=cluster.options, labels=cluster.labels)
             changes += [Delete("volume", new.id, new.version), Create(earlier)]
     return changes
@@ -83,10 +83,10 @@ def _forgotten_volumes(snapshot: Snapshot, node_id: str, pool: PoolState, now: f
     """Yield records for active copies that have none, so that a deploy does not put an empty volume in their place."""
     if not pool.forgotten_ids or not can_store(snapshot, ManagedVolume.__name__):
         return
-    room = max(0, COPIES_MAX - len(snapshot.ids_by(ManagedVolume, "node", node_id)))
-    for entry in list(filter(_has_active_copy, _forgotten_entries(snapshot, pool)))[:room]:
+    remaining = max(0, COPIES_MAX - len(snapshot.ids_by(ManagedVolume, "node", node_id)))
+    for entry in list(filter(_has_active_copy, _forgotten_entries(snapshot, pool)))[:remaining]:
         if not snapshot.ids_by(ManagedVolume, "volume", entry.name) and not nodes_with_volume(snapshot, entry.name):
-            yield _record_of(snapshot, node_id, entry, now)
+            yield _record_from_report(snapshot, node_id, entry, now)
 
 
 def _forgotten_entries(snapshot: Snapshot, pool: PoolState) -> list[pb.PoolVolumeReport]:
@@ -100,8 +100,8 @@ def _forgotten_entries(snapshot: Snapshot, pool: PoolState) -> list[pb.PoolVolum
     return list(by_name.values())
 
 
-def _record_of(snapshot: Snapshot, node_id: str, entry: pb.PoolVolumeReport, now: float) -> ManagedVolume:
-    """The volume is in conflict, because only the user knows whether this data is the latest."""
+def _record_from_report(snapshot: Snapshot, node_id: str, entry: pb.PoolVolumeReport, now: float) -> ManagedVolume:
+    """Build a record for reported data. It is in conflict: only the user knows whether the data is the latest."""
     volume, node_name = ManagedVolume(entry.volume_id, created_at=now, name=entry.name), name_of_node(snapshot, node_id)
     data = f"its copy {entry.active_copy_id}" if _has_active_copy(entry) else "a standby or an old copy"
     cause = f"node {node_name} has {data}, but the managers had no record of the volume"
@@ -116,15 +116,17 @@ def _has_active_copy(entry: pb.PoolVolumeReport) -> bool:
     return entry.epoch > 0 and bool(_ID.fullmatch(entry.active_copy_id))
 
 
-def _reconciled(snapshot: Snapshot, volume: ManagedVolume, node_id: str, pool: PoolState, now: float) -> ManagedVolume:
+def _reconcile_volume(
+    snapshot: Snapshot, volume: ManagedVolume, node_id: str, pool: PoolState, now: float
+) -> ManagedVolume:
     cluster, entry = cluster_of(volume), pool.volumes.get(volume.id)
     epoch = 0 if entry is None else max(entry.epoch, entry.standby_epoch)
     if max(cluster.epoch, cluster.highest_epoch) < epoch < _EPOCH_MAX:
         cause = f"node {name_of_node(snapshot, node_id)} has epoch {epoch}, which these managers never granted"
-        volume = _in_conflict(with_cluster(with_replicas(volume, node_id), highest_epoch=epoch), cause)
+        volume = _with_conflict(with_cluster(with_replicas(volume, node_id), highest_epoch=epoch), cause)
     if entry is not None and entry.standby_epoch and entry.HasField("standby_age_seconds"):
         volume = with_replica_time(snapshot, volume, pool.received_at - entry.standby_age_seconds)
-    # Anything else that a report lacks or has may be the effect of a job that has run since.
+    # Any other difference from the record may come from a job that has run since the report.
     operation = current_operation(snapshot, volume)
     is_changing = operation is not None and operation.kind not in (OperationKind.BACKUP, OperationKind.VERIFY)
     if is_changing or not pool.is_newer_than(volume):
@@ -139,7 +141,7 @@ def _reconciled(snapshot: Snapshot, volume: ManagedVolume, node_id: str, pool: P
 
 
 def _has_rejoined(snapshot: Snapshot, volume: ManagedVolume, entry: pb.PoolVolumeReport) -> bool:
-    """Whether a node has the writable copy of a removed one. A node that is only down may still write to its own."""
+    """Whether a node has a removed node's writable copy. A node that is merely down may still write to its copy."""
     cluster = cluster_of(volume)
     is_current = cluster.epoch > 0 and (entry.active_copy_id, entry.epoch) == (cluster.copy_id, cluster.epoch)
     return is_current and snapshot.node(volume.node_id) is None
@@ -153,28 +155,28 @@ def _check_primary(volume: ManagedVolume, entry: pb.PoolVolumeReport, now: float
         return volume
     if entry.is_sealed or (entry.active_copy_id, entry.epoch) != (cluster.copy_id, cluster.epoch):
         cause = f"node {volume.node_name} does not have copy {cluster.copy_id} open for epoch {cluster.epoch}"
-        return _in_conflict(volume, cause)
+        return _with_conflict(volume, cause)
     return _check_snapshots(volume, entry, now)
 
 
 def _check_snapshots(volume: ManagedVolume, entry: pb.PoolVolumeReport, now: float) -> ManagedVolume:
-    """List the snapshots that the primary has. One that a failover or a restore left behind becomes a retained copy."""
+    """Record the primary's snapshots. Those left behind by a failover or a restore become retained copies."""
     cluster = cluster_of(volume)
     elsewhere = [copy for copy in volume.copies if copy.node_id != volume.node_id]
     previous = max(elsewhere, key=lambda copy: copy.created_at, default=None)
     snapshots = []
-    for each in cluster.snapshots:
-        if each.id in entry.snapshot_ids:
-            snapshots.append(each)
+    for snap in cluster.snapshots:
+        if snap.id in entry.snapshot_ids:
+            snapshots.append(snap)
         elif previous is not None:
-            reason = f"snapshot {each.label or each.id}, which did not reach node {volume.node_name}"
+            reason = f"snapshot {snap.label or snap.id}, which did not reach node {volume.node_name}"
             copy = VolumeCopy(
-                each.id, previous.node_id, previous.node_name, CopyState.RETAINED, each.created_at, reason
+                snap.id, previous.node_id, previous.node_name, CopyState.RETAINED, snap.created_at, reason
             )
             volume = with_copies(volume, copy)
-    known = {each.id for each in snapshots} | {copy.id for copy in volume.copies}
-    known.update(job.snapshot_id for job in cluster.pending_jobs)
-    unknown = sorted(filter(_ID.fullmatch, set(entry.snapshot_ids) - known))
+    known_ids = {snap.id for snap in snapshots} | {copy.id for copy in volume.copies}
+    known_ids.update(job.snapshot_id for job in cluster.pending_jobs)
+    unknown = sorted(filter(_ID.fullmatch, set(entry.snapshot_ids) - known_ids))
     # Nothing shows whether a user took these, so they do not count as scheduled.
     snapshots += [VolumeSnapshot(id, created_at=now) for id in unknown]
     return with_cluster(
@@ -193,24 +195,24 @@ def _check_copies(
         if copy.node_id == node_id and copy.state is CopyState.RETAINED and copy.id not in present:
             volume = without_copy(volume, copy.id)
     # A machine that was removed and has joined again has its copies under a new node id.
-    known = {copy.id: copy for copy in volume.copies if snapshot.node(copy.node_id) is not None}
-    of_removed_nodes = {copy.id: copy for copy in volume.copies if copy.id not in known}
+    on_current_nodes = {copy.id: copy for copy in volume.copies if snapshot.node(copy.node_id) is not None}
+    on_removed_nodes = {copy.id: copy for copy in volume.copies if copy.id not in on_current_nodes}
     for id in filter(_ID.fullmatch, entry.copy_ids):
-        stored = known.get(id)
+        stored = on_current_nodes.get(id)
         if id == cluster.copy_id or len(volume.copies) >= COPIES_MAX or (stored and stored.node_id != node_id):
             continue
-        copy = stored or new_copy(snapshot, id, node_id, CopyState.RETAINED, _UNKNOWN, now=now)
-        if (former := of_removed_nodes.get(id)) is not None:
+        copy = stored or new_copy(snapshot, id, node_id, CopyState.RETAINED, _UNRECORDED_REASON, now=now)
+        if (former := on_removed_nodes.get(id)) is not None:
             copy = replace(copy, created_at=former.created_at, is_diverged=former.is_diverged)
             copy = replace(copy, reason=former.reason, origin=former.origin)
         if id == entry.active_copy_id and copy.state is not CopyState.RETIRING:
             copy = replace(copy, state=CopyState.RETIRING, is_diverged=True, expires_at=0.0)
             if entry.epoch >= cluster.epoch:
-                volume = _in_conflict(volume, f"node {copy.node_name} has another copy, {id}, in epoch {entry.epoch}")
+                volume = _with_conflict(volume, f"node {copy.node_name} has another copy, {id}, in epoch {entry.epoch}")
         if copy != stored:
             volume = with_replicas(with_copies(volume, copy), node_id)
     return volume
 
 
-def _in_conflict(volume: ManagedVolume, cause: str) -> ManagedVolume:
+def _with_conflict(volume: ManagedVolume, cause: str) -> ManagedVolume:
     return with_cluster(without_expiry(volume), conflict=cluster_of(volume).conflict or cause)

@@ -58,7 +58,7 @@ def one_cluster_volume(snapshot: Snapshot, name: str, *, hint: str = "") -> Mana
 def create(
     snapshot: Snapshot, name: str, *, options: Mapping[str, str], labels: Mapping[str, str], now: float, new_id: NewId
 ) -> Plan:
-    """The plan is empty if the volume exists, and the request has its options or none."""
+    """Plan a new cluster volume. The plan is empty if it exists and the request has the same options or none."""
     check_volume_name(name)
     if not can_store(snapshot, ManagedVolume.__name__):
         raise NotUpgradedYet("cluster volumes are not available until all managers are upgraded")
@@ -95,7 +95,7 @@ def update(
         lookup.one_target(snapshot, changed[0].policy.target)
     if shared := {key: value for key, value in options.items() if key in SET_OPTIONS}:
         others = cluster_set(snapshot, volume)[1:]
-        changed += [with_options(each, {**cluster_of(each).options, **shared}, now) for each in others]
+        changed += [with_options(vol, {**cluster_of(vol).options, **shared}, now) for vol in others]
     return Plan(tuple(map(Update, changed)), why=f"the options of volume {volume.name} were set")
 
 
@@ -116,7 +116,7 @@ def remove(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
     if cluster_of(volume).is_removing:
         return Plan()
     users = users_of_cluster_volume(snapshot, volume)
-    if services := [each.spec.name for each in users if isinstance(each, Service)]:
+    if services := [user.spec.name for user in users if isinstance(user, Service)]:
         raise FailedPrecondition(
             f"volume {name} is in use by service {shown(*services)}", remedy="Remove the service or its mount first."
         )
@@ -143,16 +143,16 @@ def take_snapshot(snapshot: Snapshot, volume: ManagedVolume, *, label: str, now:
         )
     volumes = cluster_set(snapshot, volume)
     lookup.check_available(snapshot, volumes)
-    for each in volumes:
-        snapshots, command = cluster_of(each).snapshots, f"`pyswarm volume discard {each.name} ID`"
-        if sum(not taken.is_scheduled for taken in snapshots) >= SNAPSHOTS_MAX:
+    for member in volumes:
+        snapshots, command = cluster_of(member).snapshots, f"`pyswarm volume discard {member.name} ID`"
+        if sum(not snap.is_scheduled for snap in snapshots) >= SNAPSHOTS_MAX:
             raise FailedPrecondition(
-                f"volume {each.name} has {SNAPSHOTS_MAX} snapshots that are not scheduled, which is the limit",
+                f"volume {member.name} has {SNAPSHOTS_MAX} snapshots that are not scheduled, which is the limit",
                 remedy=f"Delete one with {command}.",
             )
-        if label and any(taken.label == label for taken in snapshots):
+        if label and any(snap.label == label for snap in snapshots):
             raise AlreadyExists(
-                f"volume {each.name} already has a snapshot {label}",
+                f"volume {member.name} already has a snapshot {label}",
                 remedy=f"Choose another label, or delete that snapshot with {command}.",
             )
     changes = start_snapshot(snapshot, volumes, now, new_id, label=label)
@@ -167,23 +167,23 @@ def discard_snapshot(snapshot: Snapshot, volume: ManagedVolume, discarded: Volum
 
 def fail_over(snapshot: Snapshot, volume: ManagedVolume, *, pools: PoolReports, now: float, new_id: NewId) -> Plan:
     _check_driver(volume, "standby")
-    return plan_takeover(snapshot, volume.node_id, lambda later: _fail_over(later, volume, pools, now, new_id), now=now)
+    return plan_takeover(snapshot, volume.node_id, lambda view: _fail_over(view, volume, pools, now, new_id), now=now)
 
 
 def _fail_over(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, now: float, new_id: NewId) -> Plan:
     volumes = cluster_set(snapshot, volume)
-    for each in volumes:
-        lookup.check_idle(snapshot, each.name, each.node_id)
-        if not cluster_of(each).epoch and not cluster_of(each).conflict:
-            lookup.check_usable(snapshot, each)
-    if not any(may_fail_over(snapshot, each) for each in volumes):
+    for member in volumes:
+        lookup.check_idle(snapshot, member.name, member.node_id)
+        if not cluster_of(member).epoch and not cluster_of(member).conflict:
+            lookup.check_usable(snapshot, member)
+    if not any(may_fail_over(snapshot, vol) for vol in volumes):
         raise FailedPrecondition(
             f"volume {volume.name} needs no failover: its node {volume.node_name} is up and has the data",
             remedy=f"`pyswarm volume move {volume.name}` changes its node without losing writes.",
         )
     node_id = failover_node(snapshot, volumes, pools, now=now)
     if not node_id:
-        raise _no_replica(snapshot, volumes, pools)
+        raise _no_replica_error(snapshot, volumes, pools)
     if not cluster_of(volume).conflict:
         _check_no_newer_copy(snapshot, volume, pools.replica_age_seconds(volume, node_id, now=now), now)
     operation = replacing_operation(OperationKind.FAILOVER, volumes, node_id, now, new_id)
@@ -196,14 +196,16 @@ def _check_no_newer_copy(snapshot: Snapshot, volume: ManagedVolume, age_seconds:
         return
     sources = data_sources(snapshot, volume, standby_at=now - age_seconds)
     if any(source.kind is SourceKind.COPY for source in newer_sources(sources, SourceKind.STANDBY)):
-        steps = recovery_steps(snapshot, volume, [each for each in sources if each.kind is not SourceKind.STANDBY])
+        steps = recovery_steps(
+            snapshot, volume, [source for source in sources if source.kind is not SourceKind.STANDBY]
+        )
         raise FailedPrecondition(
             f"the standby of volume {volume.name} is older than a retained copy",
             remedy=" ".join((*steps, "To fail over anyway, discard that copy first.")),
         )
 
 
-def _no_replica(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: PoolReports) -> FailedPrecondition:
+def _no_replica_error(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: PoolReports) -> FailedPrecondition:
     volume, node_id = volumes[0], cluster_of(volumes[0]).standby_node_id
     subject = f"the standby of volume {volume.name}, node {name_of_node(snapshot, node_id)},"
     if snapshot.node(node_id) is None:
@@ -213,13 +215,13 @@ def _no_replica(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: Poo
     elif node_id not in pools.by_node:
         return FailedPrecondition(f"{subject} has not reported its snapshots yet", remedy="Try again in a few seconds.")
     else:
-        lacking = ", ".join(each.name for each in volumes if not pools.replica_epoch(each, node_id))
-        message = f"{subject} has no complete snapshot of {lacking}"
+        incomplete = ", ".join(vol.name for vol in volumes if not pools.replica_epoch(vol, node_id))
+        message = f"{subject} has no complete snapshot of {incomplete}"
     if cluster_of(volume).conflict:
         remedy = f"Choose an ID from `pyswarm volume history {volume.name}`, and restore that."
         return FailedPrecondition(message, remedy=remedy)
     sources = data_sources(snapshot, volume)
-    others = [each for each in sources if each.kind is not SourceKind.STANDBY or not each.is_reachable]
+    others = [source for source in sources if source.kind is not SourceKind.STANDBY or not source.is_reachable]
     return FailedPrecondition(message, remedy=" ".join(recovery_steps(snapshot, volume, others)))
 
 
@@ -232,12 +234,12 @@ def _check_driver(volume: ManagedVolume, feature: str) -> None:
 
 
 def users_of_cluster_volume(snapshot: Snapshot, volume: ManagedVolume) -> list[Object]:
-    """Return the services with a slot that mounts it, then its tasks unless its node is lost, then all others.
+    """Return the services that mount the volume, then its tasks (unless its node is lost), then other dependents.
 
     Unlike `Dependents.of_volume`, this knows the slots and the node.
     """
     names, node_id = [volume.name], volume.node_id
     tasks = () if is_lost(snapshot.node(node_id)) else tasks_using(snapshot, names, node_id)
     dependents = Dependents(snapshot).of_volume(VolumeUse(volume.name, "", read_only=False))
-    others = (each.holder for each, _ in dependents if each.need is Need.NOW and not isinstance(each.holder, Service))
+    others = (dep.holder for dep, _ in dependents if dep.need is Need.NOW and not isinstance(dep.holder, Service))
     return [*services_using(snapshot, names, node_id), *tasks, *others]

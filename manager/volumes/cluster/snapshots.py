@@ -23,32 +23,32 @@ from pyswarm.proto.model.spec import CronSchedule
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation, VolumeSnapshot
 
 SNAPSHOTS_PER_NODE_MAX: Final = 4
-"""The most concurrent scheduled snapshots. They wait for each other's commits, which lengthens the freezes."""
+"""The limit on concurrent scheduled snapshots. They wait for each other's commits, which lengthens the freezes."""
 
 RETRY_SECONDS: Final = 300.0
 
 PENDING_JOBS_MAX: Final = 100
-"""No snapshot is scheduled while a volume has this many. A node that fails to delete adds one with each expiry."""
+"""No snapshot is scheduled while a volume has this many jobs. Each expiry adds one if a node fails to delete."""
 
 
 def plan_snapshots(snapshot: Snapshot, *, now: float, new_id: NewId) -> Plan:
-    """What is due but has to wait needs no timer: the leader's loop polls."""
+    """Start the snapshots that are due. Those that must wait need no timer, because the leader's loop polls."""
     times = {volume.id: at for volume in snapshot.all(ManagedVolume) if (at := next_snapshot_at(volume, now=now))}
     recheck_at = min((at for at in times.values() if at > now), default=None)
     due = [volume for volume in snapshot.all(ManagedVolume) if 0 < times.get(volume.id, 0) <= now]
     if not due:
         return Plan(recheck_at=recheck_at)
     operations = snapshot.found_by(VolumeOperation, "running", YES)
-    running = Counter(each.source_node_id for each in operations if each.kind is OperationKind.SNAPSHOT)
+    running = Counter(op.source_node_id for op in operations if op.kind is OperationKind.SNAPSHOT)
     users, visited_ids, changes = ClusterUsers(snapshot), set[str](), list[Change]()
-    for volume in sorted(due, key=lambda each: times[each.id]):
+    for volume in sorted(due, key=lambda vol: times[vol.id]):
         has_room = running[volume.node_id] < SNAPSHOTS_PER_NODE_MAX and len(changes) < RECORDS_PER_PLAN_MAX
         if volume.id in visited_ids or not has_room:
             continue
         volumes = cluster_set(snapshot, volume, users)
-        visited_ids.update(each.id for each in volumes)
-        if all(_is_ready(snapshot, each) for each in volumes):
-            attempted = [with_cluster(each, snapshot_attempted_at=now) for each in volumes]
+        visited_ids.update(vol.id for vol in volumes)
+        if all(_is_ready(snapshot, vol) for vol in volumes):
+            attempted = [with_cluster(vol, snapshot_attempted_at=now) for vol in volumes]
             changes += start_snapshot(snapshot, attempted, now, new_id, reason=SCHEDULE_REASON)
             running[volume.node_id] += 1
     return Plan(tuple(changes), recheck_at, "snapshots are due" if changes else "")
@@ -68,15 +68,15 @@ def next_snapshot_at(volume: ManagedVolume, *, now: float) -> float:
 
 
 def expired_snapshots(volume: ManagedVolume, reported_ids: Collection[str]) -> list[VolumeSnapshot]:
-    """Return the scheduled snapshots that no rule keeps. None expires without a schedule.
+    """Return the scheduled snapshots that no rule keeps. Without a schedule, none expire.
 
     `reported_ids` are those that the primary has. After a failover, the record also lists some that did not reach it.
     """
     options, scheduled = cluster_options(cluster_of(volume).options), _scheduled(volume)
-    if not options.snapshot_schedule or not set(reported_ids).issuperset(each.id for each in scheduled):
+    if not options.snapshot_schedule or not set(reported_ids).issuperset(snap.id for snap in scheduled):
         return []
-    kept_ids = ids_kept_by_rules({each.id: each.created_at for each in scheduled}, parse_keep(options.snapshot_keep))
-    return [each for each in scheduled if each.id not in kept_ids]
+    kept_ids = ids_kept_by_rules({snap.id: snap.created_at for snap in scheduled}, parse_keep(options.snapshot_keep))
+    return [snap for snap in scheduled if snap.id not in kept_ids]
 
 
 def _is_ready(snapshot: Snapshot, volume: ManagedVolume) -> bool:
@@ -91,4 +91,4 @@ def _is_ready(snapshot: Snapshot, volume: ManagedVolume) -> bool:
 
 
 def _scheduled(volume: ManagedVolume) -> Sequence[VolumeSnapshot]:
-    return [each for each in cluster_of(volume).snapshots if each.is_scheduled]
+    return [snap for snap in cluster_of(volume).snapshots if snap.is_scheduled]

@@ -48,7 +48,7 @@ def check_new_limit(volume: ManagedVolume, options: Mapping[str, str], pools: Po
 
 
 def limit_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec], pools: PoolReports) -> list[str]:
-    """Return the same for valid specs that are about to be written. Their write does not see the pools' reports."""
+    """Return warnings about too small limits in specs about to be written. The write cannot see pool reports."""
     return [
         f"service {spec.name}: {problem}. Raise limit-bytes, or delete data."
         for spec in specs
@@ -71,7 +71,7 @@ def _changed_limits(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[tuple[Man
 
 def _limit_problem(volume: ManagedVolume, options: Mapping[str, str], pools: PoolReports) -> str:
     """A limit that is raised is never a problem, even if it is still too small."""
-    old_bytes, new_bytes = (cluster_options(each).limit_bytes for each in (cluster_of(volume).options, options))
+    old_bytes, new_bytes = (cluster_options(opts).limit_bytes for opts in (cluster_of(volume).options, options))
     entry = pools.entry(volume, volume.node_id)
     if entry is None or not 0 < new_bytes <= entry.used_bytes or 0 < old_bytes <= new_bytes:
         return ""

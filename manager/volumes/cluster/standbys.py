@@ -40,10 +40,10 @@ def plan_standbys(snapshot: Snapshot, pools: PoolReports, *, now: float) -> Plan
     for volumes in _replicated_sets(snapshot, nodes.users):
         if len(changes) >= RECORDS_PER_PLAN_MAX:
             break
-        if not all(is_settled(snapshot, each) for each in volumes):
+        if not all(is_settled(snapshot, vol) for vol in volumes):
             continue
         node_id = chooser.choose(volumes) if standby_interval(volumes) else ""
-        group = min(each.id for each in volumes) if node_id else ""
+        group = min(vol.id for vol in volumes) if node_id else ""
         for volume in volumes:
             if (changed := with_cluster(with_standby(volume, node_id, now=now), standby_group=group)) != volume:
                 changes.append(Update(changed))
@@ -59,13 +59,13 @@ def failover_node(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: P
         return -pools.replica_epoch(volume, node_id), math.inf if age_seconds is None else age_seconds
 
     node_ids = [id for id in (cluster.standby_node_id, *cluster.replica_node_ids) if not is_lost(snapshot.node(id))]
-    return min((id for id in node_ids if all(pools.replica_epoch(each, id) for each in volumes)), key=rank, default="")
+    return min((id for id in node_ids if all(pools.replica_epoch(vol, id) for vol in volumes)), key=rank, default="")
 
 
 def cluster_set(snapshot: Snapshot, volume: ManagedVolume, users: ClusterUsers | None = None) -> list[ManagedVolume]:
     """Return the volumes of its set that are on the same node, the volume itself first."""
     others = (find_cluster_volume(snapshot, name) for name in (users or ClusterUsers(snapshot)).set_of(volume.name))
-    return [volume, *(each for each in others if each and each.id != volume.id and each.node_id == volume.node_id)]
+    return [volume, *(vol for vol in others if vol and vol.id != volume.id and vol.node_id == volume.node_id)]
 
 
 def is_spread(snapshot: Snapshot, volume: ManagedVolume, node_id: str) -> bool:
@@ -81,7 +81,7 @@ def _replicated_sets(snapshot: Snapshot, users: ClusterUsers) -> Iterator[list[M
         cluster = volume.cluster
         if cluster and volume.id not in covered_ids and (cluster.standby_node_id or "standby" in cluster.options):
             volumes = cluster_set(snapshot, volume, users)
-            covered_ids.update(each.id for each in volumes)
+            covered_ids.update(vol.id for vol in volumes)
             yield volumes
 
 
@@ -94,9 +94,9 @@ class _StandbyChooser:
         self._added: Counter[str] = Counter()
 
     def choose(self, volumes: Sequence[ManagedVolume]) -> str:
-        """An unsuitable standby stays while there is no other: it is better than none."""
+        """Return the id of the set's standby node. An unsuitable standby stays until there is a replacement."""
         snapshot = self._snapshot
-        standbys = (snapshot.node(cluster_of(each).standby_node_id) for each in volumes)
+        standbys = (snapshot.node(cluster_of(vol).standby_node_id) for vol in volumes)
         current = next((node for node in standbys if node is not None and node.id != volumes[0].node_id), None)
         if current is not None and self._may_stay(volumes, current):
             return current.id
@@ -128,7 +128,7 @@ class _StandbyChooser:
             node.id != primary_id
             and CLUSTER_VOLUMES in node.description.features
             and (pool is None or not pool.error)
-            and all(is_spread(self._snapshot, each, node.id) for each in volumes)
+            and all(is_spread(self._snapshot, vol, node.id) for vol in volumes)
             and node.spec.availability is not Availability.DRAIN
             and all(satisfies(node, spec.task_template.placement.constraints) for spec in specs)
         )

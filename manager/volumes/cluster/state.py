@@ -19,14 +19,14 @@ from pyswarm.proto.model.volumes import (
 )
 
 SNAPSHOTS_MAX: Final = 16
-"""The most manual snapshots of a volume. Scheduled ones have a separate limit."""
+"""The maximum number of manual snapshots of a volume. Scheduled ones have a separate limit."""
 
 SCHEDULE_REASON: Final = "schedule"
 """The `reason` of the operation that takes a scheduled snapshot."""
 
 
 def find_cluster_volume(snapshot: Snapshot, name: str) -> ManagedVolume | None:
-    return next((each for each in snapshot.found_by(ManagedVolume, "volume", name) if each.cluster is not None), None)
+    return next((vol for vol in snapshot.found_by(ManagedVolume, "volume", name) if vol.cluster is not None), None)
 
 
 def cluster_of(volume: ManagedVolume) -> ClusterVolume:
@@ -39,7 +39,7 @@ def with_cluster(volume: ManagedVolume, **fields: Any) -> ManagedVolume:
 
 
 def check_options_storable(snapshot: Snapshot, options: Mapping[str, str]) -> None:
-    """Raise NotUpgradedYet. An older manager fails on every decision about a volume with an option that it lacks."""
+    """Raise NotUpgradedYet for an option that an older manager lacks: all its decisions on the volume would fail."""
     for key in filter(options.get, SNAPSHOT_OPTIONS):
         if not can_store(snapshot, "ClusterVolume.snapshot_attempted_at"):
             raise NotUpgradedYet(f"the option {key} is not available until all managers are upgraded")
@@ -64,7 +64,7 @@ def has_failed_primary(snapshot: Snapshot, volume: ManagedVolume) -> bool:
 
 
 def may_fail_over(snapshot: Snapshot, volume: ManagedVolume) -> bool:
-    """In a conflict, a replica may be all that is left of the latest epoch."""
+    """Whether the primary has failed, or there is a conflict, in which only a replica may have the latest epoch."""
     return bool(cluster_of(volume).conflict) or has_failed_primary(snapshot, volume)
 
 
@@ -88,8 +88,8 @@ def restore_reading(snapshot: Snapshot, volume: ManagedVolume) -> VolumeOperatio
 def matching_snapshots(volume: ManagedVolume, reference: str) -> list[VolumeSnapshot]:
     """Return the snapshot with this label, or else those with this id prefix. A `local` volume has none."""
     snapshots = volume.cluster.snapshots if volume.cluster is not None and reference else ()
-    labelled = [each for each in snapshots if each.label == reference]
-    return labelled or [each for each in snapshots if each.id.startswith(reference)]
+    labelled = [snap for snap in snapshots if snap.label == reference]
+    return labelled or [snap for snap in snapshots if snap.id.startswith(reference)]
 
 
 def current_operation(snapshot: Snapshot, volume: ManagedVolume) -> VolumeOperation | None:
@@ -97,7 +97,7 @@ def current_operation(snapshot: Snapshot, volume: ManagedVolume) -> VolumeOperat
 
 
 def is_cluster_operation(snapshot: Snapshot, operation: VolumeOperation) -> bool:
-    records = (snapshot.find(ManagedVolume, each.volume_id) for each in operation.volumes)
+    records = (snapshot.find(ManagedVolume, part.volume_id) for part in operation.volumes)
     return any(record is not None and record.cluster is not None for record in records)
 
 
@@ -109,16 +109,16 @@ def with_next_epoch(volume: ManagedVolume, copy_id: str) -> ManagedVolume:
 
 
 def with_job(volume: ManagedVolume, action: PoolAction, node_id: str = "", snapshot_id: str = "") -> ManagedVolume:
-    """Order a job. It replaces an equal one and gets a new id, so that the earlier one's result does not count."""
+    """Add a pending job. It replaces an equal job and gets a new id, so that the earlier job's result is ignored."""
     key = (action, node_id, snapshot_id)
     others = [job for job in cluster_of(volume).pending_jobs if (job.action, job.node_id, job.snapshot_id) != key]
     return with_cluster(volume, pending_jobs=(*others, PendingJob(f"{volume.id}.{volume.version}", *key)))
 
 
 def without_snapshot(snapshot: Snapshot, volume: ManagedVolume, discarded: VolumeSnapshot) -> ManagedVolume:
-    """Order the nodes to delete it. One that was down before a scheduled snapshot was taken never received that."""
+    """Drop a snapshot, and order the nodes to delete it, except those that were down before a scheduled one."""
     cluster = cluster_of(volume)
-    volume = with_cluster(volume, snapshots=tuple(each for each in cluster.snapshots if each != discarded))
+    volume = with_cluster(volume, snapshots=tuple(snap for snap in cluster.snapshots if snap != discarded))
     for node in filter(None, map(snapshot.node, (volume.node_id, cluster.standby_node_id, *cluster.replica_node_ids))):
         if not (discarded.is_scheduled and is_lost(node) and node.status.changed_at < discarded.created_at):
             volume = with_job(volume, PoolAction.DISCARD, node.id, discarded.id)
@@ -126,7 +126,7 @@ def without_snapshot(snapshot: Snapshot, volume: ManagedVolume, discarded: Volum
 
 
 def with_replicas(volume: ManagedVolume, *node_ids: str) -> ManagedVolume:
-    """Record that these nodes may have snapshots, and withdraw the orders to drop any. housekeeping.py decides anew."""
+    """Record that these nodes may have snapshots, and cancel DROP_REPLICA jobs. housekeeping.py decides again."""
     cluster = cluster_of(volume)
     replicas = {*cluster.replica_node_ids, *node_ids} - {"", volume.node_id, cluster.standby_node_id}
     jobs = tuple(job for job in cluster.pending_jobs if job.action is not PoolAction.DROP_REPLICA)

@@ -62,7 +62,7 @@ def cluster_status(
     status = pb.ClusterVolumeStatus(
         state=_state(snapshot, volume, users),
         services=[service.spec.name for service in users.services([volume.name])],
-        set=sorted(each.name for each in volumes),
+        set=sorted(vol.name for vol in volumes),
         pool=pool_status(snapshot, pools, volume.node_id),
         next_snapshot_at=next_snapshot_at(volume, now=now),
     )

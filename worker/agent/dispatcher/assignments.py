@@ -79,7 +79,7 @@ def read_assignments(message: pb.AssignmentsMessage) -> AssignmentUpdate:
     for kind, item in _assigned(message):
         if kind == "task":
             try:
-                tasks.append(_accepted(item))
+                tasks.append(_parse_task(item))
             except InvalidArgument as error:
                 unread[item.task.id] = f"{error.message}: this node runs an older version than the managers"
         elif kind in network_updates:
@@ -124,14 +124,14 @@ def _unpacked(assignment: pb.Assignment) -> pb.Assignment:
 def _withdrawn(message: pb.AssignmentsMessage) -> Iterable[tuple[str, str]]:
     yield from (("task", id) for id in message.remove_task_ids)
     yield from (("payload", id) for id in message.remove_payload_ids)
-    yield from ((gone.kind, gone.id) for gone in message.withdrawn)
+    yield from ((item.kind, item.id) for item in message.withdrawn)
 
 
-def _accepted(update: pb.TaskAssignment) -> Accepted:
+def _parse_task(update: pb.TaskAssignment) -> Accepted:
     task = from_message(update.task, Task)
     return Accepted(
         task=task,
-        spec=_spec(update.spec.SerializeToString()),
+        spec=_parse_spec(update.spec.SerializeToString()),
         ports=tuple(from_message(port, PortConfig) for port in update.ports),
         service_name=update.service_name,
         status=task.status,
@@ -139,7 +139,7 @@ def _accepted(update: pb.TaskAssignment) -> Accepted:
 
 
 @lru_cache(maxsize=SPEC_CACHE_SIZE)
-def _spec(encoded: bytes) -> TaskSpec:
+def _parse_spec(encoded: bytes) -> TaskSpec:
     """Parse a spec, once for all tasks of a service."""
     spec = types_pb2.TaskSpec.FromString(encoded)
     check_understood(spec)

@@ -35,11 +35,11 @@ class Contact:
         self._problem = None
         self.connected.set()
 
-    def failed(self, reason: SwarmError, **where: object) -> None:
+    def failed(self, reason: SwarmError, **log_fields: object) -> None:
         """Record that there is no session. The reason is logged if it has changed."""
         self.connected.clear()
         if self._problem is None or self._problem.message != reason.message:
-            log.warning("no contact with the managers", reason=reason.message, **where)
+            log.warning("no contact with the managers", reason=reason.message, **log_fields)
         self._problem = reason
         self._failed.set()
 

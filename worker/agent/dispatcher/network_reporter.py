@@ -20,11 +20,11 @@ GetProblems = Callable[[], tuple[NetworkTrouble, ...]]
 
 class NetworkReporter:
     def __init__(
-        self, stream: SessionStream, *, in_force: Callable[[], Awaitable[None]], problems: GetProblems | None
+        self, stream: SessionStream, *, wait_applied: Callable[[], Awaitable[None]], problems: GetProblems | None
     ) -> None:
-        """`in_force` returns once all updates that the agent has received are applied."""
+        """`wait_applied` returns once all updates that the agent has received are applied."""
         self._stream = stream
-        self._in_force = in_force
+        self._wait_applied = wait_applied
         self._problems = problems
         self._pending_receipt = 0
         """The sequence number of the latest assignments that still need a receipt."""
@@ -41,7 +41,7 @@ class NetworkReporter:
 
     async def _send_receipts(self) -> None:
         while sequence := self._pending_receipt:
-            await self._in_force()
+            await self._wait_applied()
             self._stream.send_one_way(pb.SessionRequest(receipt=pb.Receipt(sequence=sequence)))
             if self._pending_receipt == sequence:
                 self._pending_receipt = 0
@@ -51,6 +51,6 @@ class NetworkReporter:
         while True:
             if (current := problems()) != reported:
                 reported = current
-                message = pb.NetworkProblems(troubles=[to_message(each, types_pb2.NetworkTrouble) for each in current])
+                message = pb.NetworkProblems(troubles=[to_message(item, types_pb2.NetworkTrouble) for item in current])
                 self._stream.send_one_way(pb.SessionRequest(troubles=message))
             await asyncio.sleep(POLL_SECONDS)

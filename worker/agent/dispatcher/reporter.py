@@ -22,7 +22,7 @@ class Reporter:
     """Holds at most one status per task: a later one replaces what was not sent yet."""
 
     def __init__(self) -> None:
-        self._waiting: dict[str, TaskStatus] = {}
+        self._pending: dict[str, TaskStatus] = {}
         self._has_pending = asyncio.Event()
         self._urgent = asyncio.Event()
         self._changed = asyncio.Event()
@@ -31,7 +31,7 @@ class Reporter:
     def report(self, task_id: str, status: TaskStatus) -> None:
         if self._is_muted:
             return
-        self._waiting[task_id] = status
+        self._pending[task_id] = status
         self._has_pending.set()
         self._changed.set()
         if status.state >= TaskState.RUNNING:
@@ -55,19 +55,19 @@ class Reporter:
             await self._until_started(start_seconds)
         self._has_pending.clear()
         self._urgent.clear()
-        taken, self._waiting = self._waiting, {}
-        return taken
+        statuses, self._pending = self._pending, {}
+        return statuses
 
     async def _until_started(self, seconds_max: float) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds_max):
-                while any(status.state in _STARTING_STATES for status in self._waiting.values()):
+                while any(status.state in _STARTING_STATES for status in self._pending.values()):
                     self._changed.clear()
                     await self._changed.wait()
 
     def requeue(self, unsent: dict[str, TaskStatus]) -> None:
         """Requeue statuses for the next attempt, unless newer ones have arrived."""
-        self._waiting = {**unsent, **self._waiting}
-        if self._waiting:
+        self._pending = {**unsent, **self._pending}
+        if self._pending:
             self._has_pending.set()
             self._urgent.set()

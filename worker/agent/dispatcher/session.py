@@ -177,12 +177,12 @@ class Sessions:
             attempt = 0 if self._session_id else attempt + 1
             # A removed node retries less and less often, since the rejection is permanent.
             refused_backoff = DUPLICATE_BACKOFF if self._contact.is_duplicate else REFUSED_BACKOFF
-            delays, count = (
+            backoff, count = (
                 (refused_backoff, refusals) if refusals else (reconnect_backoff(self._period_seconds), attempt)
             )
             if refusals and self._contact.is_duplicate:
                 await self._drop_tasks()
-            await asyncio.sleep(delays.delay_seconds(count, self._entropy.uniform(0, 1)))
+            await asyncio.sleep(backoff.delay_seconds(count, self._entropy.uniform(0, 1)))
 
     async def _prepare_retry(self, error: SwarmError, attempt: int) -> None:
         if self._is_reconnecting:
@@ -198,7 +198,7 @@ class Sessions:
     async def reconnect(self) -> None:
         """Close the connection; the next session goes to the same manager, with the node's current certificates."""
         try:
-            # The new connection may take long on a busy machine, which must not get the node marked down.
+            # Reconnecting may be slow on a busy machine, and the node must not be marked down meanwhile.
             await self.announce_restart()
         except SwarmError as error:
             log.info("failed to notify the manager of a reconnect", reason=error.message)
@@ -239,9 +239,7 @@ class Sessions:
         await stub.Leave(pb.LeaveRequest(session_id=self._session_id, for_good=is_permanent), timeout=RPC_SECONDS)
 
     async def withdraw(self) -> None:
-        """Return once other nodes send no new connections to this node's tasks. Raises SwarmError if the managers
-        cannot ensure that.
-        """
+        """Return once other nodes send no new connections to this node's tasks. Raises SwarmError on failure."""
         stub = dispatcher_pb2_grpc.DispatcherStub(self._pool.channel())
         await stub.Withdraw(pb.WithdrawRequest(session_id=self._session_id), timeout=RPC_SECONDS)
 
@@ -317,7 +315,7 @@ class Sessions:
 
     async def _run_session(self, stream: SessionStream) -> None:
         network_reporter = NetworkReporter(
-            stream, in_force=lambda: self._agent.networks_applied(), problems=self._network_problems
+            stream, wait_applied=lambda: self._agent.networks_applied(), problems=self._network_problems
         )
         async with asyncio.TaskGroup() as group:
             group.create_task(self._heartbeats(stream), name="heartbeats")
@@ -354,7 +352,9 @@ class Sessions:
         if self._conditions is None or (conditions := self._conditions()) == self._sent_conditions:
             return None
         self._sent_conditions = conditions
-        return pb.NodeConditions(conditions=[to_message(each, types_pb2.NodeCondition) for each in conditions])
+        return pb.NodeConditions(
+            conditions=[to_message(condition, types_pb2.NodeCondition) for condition in conditions]
+        )
 
     def _new_usage(self) -> bytes:
         """Return the latest usage sample unless it was sent in this session. The caller sends it."""
@@ -378,17 +378,17 @@ class Sessions:
 
     async def _heartbeat_response(self, stream: SessionStream) -> float:
         """Return the period from the managers' heartbeat response. Raises Unreachable on timeout."""
-        deadline = heartbeat_timeout_seconds(self._period_seconds, self._unanswered)
-        began = asyncio.get_running_loop().time()
+        timeout = heartbeat_timeout_seconds(self._period_seconds, self._unanswered)
+        started_at = asyncio.get_running_loop().time()
         self._is_heartbeat_in_flight = True
         try:
-            response = await _within(deadline, stream.heartbeats.get(), lambda: stream.last_received_at)
+            response = await _within(timeout, stream.heartbeats.get(), lambda: stream.last_received_at)
         except TimeoutError as error:
             self._unanswered += 1
-            raise Unreachable(f"{self._pool.address} did not answer a heartbeat within {deadline:g} s") from error
+            raise Unreachable(f"{self._pool.address} did not answer a heartbeat within {timeout:g} s") from error
         finally:
             self._is_heartbeat_in_flight = False
-        if is_prompt(asyncio.get_running_loop().time() - began, self._period_seconds):
+        if is_prompt(asyncio.get_running_loop().time() - started_at, self._period_seconds):
             self._unanswered = 0
         return response.period_seconds
 
@@ -428,14 +428,14 @@ class Sessions:
         self._reporter.requeue(self._agent.statuses())
 
     async def _reports(self, stream: SessionStream) -> None:
-        """Send reports, also before the agent has resumed: tasks may end while the runtime cannot start."""
+        """Send reports, even before the agent has resumed: tasks may end while the runtime cannot start."""
         start_seconds = 0.0
         while True:
             statuses = await self._reporter.take(start_seconds=start_seconds)
             try:
                 message = _reports_message(statuses, self._changed_conditions(), self._time_if_due())
                 message.reports.usage = self._new_usage()
-                began = asyncio.get_running_loop().time()
+                started_at = asyncio.get_running_loop().time()
                 stream.send(message)
                 response = await self._reports_response(stream)
             except BaseException:
@@ -443,7 +443,7 @@ class Sessions:
                 raise
             self._record_response(response.period_seconds)
             start_seconds = min(response.apart_seconds / 2, START_SECONDS_MAX)
-            elapsed_seconds = self._last_response_at - began
+            elapsed_seconds = self._last_response_at - started_at
             await asyncio.sleep(max(response.apart_seconds, min(elapsed_seconds, REPORT_INTERVAL_SECONDS_MAX)))
 
     async def _reports_response(self, stream: SessionStream) -> pb.UpdateTaskStatusResponse:

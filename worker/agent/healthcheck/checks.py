@@ -49,10 +49,8 @@ class Checks:
         if self._tasks:
             return
         started_at = asyncio.get_running_loop().time() - age
-        health, readiness = (
-            initial_health(started_at, was_passing=was_passing),
-            initial_health(started_at, was_passing=was_ready),
-        )
+        health = initial_health(started_at, was_passing=was_passing)
+        readiness = initial_health(started_at, was_passing=was_ready)
         self._health = self._prober(group, self._health_config, health, probe, changed)
         self._readiness = self._prober(group, self._readiness_config, readiness, probe, changed)
 

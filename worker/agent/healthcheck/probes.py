@@ -36,7 +36,7 @@ class ProbeResult:
     passed: bool
     output: str = ""
     exec_result: tuple[int, str] | None = field(default=None, compare=False)
-    """Return a program's exit code and output."""
+    """The exit code and output of a command probe."""
 
 
 Probe = Callable[[], Awaitable[ProbeResult | None]]
@@ -56,18 +56,18 @@ class Prober:
         self._changed = changed
 
     async def run(self) -> None:
-        clock = asyncio.get_running_loop()
+        loop = asyncio.get_running_loop()
         while True:
-            began_at = clock.time()
+            began_at = loop.time()
             outcome = await self._probe()
             if outcome is None:
                 await asyncio.sleep(RETRY_SECONDS)
                 # The time in which a container is frozen does not use up its start period.
-                self.health = replace(self.health, started_at=self.health.started_at + clock.time() - began_at)
+                self.health = replace(self.health, started_at=self.health.started_at + loop.time() - began_at)
                 continue
             before = self.health
             self.health = after_probe(
-                before, self._config, passed=outcome.passed, output=outcome.output, now=clock.time()
+                before, self._config, passed=outcome.passed, output=outcome.output, now=loop.time()
             )
             if should_report(before, self.health):
                 self._changed()
@@ -97,16 +97,16 @@ async def _execute(
     runtime: RuntimePort, container_id: str, args: tuple[str, ...], timeout_seconds: float
 ) -> ProbeResult | None:
     try:
-        done = await runtime.execute(container_id, args, timeout_seconds=timeout_seconds)
+        result = await runtime.execute(container_id, args, timeout_seconds=timeout_seconds)
     except (Unavailable, NotFound, FailedPrecondition) as error:
         log.debug("failed to run a health probe", container=container_id, reason=error.message)
         return None
     except SwarmError as error:
         return ProbeResult(passed=False, output=error.message)
-    output = done.output.decode(errors="replace")
-    if done.timed_out:
+    output = result.output.decode(errors="replace")
+    if result.timed_out:
         return ProbeResult(passed=False, output=f"health check exceeded its timeout of {timeout_seconds:g} s")
-    return ProbeResult(done.exit_code == 0, output or f"exit code {done.exit_code}", (done.exit_code, output))
+    return ProbeResult(result.exit_code == 0, output or f"exit code {result.exit_code}", (result.exit_code, output))
 
 
 async def _within(timeout_seconds: float, probe: Awaitable[ProbeResult]) -> ProbeResult | None:
@@ -179,13 +179,13 @@ async def _http_get(open_socket: SocketFactory, target: str, headers: Sequence[s
 
 def _http_request(path: str, host: str, headers: Sequence[str]) -> bytes:
     """A header replaces the default of its name, and an empty one removes it. HTTP/1.1 requires exactly one Host."""
-    given = [(name, value.strip()) for name, _, value in (header.partition(":") for header in headers)]
-    names = {name.lower() for name, _ in given}
-    host = next((value for name, value in given if name.lower() == "host" and value), host)
+    custom = [(name, value.strip()) for name, _, value in (header.partition(":") for header in headers)]
+    names = {name.lower() for name, _ in custom}
+    host = next((value for name, value in custom if name.lower() == "host" and value), host)
     defaults = {"User-Agent": "pyswarm-probe", "Accept": "*/*", "Connection": "close"}
     removable = {"host", *map(str.lower, defaults)}
     fields = [("Host", host), *((name, value) for name, value in defaults.items() if name.lower() not in names)]
-    fields += [(n, value) for n, value in given if n.lower() != "host" and (value or n.lower() not in removable)]
+    fields += [(n, value) for n, value in custom if n.lower() != "host" and (value or n.lower() not in removable)]
     return "".join((f"GET /{path} HTTP/1.1\r\n", *(f"{name}: {value}\r\n" for name, value in fields), "\r\n")).encode()
 
 

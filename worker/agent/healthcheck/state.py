@@ -33,24 +33,24 @@ class Health(Struct, frozen=True):
     output: str = ""
 
 
-def effective(wanted: HealthConfig, image: HealthConfig, shell: Sequence[str] = ()) -> HealthConfig | None:
+def effective(spec: HealthConfig, image: HealthConfig, shell: Sequence[str] = ()) -> HealthConfig | None:
     """Return the effective check: the service's settings, else the image's, else Docker's defaults; None for no check.
 
     `shell` is the image's SHELL, which applies to the service's command too.
     """
-    test = wanted.test or image.test
+    test = spec.test or image.test
     if not test or test[0] == "NONE":
         return None
     if shell and test[0] == "CMD-SHELL":
         test = ("CMD", *shell, *test[1:])
     return HealthConfig(
         test=test,
-        interval_seconds=wanted.interval_seconds or image.interval_seconds or 30.0,
-        timeout_seconds=wanted.timeout_seconds or image.timeout_seconds or 30.0,
-        retries=wanted.retries or image.retries or 3,
-        start_period_seconds=wanted.start_period_seconds or image.start_period_seconds,
-        start_interval_seconds=wanted.start_interval_seconds or image.start_interval_seconds or 5.0,
-        headers=wanted.headers,
+        interval_seconds=spec.interval_seconds or image.interval_seconds or 30.0,
+        timeout_seconds=spec.timeout_seconds or image.timeout_seconds or 30.0,
+        retries=spec.retries or image.retries or 3,
+        start_period_seconds=spec.start_period_seconds or image.start_period_seconds,
+        start_interval_seconds=spec.start_interval_seconds or image.start_interval_seconds or 5.0,
+        headers=spec.headers,
     )
 
 
@@ -72,15 +72,15 @@ def after_probe(health: Health, config: HealthConfig, *, passed: bool, output: s
     return replace(health, verdict=verdict, failures=failures, counted_at=now, output=output)
 
 
-def should_report(before: Health, now: Health) -> bool:
+def should_report(before: Health, after: Health) -> bool:
     """Whether to report the change: a new verdict, or a failure of a container that is still starting.
 
     Of those failures, only the first and each counted one are reported: a check's output may differ every time.
     """
-    if now.verdict is not before.verdict:
+    if after.verdict is not before.verdict:
         return True
-    is_first = bool(now.output) and not before.output
-    return now.verdict is HealthState.STARTING and (is_first or now.failures != before.failures)
+    is_first = bool(after.output) and not before.output
+    return after.verdict is HealthState.STARTING and (is_first or after.failures != before.failures)
 
 
 def probe_delay_seconds(health: Health, config: HealthConfig) -> float:

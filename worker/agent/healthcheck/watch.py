@@ -116,7 +116,7 @@ class HealthWatch:
         # A probe that overlapped a pause, such as a backup's freeze, may have timed out because of it.
         was_paused = self._container.pause_reports != pause_reports
         if result is not None and result.passed:
-            self._excused_probes = [each for each in self._excused_probes if each != config]
+            self._excused_probes = [probe for probe in self._excused_probes if probe != config]
         elif result is not None and was_paused and config not in self._excused_probes:
             # Excuse only one such failure in a row: a standby's snapshots may overlap every probe of a hung task.
             self._excused_probes.append(config)
@@ -128,9 +128,9 @@ class HealthWatch:
         container, health = self._container.latest, checks.report()
         if health is None or container is None or not self._container.is_running:
             return
-        known = container.health
-        is_known = (known.status, known.failing_streak) == (health.status, health.failing_streak)
-        if is_known and (known.output or not health.output):
+        reported = container.health
+        is_same = (reported.status, reported.failing_streak) == (health.status, health.failing_streak)
+        if is_same and (reported.output or not health.output):
             return
         try:
             self._container.observe_response(await self._context.runtime.report_health(self._container.id, health))
