@@ -48,10 +48,10 @@ EVENT_FILTERS = ("type", "event", "id", "name", *_OBJECT_TYPES)
 @format_option
 @pass_settings
 def events(settings: Settings, since: str, until: str, filters: Sequence[str], format_: str) -> None:
-    parsed = parse_filters(filters, EVENT_FILTERS)
+    criteria = parse_filters(filters, EVENT_FILTERS)
     now = SYSTEM_CLOCK.now()
     end = parse_since(until, now=now)
-    run(_print_events(settings, since=parse_since(since, now=now), until=end, filters=parsed, format_=format_))
+    run(_print_events(settings, since=parse_since(since, now=now), until=end, filters=criteria, format_=format_))
 
 
 async def _print_events(settings: Settings, *, since: float, until: float, filters: Filters, format_: str) -> None:

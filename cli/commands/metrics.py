@@ -23,8 +23,8 @@ from pyswarm.proto.errors import InvalidArgument
 @click.option("--grafana", is_flag=True, help="Print a dashboard to import into Grafana")
 @pass_settings
 def metrics(settings: Settings, listen: str | None, per_task: bool, rules: bool, grafana: bool) -> None:
-    given = {"--rules": rules, "--grafana": grafana, "--listen": listen is not None, "--per-task": per_task}
-    flags = [flag for flag, is_given in given.items() if is_given]
+    options = {"--rules": rules, "--grafana": grafana, "--listen": listen is not None, "--per-task": per_task}
+    flags = [flag for flag, is_set in options.items() if is_set]
     if (rules or grafana) and len(flags) > 1:
         raise InvalidArgument(f"{flags[0]} cannot be combined with {flags[1]}", remedy="Run a command for each.")
     # Each mode imports its own libraries: aiohttp alone takes longer than printing the metrics.

@@ -55,11 +55,11 @@ def node() -> None:
 @quiet_option
 @pass_settings
 def list_nodes(settings: Settings, filters: Sequence[str], format_: str, quiet: bool) -> None:
-    wanted = parse_filters(filters, NODE_FILTERS, choices=_CHOICES)
+    criteria = parse_filters(filters, NODE_FILTERS, choices=_CHOICES)
 
     async def find() -> tuple[str, list[Node]]:
         async with connect(settings) as client:
-            return (await client.info()).node_id, filter_nodes(await client.nodes(), wanted)
+            return (await client.info()).node_id, filter_nodes(await client.nodes(), criteria)
 
     self_id, nodes = run_query(find())
     echo_list([node_row(n, self_id=self_id) for n in nodes], node_columns(nodes), format_=format_, quiet=quiet)
@@ -103,16 +103,16 @@ def ps(
 ) -> None:
     from pyswarm.cli.commands.services.task_list import TASK_FILTERS, echo_tasks
 
-    wanted = parse_filters(filters, TASK_FILTERS)
+    criteria = parse_filters(filters, TASK_FILTERS)
 
     async def find() -> tuple[TaskList | None, list[SwarmError]]:
         async with connect(settings) as client:
             nodes, failures = await run_for_each(names or ("self",), client.node)
             return await client.tasks(node_ids=[n.id for n in nodes]) if nodes else None, failures
 
-    listed, failures = run_query(find())
-    if listed is not None:
-        echo_tasks(listed, wanted, format_=format_, quiet=quiet, no_trunc=no_trunc, no_resolve=no_resolve)
+    tasks, failures = run_query(find())
+    if tasks is not None:
+        echo_tasks(tasks, criteria, format_=format_, quiet=quiet, no_trunc=no_trunc, no_resolve=no_resolve)
     echo_each_failure(failures)
 
 
@@ -162,14 +162,14 @@ def update(
     if (wait or drain_timeout is not None) and availability is not Availability.DRAIN:
         raise click.UsageError("--wait and --drain-timeout require --availability drain")
 
-    def changed(spec: NodeSpec) -> NodeSpec:
+    def apply_options(spec: NodeSpec) -> NodeSpec:
         if missing := [key for key in label_rm if key not in spec.labels]:
             existing = ", ".join(spec.labels) or "none"
             raise NotFound(f"--label-rm {', '.join(missing)}: no such label", remedy=f"Existing labels: {existing}.")
-        kept = {key: value for key, value in spec.labels.items() if key not in label_rm}
+        remaining = {key: value for key, value in spec.labels.items() if key not in label_rm}
         return replace(
             spec,
-            labels={**kept, **added},
+            labels={**remaining, **added},
             availability=spec.availability if availability is None else availability,
             drain_timeout_seconds=spec.drain_timeout_seconds if drain_timeout is None else drain_timeout,
             role=spec.role if role is None else role,
@@ -178,7 +178,7 @@ def update(
     async def write() -> None:
         async with connect(settings) as client:
             connected_id = "" if role is None else (await client.info()).node_id
-            updated_node = await _change(client, name, changed)
+            updated_node = await _update_spec(client, name, apply_options)
             if role is not None:
                 echo_each_failure(list((await _wait_for_role(client, [updated_node], role, connected_id)).values()))
             if wait:
@@ -229,7 +229,7 @@ def _set_role(settings: Settings, names: Sequence[str], role: Role, *, detach: b
         async with connect(settings) as client:
 
             async def write_one(name: str) -> tuple[str, Node]:
-                return name, await _change(client, name, lambda spec: replace(spec, role=role))
+                return name, await _update_spec(client, name, lambda spec: replace(spec, role=role))
 
             connected_id = (await client.info()).node_id
             ordered = await _connected_manager_last(client, names) if role is Role.WORKER else names
@@ -273,7 +273,7 @@ def _role_message(name: str, before: Node, role: Role) -> str:
     )
 
 
-async def _change(client: ControlClient, name: str, change: Callable[[NodeSpec], NodeSpec]) -> Node:
+async def _update_spec(client: ControlClient, name: str, change: Callable[[NodeSpec], NodeSpec]) -> Node:
     """Apply `change` to the node's spec, write it if it differs, and return the node as it was before."""
     from pyswarm.cli.view.cluster.node_changes import stranded_service_warnings
 
@@ -281,10 +281,10 @@ async def _change(client: ControlClient, name: str, change: Callable[[NodeSpec],
         spec = change(current.spec)
         if spec != current.spec:
             # Read first: a demoted manager soon stops answering.
-            listed = await client.tasks(node_ids=[current.id])
-            nodes = await client.nodes() if listed.tasks else ()
+            tasks = await client.tasks(node_ids=[current.id])
+            nodes = await client.nodes() if tasks.tasks else ()
             await client.update_node(current, spec)
-            echo_warnings(stranded_service_warnings(current, spec, listed, nodes))
+            echo_warnings(stranded_service_warnings(current, spec, tasks, nodes))
         return current
 
     return await update_with_retry(lambda: client.node(name), write)

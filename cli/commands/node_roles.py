@@ -1,4 +1,4 @@
-"""Wait until promotions and demotions have taken effect. The managers complete them also without this command."""
+"""Wait until promotions and demotions have taken effect. The managers complete them even if nobody waits."""
 
 from asyncio import sleep, timeout
 from collections.abc import Sequence
@@ -23,7 +23,7 @@ READ_SECONDS_MAX: Final = 3.0
 async def wait_for_roles(client: ControlClient, changed: Sequence[Node], *, is_leaving: bool) -> dict[str, SwarmError]:
     """Return, by node id, the errors that need action from the user. Warn of changes that may just be slow.
 
-    `changed` has the nodes with their new specs. `is_leaving`: the connected manager is among the demoted.
+    `changed` has the nodes with their new specs. `is_leaving` means that the connected manager is being demoted.
     """
     pending = [node for node in changed if pending_role_change(node)]
     began_at, has_notified = SYSTEM_CLOCK.monotonic(), False
@@ -35,7 +35,7 @@ async def wait_for_roles(client: ControlClient, changed: Sequence[Node], *, is_l
             has_notified = True
             echo_stderr(f"Waiting for the new role of {', '.join(map(node_name, pending))} to take effect.")
         await sleep(POLL_SECONDS)
-    errors = {node.id: error for node in pending if (error := await _obstacle(client, node))}
+    errors = {node.id: error for node in pending if (error := await _promotion_error(client, node))}
     echo_warnings(pending_role_change(node) for node in pending if node.id not in errors)
     return errors
 
@@ -50,7 +50,7 @@ async def _still_pending(client: ControlClient, pending: list[Node], *, is_leavi
     return [node for node in nodes if pending_role_change(node)]
 
 
-async def _obstacle(client: ControlClient, node: Node) -> SwarmError | None:
+async def _promotion_error(client: ControlClient, node: Node) -> SwarmError | None:
     if node.spec.role is not Role.MANAGER:
         return None
     name = node_name(node)

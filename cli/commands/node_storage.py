@@ -32,11 +32,11 @@ from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
-_CAUSES_SHOWN: Final = 10
+_MAX_CAUSES: Final = 10
 
 
-class _Answers(NamedTuple):
-    """Both are in the order of the nodes' names."""
+class _QueryResults(NamedTuple):
+    """Both lists are sorted by node name."""
 
     reports: list[tuple[Node, pb.NodeStorageReport]]
     failures: list[tuple[Node, SwarmError]]
@@ -48,37 +48,39 @@ def list_volumes_of_nodes(settings: Settings, filter_texts: Sequence[str], *, fo
     filters.flag("dangling")
     render_list([], NODE_VOLUME_COLUMNS, format_=format_)
     only_names = quiet and format_ in ("", "table")
-    answers = run(_query(settings, filters, volume_sizes=not only_names))
-    rows = node_volume_rows(answers.reports, filters)
+    results = run(_query(settings, filters, volume_sizes=not only_names))
+    rows = node_volume_rows(results.reports, filters)
     reports, node_names = run(_managed_volumes(settings))
     if filters.values("node"):
-        selected = {node.id for node, _ in (*answers.reports, *answers.failures)}
+        selected = {node.id for node, _ in (*results.reports, *results.failures)}
         reports = [report for report in reports if report.volume.node_id in selected]
     rows = with_managed_volumes(rows, reports, node_names, filters, now=SYSTEM_CLOCK.now())
     echo_list(rows, NODE_VOLUME_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
     if not (quiet or format_):
-        listed = {(row["Name"], row["NodeID"]) for row in rows}
-        reports = [report for report in reports if (report.volume.name, report.volume.node_id) in listed]
+        row_keys = {(row["Name"], row["NodeID"]) for row in rows}
+        reports = [report for report in reports if (report.volume.name, report.volume.node_id) in row_keys]
         echo_warnings(old_copy_warnings(reports, now=SYSTEM_CLOCK.now()))
-    _fail_if_incomplete(answers)
+    _fail_if_incomplete(results)
 
 
 def show_disk_usage_of_nodes(settings: Settings, filter_texts: Sequence[str], *, format_: str) -> None:
     filters = parse_filters(filter_texts, ("node", "type"), choices={"type": TYPES})
     render_list([], NODE_TOTALS_COLUMNS, format_=format_)
-    answers = run(_query(settings, filters, totals=True))
+    results = run(_query(settings, filters, totals=True))
     reports, _ = run(_managed_volumes(settings))
-    rows = node_totals_rows(answers.reports, filters, copy_totals(reports))
+    rows = node_totals_rows(results.reports, filters, copy_totals(reports))
     echo_list(rows, NODE_TOTALS_COLUMNS, format_=format_, quiet=False)
-    _fail_if_incomplete(answers)
+    _fail_if_incomplete(results)
 
 
-async def _query(settings: Settings, filters: Filters, *, totals: bool = False, volume_sizes: bool = False) -> _Answers:
+async def _query(
+    settings: Settings, filters: Filters, *, totals: bool = False, volume_sizes: bool = False
+) -> _QueryResults:
     async with connect(settings) as client:
-        selected = [await client.node(name) for name in filters.values("node")] or _native(await client.nodes())
+        selected = [await client.node(name) for name in filters.values("node")] or _native_nodes(await client.nodes())
         nodes = {node.id: node for node in sorted(selected, key=lambda node: natural(node_name(node)))}
         reports, failures = await query_nodes(client.channel, list(nodes), totals=totals, volume_sizes=volume_sizes)
-    return _Answers(
+    return _QueryResults(
         [(node, reports[id]) for id, node in nodes.items() if id in reports],
         [(node, failures[id]) for id, node in nodes.items() if id in failures],
     )
@@ -91,22 +93,22 @@ async def _managed_volumes(settings: Settings) -> tuple[Sequence[VolumeReport], 
         return reports, {node.id: node_name(node) for node in (await client.nodes() if reports else ())}
 
 
-def _native(nodes: Sequence[Node]) -> list[Node]:
+def _native_nodes(nodes: Sequence[Node]) -> list[Node]:
     if skipped := sorted((node_name(node) for node in nodes if node.description.runtime), key=natural):
         echo_warnings([f"nodes that use Docker Engine are not listed: {', '.join(skipped)}. Use `docker` on them."])
     return [node for node in nodes if not node.description.runtime]
 
 
-def _fail_if_incomplete(answers: _Answers) -> None:
+def _fail_if_incomplete(results: _QueryResults) -> None:
     """Print the first few causes, then raise an error that names every node without an answer."""
-    if not answers.failures:
+    if not results.failures:
         return
     causes = [
         SwarmError(f"cannot query {node_name(node)}: {error.message}", remedy=error.remedy)
-        for node, error in answers.failures[:_CAUSES_SHOWN]
+        for node, error in results.failures[:_MAX_CAUSES]
     ]
-    failed, total = len(answers.failures), len(answers.failures) + len(answers.reports)
-    names = ", ".join(node_name(node) for node, _ in answers.failures)
+    failed, total = len(results.failures), len(results.failures) + len(results.reports)
+    names = ", ".join(node_name(node) for node, _ in results.failures)
     summary = Unavailable(
         f"the list is incomplete: it lacks {failed} of {total} nodes ({names})",
         remedy="`pyswarm node ls` shows their status and version. `--filter node=NODE` selects nodes.",

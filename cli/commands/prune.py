@@ -28,27 +28,27 @@ from pyswarm.proto.errors import SwarmError
 @prune_filter_option
 @pass_settings
 def prune_containers(settings: Settings, force: bool, filters: Sequence[str]) -> None:
-    wanted = parse_filters(filters, COMMON_FILTERS)
+    criteria = parse_filters(filters, COMMON_FILTERS)
     if not force:
         click.confirm("This will remove all stopped containers and their logs. Continue?", abort=True, err=True)
-    freed, failures = run(_remove_containers(settings, wanted))
+    freed, failures = run(_remove_containers(settings, criteria))
     click.echo(f"Total reclaimed space: {size(freed)}")
     echo_each_failure(failures)
 
 
-async def _remove_containers(settings: Settings, wanted: Filters) -> tuple[int, list[SwarmError]]:
+async def _remove_containers(settings: Settings, filters: Filters) -> tuple[int, list[SwarmError]]:
     """Remove stopped containers; return the bytes reclaimed and the failures."""
     removed: list[str] = []
     async with connect_containers(settings) as client:
-        selected = select_containers(*await client.snapshot(wanted), wanted, now=SYSTEM_CLOCK.now())
-        ended = [each.container.id for each in selected]
-        sizes = await client.written_bytes() if ended else {}
+        selected = select_containers(*await client.snapshot(filters), filters, now=SYSTEM_CLOCK.now())
+        stopped_ids = [view.container.id for view in selected]
+        sizes = await client.written_bytes() if stopped_ids else {}
 
         async def remove(container_id: str) -> None:
             await client.remove(container_id, force=False)
             removed.append(container_id)
 
-        failures = await collect_failures(ended, remove)
+        failures = await collect_failures(stopped_ids, remove)
     if removed:
         click.echo("\n".join(["Deleted Containers:", *removed, ""]))
     freed = sum(sizes.get(container_id, 0) for container_id in removed)
@@ -68,26 +68,26 @@ async def _remove_containers(settings: Settings, wanted: Filters) -> tuple[int, 
 @pass_settings
 def prune_system(settings: Settings, everything: bool, force: bool, volumes: bool, filters: Sequence[str]) -> None:
     require_local_node(settings)
-    wanted = parse_filters(filters, COMMON_FILTERS)
+    criteria = parse_filters(filters, COMMON_FILTERS)
     is_manager = is_served(settings.paths.manager_socket)
     if not force:
-        which = "all unused images" if everything else "all dangling images"
+        images = "all unused images" if everything else "all dangling images"
         networks = ", the cluster's and this node's unused networks" if is_manager else ", unused networks"
         anonymous = ", unused anonymous volumes" if volumes else ""
         click.confirm(
-            f"This will remove all stopped containers{networks}{anonymous}, build cache, and {which}. Continue?",
+            f"This will remove all stopped containers{networks}{anonymous}, build cache, and {images}. Continue?",
             abort=True,
             err=True,
         )
-    freed, failures = run(_remove_containers(settings, wanted))
+    freed, failures = run(_remove_containers(settings, criteria))
     try:
-        run(remove_unused_networks(settings, wanted))
+        run(remove_unused_networks(settings, criteria))
     except SwarmError as error:
         # The manager may be down because the disk is full, so remove images anyway.
         failures.append(error)
-    if volumes and (unused := unused_volumes(settings, wanted)):
+    if volumes and (unused := unused_volumes(settings, criteria)):
         failures += remove_volumes(settings, unused)
-    freed_by_images, image_failures = run(remove_images(settings, wanted, everything=everything))
-    request = build_cache_request(wanted, everything=everything, keep_bytes=0, now=SYSTEM_CLOCK.now())
+    freed_by_images, image_failures = run(remove_images(settings, criteria, everything=everything))
+    request = build_cache_request(criteria, everything=everything, keep_bytes=0, now=SYSTEM_CLOCK.now())
     click.echo(f"Total reclaimed space: {size(freed + freed_by_images + run(prune_cache(settings, request)))}")
     echo_each_failure(failures + image_failures)

@@ -89,14 +89,14 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remov
     @quiet_option
     @pass_settings
     def list_all(settings: Settings, filters: Sequence[str], format_: str, quiet: bool) -> None:
-        wanted = parse_filters(filters, PAYLOAD_FILTERS)
+        criteria = parse_filters(filters, PAYLOAD_FILTERS)
 
         async def fetch() -> Sequence[Payload]:
             async with connect(settings) as client:
                 return await find(client, ())
 
         now = SYSTEM_CLOCK.now()
-        rows = [payload_row(payload, now=now) for payload in filter_payloads(run_query(fetch()), wanted)]
+        rows = [payload_row(payload, now=now) for payload in filter_payloads(run_query(fetch()), criteria)]
         echo_list(rows, columns, format_=format_, quiet=quiet)
 
     @group.command(
@@ -110,7 +110,7 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remov
     @click.argument("names", metavar=f"{kind.upper()}...", nargs=-1, required=True)
     @pass_settings
     def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]) -> None:
-        groups, failures = run_query(_each(settings, names, lambda client, name: find(client, [name])))
+        groups, failures = run_query(_for_each_name(settings, names, lambda client, name: find(client, [name])))
         payloads = [payload for group in groups for payload in group]
         if pretty:
             echo_document("\n\n".join(payload_pretty(payload) for payload in payloads))
@@ -126,18 +126,18 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remov
             await remove(client, name)
             click.echo(name)
 
-        _, failures = run(_each(settings, names, remove_one))
+        _, failures = run(_for_each_name(settings, names, remove_one))
         echo_each_failure(failures)
 
     add_version_commands(group, kind)
     return group
 
 
-async def _each(
-    settings: Settings, names: Sequence[str], do: Callable[[ControlClient, str], Awaitable[Any]]
+async def _for_each_name(
+    settings: Settings, names: Sequence[str], action: Callable[[ControlClient, str], Awaitable[Any]]
 ) -> tuple[list[Any], list[SwarmError]]:
     async with connect(settings) as client:
-        return await run_for_each(names, partial(do, client))
+        return await run_for_each(names, partial(action, client))
 
 
 def add_version_commands(group: click.Group, kind: str) -> None:
@@ -181,8 +181,8 @@ def add_version_commands(group: click.Group, kind: str) -> None:
 
 async def _rotate(settings: Settings, kind: str, name: str, data: bytes, *, detach: bool, quiet: bool) -> None:
     async with connect(settings) as client:
-        before = {} if detach else {row.service.id: row.service.spec.name for row in await client.services()}
-        goals_by_id = {id: await goal_before(client, id, service) for id, service in before.items()}
+        names_by_id = {} if detach else {row.service.id: row.service.spec.name for row in await client.services()}
+        goals_by_id = {id: await goal_before(client, id, service) for id, service in names_by_id.items()}
         response = await client.rotate_payload(kind, name, data)
         if not response.is_new:
             click.echo(f"{response.name}: the content is unchanged; no new version was created")

@@ -89,7 +89,7 @@ def container_option(command: Command) -> Command:
 
 
 def stop_options(command: Command) -> Command:
-    """`seconds` and `signal`: how a container is stopped."""
+    """Add the options `seconds` and `signal`, which control how a container is stopped."""
     grace_help = "Seconds to wait before killing the container; -1 waits forever"
     seconds = click.option("-t", "--timeout", "--time", "seconds", type=click.IntRange(min=-1), help=grace_help)
     signal = click.option(
@@ -103,7 +103,7 @@ def stop_options(command: Command) -> Command:
 
 
 def event_bounds_options(command: Command) -> Command:
-    """`since` and `until`: the time range of events to show."""
+    """Add the options `since` and `until`, the time range of the events to show."""
     since_help = "Show events since a timestamp (2026-01-02T13:23:37Z) or relative time (42m)"
     since = click.option("--since", default="", metavar="TIME", help=since_help)
     until = click.option("--until", default="", metavar="TIME", help="Stream events until this timestamp")
@@ -118,7 +118,7 @@ def echo_list(rows: Sequence[Row], columns: Sequence[Column], *, format_: str, q
 
 
 def echo_template(format_: str, value: Mapping[str, Any]) -> None:
-    """Print a value by a `--format` template: escaped on a terminal, and exactly for a script."""
+    """Print a value with a `--format` template: escaped on a terminal, and verbatim otherwise."""
     from pyswarm.cli.view.templates import compile_escaping
     from pyswarm.common.template.engine import compile_template, unescape
 
@@ -127,7 +127,7 @@ def echo_template(format_: str, value: Mapping[str, Any]) -> None:
 
 
 def echo_event(event: Mapping[str, Any], at: float, format_: str) -> None:
-    """Print an event, given by Docker's field names: on one line, as JSON, or by a template."""
+    """Print an event that has Docker's field names: as one line of text, as JSON, or with a template."""
     if format_ == "json":
         click.echo(json.dumps(event, ensure_ascii=False))
     elif format_:
@@ -139,16 +139,16 @@ def echo_event(event: Mapping[str, Any], at: float, format_: str) -> None:
 
 
 def echo_objects(objects: Sequence[Mapping[str, Any]], format_: str) -> None:
-    """Print what `inspect` found as one JSON list, or by a template, one after the other."""
+    """Print the results of `inspect` as one JSON list, or each one with a template."""
     if format_ in ("", "json"):
         click.echo(json.dumps(objects, indent=4, ensure_ascii=False))
     else:
-        for each in objects:
-            echo_template(format_, each)
+        for item in objects:
+            echo_template(format_, item)
 
 
 def parse_filters(
-    texts: Sequence[str], known: Sequence[str], *, choices: Mapping[str, Sequence[str]] = MappingProxyType({})
+    texts: Sequence[str], keys: Sequence[str], *, choices: Mapping[str, Sequence[str]] = MappingProxyType({})
 ) -> Filters:
     """Parse `key=value` filter options.
 
@@ -159,9 +159,9 @@ def parse_filters(
     for text in texts:
         key, equals, value = (part.strip() for part in text.partition("="))
         key = key.lower()
-        if not equals or key not in known:
+        if not equals or key not in keys:
             raise InvalidArgument(
-                f'invalid filter "{text}"', remedy=f"Use KEY=VALUE with one of these keys: {', '.join(known)}."
+                f'invalid filter "{text}"', remedy=f"Use KEY=VALUE with one of these keys: {', '.join(keys)}."
             )
         if value not in choices.get(key, (value,)):
             raise InvalidArgument(f'invalid filter "{text}"', remedy=f"Use one of {', '.join(choices[key])}.")
@@ -211,21 +211,21 @@ def echo_warnings(warnings: Iterable[str]) -> None:
         echo_stderr(f"Warning: {escape_message(warning)}")
 
 
-async def run_for_each(names: Sequence[str], do: Callable[[str], Awaitable[T]]) -> tuple[list[T], list[SwarmError]]:
-    """Call `do` for each name in order, continuing after failures. Return the results and the failures."""
-    done: list[T] = []
+async def run_for_each(names: Sequence[str], action: Callable[[str], Awaitable[T]]) -> tuple[list[T], list[SwarmError]]:
+    """Call `action` for each name in order, continuing after failures. Return the results and the failures."""
+    results: list[T] = []
     failures: list[SwarmError] = []
     for name in names:
         try:
-            done.append(await do(name))
+            results.append(await action(name))
         except SwarmError as error:
             failures.append(error)
-    return done, failures
+    return results, failures
 
 
-async def collect_failures(names: Sequence[str], do: Callable[[str], Awaitable[None]]) -> list[SwarmError]:
+async def collect_failures(names: Sequence[str], action: Callable[[str], Awaitable[None]]) -> list[SwarmError]:
     """Like `run_for_each`, for actions without a result."""
-    _, failures = await run_for_each(names, do)
+    _, failures = await run_for_each(names, action)
     return failures
 
 

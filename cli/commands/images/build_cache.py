@@ -66,8 +66,8 @@ def disk_usage(settings: Settings, format_: str, no_trunc: bool) -> None:
 )
 @pass_settings
 def prune(settings: Settings, everything: bool, filters: Sequence[str], force: bool, keep: str) -> None:
-    parsed = parse_filters(filters, BUILD_CACHE_FILTERS, choices={"type": _KINDS})
-    request = build_cache_request(parsed, everything=everything, keep_bytes=parse_bytes(keep), now=SYSTEM_CLOCK.now())
+    criteria = parse_filters(filters, BUILD_CACHE_FILTERS, choices={"type": _KINDS})
+    request = build_cache_request(criteria, everything=everything, keep_bytes=parse_bytes(keep), now=SYSTEM_CLOCK.now())
     if not force:
         description = "all build cache" if everything else "all build cache that no image uses"
         click.confirm(f"This will remove {description}. Continue?", abort=True, err=True)

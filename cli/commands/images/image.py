@@ -86,8 +86,8 @@ def list_images(
     no_trunc: bool,
     name: str,
 ) -> None:
-    parsed = parse_filters(filters, ("reference", "dangling") if cluster else image_list.FILTERS)
-    parsed = parsed.adding("reference", name) if name else parsed
+    criteria = parse_filters(filters, ("reference", "dangling") if cluster else image_list.FILTERS)
+    criteria = criteria.adding("reference", name) if name else criteria
     if cluster:
         from pyswarm.cli.commands.images.cluster_images import cluster_images
         from pyswarm.cli.view.images.cluster_images import COLUMNS, cluster_image_rows
@@ -95,12 +95,12 @@ def list_images(
         cluster_rows = cluster_image_rows(
             run(cluster_images(settings)), now=SYSTEM_CLOCK.now(), full_digest=no_trunc or digests
         )
-        echo_list(filter_cluster_images(cluster_rows, parsed), COLUMNS, format_=format_, quiet=quiet)
+        echo_list(filter_cluster_images(cluster_rows, criteria), COLUMNS, format_=format_, quiet=quiet)
         return
 
     async def find() -> list[StoredImage]:
         async with connect_runtime(settings) as runtime:
-            return await runtime.matching_images(parsed, now=SYSTEM_CLOCK.now())
+            return await runtime.matching_images(criteria, now=SYSTEM_CLOCK.now())
 
     rows = image_rows(run_query(find()), now=SYSTEM_CLOCK.now(), no_trunc=no_trunc)
     columns = DIGEST_COLUMNS if digests else IMAGE_COLUMNS
@@ -136,10 +136,10 @@ def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
 @click.argument("reference", metavar="NAME[:TAG|@DIGEST]")
 @pass_settings
 def pull(settings: Settings, quiet: bool, all_tags: bool, platform: str, reference: str) -> None:
-    parsed = parse_reference(reference)
-    if all_tags and (parsed.digest or reference.endswith(f":{parsed.tag}")):
+    image_ref = parse_reference(reference)
+    if all_tags and (image_ref.digest or reference.endswith(f":{image_ref.tag}")):
         raise InvalidArgument(
-            "--all-tags cannot be used with a tag or digest", remedy=f"Specify only the repository: {parsed.name}."
+            "--all-tags cannot be used with a tag or digest", remedy=f"Specify only the repository: {image_ref.name}."
         )
     if platform and not platform.startswith("linux/"):
         if "/" in platform:
@@ -151,7 +151,7 @@ def pull(settings: Settings, quiet: bool, all_tags: bool, platform: str, referen
     async def pull_images() -> None:
         async with connect_runtime(settings) as runtime:
             tags = await runtime.remote_tags(reference) if all_tags else ()
-            for name in [f"{parsed.name}:{tag}" for tag in tags] if all_tags else [reference]:
+            for name in [f"{image_ref.name}:{tag}" for tag in tags] if all_tags else [reference]:
                 lines = PullLines()
                 digest = await _pull(runtime, name, platform, lines, quiet=quiet)
                 if not quiet:
@@ -159,7 +159,7 @@ def pull(settings: Settings, quiet: bool, all_tags: bool, platform: str, referen
                     click.echo(f"Digest: {digest}\nStatus: {status} for {parse_reference(name)}")
 
     run(pull_images())
-    click.echo(parsed.name if all_tags else str(parsed))
+    click.echo(image_ref.name if all_tags else str(image_ref))
 
 
 async def _pull(runtime: RuntimeClient, reference: str, platform: str, lines: PullLines, *, quiet: bool) -> str:

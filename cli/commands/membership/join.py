@@ -1,4 +1,4 @@
-"""`pyswarm join`: make this node part of a cluster, in the role that the token gives."""
+"""`pyswarm join`: make this node part of a cluster, in the role that the token specifies."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -79,7 +79,7 @@ def join(
         )
     managers = list(dict.fromkeys(map(with_port, remotes)))
     options = {
-        "token": _token(token, token_file),
+        "token": _read_token(token, token_file),
         # A node that runs containers may have more addresses than it had when it joined.
         "advertise_addr": ""
         if runtime == "docker" or (if_needed and not advertise_addr and settings.paths.node_file.exists())
@@ -103,12 +103,12 @@ def _engine_address(settings: Settings, socket: str | None) -> str:
     return f"unix://{Path(path).absolute()}"
 
 
-def _token(given: str | None, file: str | None) -> str:
+def _read_token(token_option: str | None, file: str | None) -> str:
     if file is None:
-        if given is None:
+        if token_option is None:
             raise click.UsageError("Missing option '--token' or '--token-file'.")
-        return given.strip()
-    if given is not None:
+        return token_option.strip()
+    if token_option is not None:
         raise click.UsageError("Specify --token or --token-file, not both.")
     token = decode_token(read_bytes(file, max_bytes=TOKEN_BYTES_MAX))
     if not token:

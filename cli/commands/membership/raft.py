@@ -45,10 +45,10 @@ def status(settings: Settings, format_: str) -> None:
 )
 @pass_settings
 def rotate_key(settings: Settings) -> None:
-    async def fetch() -> int:
+    async def rotate() -> int:
         async with connect(settings) as client:
             return await client.rotate_data_key()
 
-    older = run(fetch())
+    older_keys = run(rotate())
     click.echo("Successfully rotated this manager's data key.")
-    click.echo(f"Older keys kept until the files encrypted with them are replaced: {older}.", err=True)
+    click.echo(f"Older keys kept until the files encrypted with them are replaced: {older_keys}.", err=True)

@@ -26,12 +26,12 @@ UNLOCK_TIMEOUT_SECONDS = 90.0
 @pass_settings
 def unlock(settings: Settings) -> None:
     require_local_node(settings)
-    key = _typed_key()
+    key = _read_key()
     parse_unlock_key(key)
     run(ask(settings, "unlock", timeout_seconds=UNLOCK_TIMEOUT_SECONDS, say=echo_stderr, key=key.strip()))
 
 
-def _typed_key() -> str:
+def _read_key() -> str:
     """Read the key; on a terminal, without echo."""
     if _is_terminal():
         return str(click.prompt("Enter unlock key", hide_input=True))

@@ -63,7 +63,7 @@ def update(
     task_history_limit: int | None,
     worker_reads: bool | None,
 ) -> None:
-    given = {
+    options = {
         "autolock": autolock,
         "node_cert_expiry_seconds": cert_expiry,
         "heartbeat_period_seconds": dispatcher_heartbeat,
@@ -72,7 +72,7 @@ def update(
         "task_history_retention_limit": task_history_limit,
         "hidden_from_workers": None if worker_reads is None else not worker_reads,
     }
-    changes = {name: value for name, value in given.items() if value is not None}
+    changes = {name: value for name, value in options.items() if value is not None}
     if not changes and not external_ca:
         click.echo(context.get_help())
         return
@@ -84,22 +84,22 @@ def update(
 
 def _constraints(texts: Sequence[str]) -> tuple[str, ...]:
     """Return the constraints without empty ones. Raises InvalidArgument."""
-    given = tuple(dict.fromkeys(text for text in texts if text.strip()))
-    for text in given:
+    constraints = tuple(dict.fromkeys(text for text in texts if text.strip()))
+    for text in constraints:
         parse_constraint(text)
-    return given
+    return constraints
 
 
 async def _update(settings: Settings, changes: Mapping[str, object], external_ca: Sequence[str]) -> str | None:
     """Write the changes; return the unlock key if they turned the lock on."""
     async with connect(settings) as client:
-        before = await client.cluster(with_tokens=False)
-        spec = replace(before.spec, **changes)
+        cluster = await client.cluster(with_tokens=False)
+        spec = replace(cluster.spec, **changes)
         if external_ca:
             # Imported late: reading certificates needs cryptography.
             from pyswarm.cli.client.external_ca import update_external_cas
 
-            await update_external_cas(client, before, spec, external_ca)
+            await update_external_cas(client, cluster, spec, external_ca)
         else:
-            await client.update_cluster(before, spec)
-        return await client.unlock_key() if spec.autolock and not before.spec.autolock else None
+            await client.update_cluster(cluster, spec)
+        return await client.unlock_key() if spec.autolock and not cluster.spec.autolock else None

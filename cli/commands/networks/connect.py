@@ -68,12 +68,12 @@ def connect(
     name: str,
     container: str,
 ) -> None:
-    wanted, wanted6 = (str(parse_address(text)) if text else "" for text in (ip, ip6))
+    ipv4, ipv6 = (str(parse_address(text)) if text else "" for text in (ip, ip6))
     endpoint = StandaloneEndpoint(
         name,
         tuple(split_commas(aliases)),
-        wanted,
-        wanted6,
+        ipv4,
+        ipv6,
         links=tuple(links),
         options=parse_labels(driver_options, what="--driver-opt"),
         link_local_addresses=tuple(split_commas(link_local)),
@@ -94,10 +94,10 @@ def connect(
                 "--link-local-ip and --driver-opt are not supported for a task's container",
                 remedy="Use the service's --sysctl to set kernel options.",
             )
-        live = await _running(settings, container)
+        live = await _find_running(settings, container)
         async with connect_networks(settings, from_any_node=True) as client:
             network, _ = await client.network(name)
-            address = _ipv4_for_ipv6(network, wanted, wanted6) if wanted6 else wanted
+            address = _ipv4_for_ipv6(network, ipv4, ipv6) if ipv6 else ipv4
             attachment = await client.connect(network.id, live.id, aliases=split_commas(aliases), address=address)
         await until_link(live, attachment.address, is_there=True)
 
@@ -131,17 +131,17 @@ def disconnect(settings: Settings, force: bool, name: str, container: str) -> No
         await _check_attachable_for_task(settings, name, container)
         live: LiveContainer | None = None
         try:
-            live = await _running(settings, container)
+            live = await _find_running(settings, container)
         except (NotFound, FailedPrecondition):
             if not force:
                 raise
         async with connect_networks(settings, from_any_node=True) as client:
             network, view = await client.network(name, with_view=True)
-            wanted = container if live is None else live.id
-            endpoints = {each.container_id: each for each in view.endpoints}
-            match = resolve(wanted, [named_candidate(id, each.name) for id, each in endpoints.items()])
+            reference = container if live is None else live.id
+            endpoints = {entry.container_id: entry for entry in view.endpoints}
+            match = resolve(reference, [named_candidate(id, entry.name) for id, entry in endpoints.items()])
             endpoint = endpoints[match.id] if match else None
-            await client.disconnect(network.id, wanted if endpoint is None else endpoint.container_id)
+            await client.disconnect(network.id, reference if endpoint is None else endpoint.container_id)
         if live is not None and endpoint is not None:
             await until_link(live, endpoint.address, is_there=False)
 
@@ -150,8 +150,8 @@ def disconnect(settings: Settings, force: bool, name: str, container: str) -> No
 
 async def _check_attachable_for_task(settings: Settings, name: str, container: str) -> None:
     if name in PREDEFINED or (await found_here(settings, name))[1]:
-        with suppress(Unavailable):  # the network is wrong in any case
-            await _running(settings, container)  # an unknown container name is the likelier mistake
+        with suppress(Unavailable):  # the network is invalid either way
+            await _find_running(settings, container)  # an unknown container name is the likelier mistake
         raise FailedPrecondition(
             f"network {name} is not manually attachable",
             remedy=(
@@ -160,11 +160,11 @@ async def _check_attachable_for_task(settings: Settings, name: str, container: s
         )
 
 
-async def _running(settings: Settings, name: str) -> LiveContainer:
-    """Return the container of this name, id or unique id prefix. Raises NotFound, FailedPrecondition."""
+async def _find_running(settings: Settings, name: str) -> LiveContainer:
+    """Return the container with this name, id or unique id prefix. Raises NotFound, FailedPrecondition."""
     async with connect_containers(settings) as client:
         container_id = await client.find(name)
-    live = next((each for each in await live_containers(settings) if each.id == container_id), None)
+    live = next((item for item in await live_containers(settings) if item.id == container_id), None)
     if live is None:
         raise FailedPrecondition(
             f"container {name} is not running", remedy="Run `pyswarm ps` to list running containers."

@@ -45,7 +45,7 @@ def inspect(settings: Settings, format_: str, verbose: bool, names: Sequence[str
 
 
 async def inspect_network(settings: Settings, name: str, *, verbose: bool = False) -> Json:
-    """Return the network of this name, id or unique id prefix. Raises NotFound."""
+    """Return the network with this name, id or unique id prefix. Raises NotFound."""
     local, is_exact = await found_here(settings, name)
     if local is None and name in BUILT_IN:
         return await _built_in(settings, name)
@@ -95,7 +95,7 @@ async def with_container_networks(settings: Settings, details: Json) -> Json:
     """Add the networks on which the container has addresses to the result of `container inspect`."""
     if is_standalone_id(details["Id"]):
         return details
-    container = next((each for each in await live_containers(settings) if each.id == details["Id"]), None)
+    container = next((c for c in await live_containers(settings) if c.id == details["Id"]), None)
     networks: Json = {}
     if container is not None:
         if container.built_in:

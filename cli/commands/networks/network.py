@@ -115,7 +115,7 @@ def create(settings: Settings, /, name: str, **flags: Any) -> None:
     spec = new_network(name, flags)
     validate_network(spec, is_node_local=True)  # the managers add the restrictions of a cluster's network
 
-    async def make() -> tuple[Network, Sequence[str]]:
+    async def create_network() -> tuple[Network, Sequence[str]]:
         if _is_local_scope(settings, spec, flags["scope"]):
             async with connect_local_networks(settings) as worker:
                 return await worker.create(spec)
@@ -124,7 +124,7 @@ def create(settings: Settings, /, name: str, **flags: Any) -> None:
         async with connect_networks(settings) as client:
             return await client.create(spec)
 
-    created, warnings = run(make())
+    created, warnings = run(create_network())
     echo_warnings(warnings)
     click.echo(created.id)
 
@@ -145,22 +145,22 @@ def _is_local_scope(settings: Settings, spec: NetworkSpec, scope: str | None) ->
 @no_trunc_option
 @pass_settings
 def list_networks(settings: Settings, filters: Sequence[str], format_: str, quiet: bool, no_trunc: bool) -> None:
-    wanted = parse_filters(filters, LIST_FILTERS, choices=_CHOICES)
+    criteria = parse_filters(filters, LIST_FILTERS, choices=_CHOICES)
 
     async def find() -> list[Network]:
         local = await made_here(settings)
         user_defined = without_predefined(local)
         if not is_in_a_cluster(settings):
             return filter_networks(
-                (*(PREDEFINED[name] for name in BUILT_IN), *user_defined), wanted, used=local.used_ids
+                (*(PREDEFINED[name] for name in BUILT_IN), *user_defined), criteria, used=local.used_ids
             )
         async with connect_networks(settings, from_any_node=True) as client:
             stored = await client.networks()
         return filter_networks(
-            (*PREDEFINED.values(), *user_defined, *stored.networks), wanted, used=local.used_ids | stored.used_ids
+            (*PREDEFINED.values(), *user_defined, *stored.networks), criteria, used=local.used_ids | stored.used_ids
         )
 
-    rows = [network_row(each, no_trunc=no_trunc) for each in run_query(find())]
+    rows = [network_row(item, no_trunc=no_trunc) for item in run_query(find())]
     is_template = format_.removeprefix("table").strip() != ""
     echo_list(rows, NETWORK_COLUMNS + (TEMPLATE_COLUMNS if is_template else ()), format_=format_, quiet=quiet)
 
@@ -214,31 +214,31 @@ def _check_removable(name: str) -> None:
 @prune_filter_option
 @pass_settings
 def prune(settings: Settings, force: bool, filters: Sequence[str]) -> None:
-    wanted = parse_filters(filters, COMMON_FILTERS)
+    criteria = parse_filters(filters, COMMON_FILTERS)
     if not force:
         settings.announce_context()
         click.confirm(
             "This will remove all unused networks; on a manager, also the cluster's. Continue?", abort=True, err=True
         )
-    run(remove_unused_networks(settings, wanted))
+    run(remove_unused_networks(settings, criteria))
 
 
-async def remove_unused_networks(settings: Settings, wanted: Filters) -> None:
+async def remove_unused_networks(settings: Settings, filters: Filters) -> None:
     """Remove and list the matching unused local networks; on a manager, also the cluster's."""
     removed: list[str] = []
 
     def unused(listing: NetworkList) -> list[Network]:
-        return select_networks(listing.networks, wanted, used_ids=listing.used_ids, now=SYSTEM_CLOCK.now())
+        return select_networks(listing.networks, filters, used_ids=listing.used_ids, now=SYSTEM_CLOCK.now())
 
     try:
-        for each in unused(await made_here(settings)):
+        for network in unused(await made_here(settings)):
             with suppress(NotFound, FailedPrecondition):  # it was removed or came into use in the meantime
                 async with connect_local_networks(settings) as worker:
-                    await worker.remove(each.id)
-                removed.append(each.spec.name)
+                    await worker.remove(network.id)
+                removed.append(network.spec.name)
         if settings.is_remote or is_served(settings.paths.manager_socket):
             async with connect_networks(settings) as client:
-                removed += await client.prune([each.id for each in unused(await client.networks())])
+                removed += await client.prune([network.id for network in unused(await client.networks())])
     finally:
         if removed:
             click.echo("\n".join(["Deleted Networks:", *removed, ""]))

@@ -98,7 +98,7 @@ async def _read_proxy(settings: Settings) -> ProxyInfo:
 
 
 def _read_ca(file: str) -> str:
-    """Every viewer can read the setting, and an empty file would silently restore the default."""
+    """Reject private keys, as every viewer can read the setting, and empty files, which would restore the default."""
     pem = read_text(file)
     if "PRIVATE KEY-----" in pem or "-----BEGIN CERTIFICATE-----" not in pem:
         raise InvalidArgument(

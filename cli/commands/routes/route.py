@@ -44,14 +44,14 @@ def route() -> None:
 @pass_settings
 def list_routes(settings: Settings, filters: Sequence[str], format_: str, quiet: bool) -> None:
     choices = {"protocol": ROUTE_PROTOCOLS, "certificate": CERTIFICATE_STATES}
-    wanted = parse_filters(filters, ("host", "service", *choices), choices=choices)
+    criteria = parse_filters(filters, ("host", "service", *choices), choices=choices)
 
     async def read() -> RouteOverview:
         async with connect(settings) as client:
             return await RoutesClient(client.channel).routes()
 
     overview, now = run_query(read()), SYSTEM_CLOCK.now()
-    reports = filter_routes(overview.routes, wanted, now)
+    reports = filter_routes(overview.routes, criteria, now)
     echo_list([route_row(report, now) for report in reports], ROUTE_COLUMNS, format_=format_, quiet=quiet, id_key="URL")
     if not (quiet or format_) and (remedies := remedy_lines(reports, now)):
         echo_stderr("\n".join(("", *remedies)))

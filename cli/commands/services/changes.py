@@ -66,8 +66,8 @@ def update_service(
     )
 
 
-def scale_services(settings: Settings, detach: bool, wanted: Sequence[str]) -> None:
-    counts = parse_scale(wanted)
+def scale_services(settings: Settings, detach: bool, scales: Sequence[str]) -> None:
+    counts = parse_scale(scales)
     changes = {name: _scaling(count) for name, count in counts.items()}
     run_and_follow(
         _update(

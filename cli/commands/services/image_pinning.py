@@ -39,18 +39,18 @@ async def pin_stack_images(
     dry_run: bool = False,
     logins: Mapping[str, Login] | None = None,
 ) -> tuple[ServiceSpec, ...]:
-    """As `pin_images`, for a stack whose current services are `rows`.
+    """Like `pin_images`, for a stack whose current services are `rows`.
 
     A service without platforms gets them for its current images only if the nodes' platforms differ and all managers
     are upgraded: an older leader would let older clients remove them again. Nodes report features only after that.
     """
     deployed = [row.service.spec for row in rows]
-    has_all = all(spec.task_template.placement.platforms for spec in deployed)
-    nodes = () if has_all or when != ALWAYS else await client.nodes()
+    all_have_platforms = all(spec.task_template.placement.platforms for spec in deployed)
+    nodes = () if all_have_platforms or when != ALWAYS else await client.nodes()
     is_mixed = len({node.description.platform for node in nodes}) > 1
-    adds = is_mixed and any(node.description.features for node in nodes)
+    can_add = is_mixed and any(node.description.features for node in nodes)
     return await pin_images(
-        settings, client, specs, deployed=deployed, when=when, dry_run=dry_run, adds_platforms=adds, logins=logins
+        settings, client, specs, deployed=deployed, when=when, dry_run=dry_run, adds_platforms=can_add, logins=logins
     )
 
 

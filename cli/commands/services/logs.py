@@ -61,8 +61,8 @@ def logs(
 ) -> None:
     style = LogStyle(timestamps, raw, no_resolve, no_task_ids, no_trunc, details)
     lines, now = _lines(tail), SYSTEM_CLOCK.now()
-    begins, ends = parse_since(since, now=now), parse_since(until, now=now)
-    print_logs(settings, name, style, follow=follow, tail=lines, since=begins, until=ends, container=container)
+    start, end = parse_since(since, now=now), parse_since(until, now=now)
+    print_logs(settings, name, style, follow=follow, tail=lines, since=start, until=end, container=container)
 
 
 def print_logs(
@@ -77,7 +77,7 @@ def print_logs(
     until_exit: bool = False,
     container: str = "",
 ) -> None:
-    """`until_exit`: show a task's main container and stop following when that stops, as `container logs` does."""
+    """With `until_exit`, show a task's main container and stop following when it exits, as `container logs` does."""
     now = SYSTEM_CLOCK.now()
     # If `until` is in the past, there is nothing to follow.
     follow = follow and not 0 < until <= now
@@ -106,26 +106,26 @@ async def _logs(settings: Settings, name: str, style: LogStyle, options: LogOpti
 
 async def _print(settings: Settings, name: str, style: LogStyle, options: LogOptions) -> None:
     async with connect(settings) as client:
-        service_ids, task_ids, known = await _find(client, name)
-        templates = [revision.task_template for revision in known.revisions.values()]
+        service_ids, task_ids, task_list = await _find(client, name)
+        templates = [revision.task_template for revision in task_list.revisions.values()]
         with_companions = [template for template in templates if template.companions]
         if options.until_exit and task_ids and with_companions:
             options.container = container_names(with_companions[0])[0]
         open_stream = partial(client.logs, service_ids=service_ids, task_ids=task_ids)
         if options.follow:
-            stream = follow_logs(lambda wanted: open_stream(options=wanted), options)
+            stream = follow_logs(lambda resumed: open_stream(options=resumed), options)
         else:
             # A single container's log is already in order, so it needs no buffering.
             stream = (
                 open_stream(options=options)
-                if len(known.tasks) == 1 and (options.container or not with_companions)
+                if len(task_list.tasks) == 1 and (options.container or not with_companions)
                 else in_timestamp_order(open_stream(options=options))
             )
         notes: list[str] = []
-        known_ids = {task.id for task in known.tasks}
+        known_ids = {task.id for task in task_list.tasks}
         origins: dict[tuple[str, str], str] = {}
         if not options.follow:
-            _report_rejected(known)
+            _report_rejected(task_list)
         async for message in stream:
             if message.note:
                 notes.append(message.note)
@@ -133,10 +133,10 @@ async def _print(settings: Settings, name: str, style: LogStyle, options: LogOpt
                 continue
             if message.task_id not in known_ids:
                 # A task that was created while following.
-                known = await client.tasks(service_ids=service_ids, ids=() if service_ids else task_ids)
-                known_ids |= {message.task_id, *(task.id for task in known.tasks)}
+                task_list = await client.tasks(service_ids=service_ids, ids=() if service_ids else task_ids)
+                known_ids |= {message.task_id, *(task.id for task in task_list.tasks)}
             if (source := (message.task_id, message.container)) not in origins:
-                origins[source] = origin_of(message.task_id, known, style, message.container)
+                origins[source] = origin_of(message.task_id, task_list, style, message.container)
             write_chunks(
                 (chunk.stream, log_lines(chunk, message.details, origins[source], style))
                 for chunk in chunks_of(message)
@@ -148,23 +148,23 @@ async def _print(settings: Settings, name: str, style: LogStyle, options: LogOpt
             )
 
 
-def _report_rejected(known: TaskList) -> None:
+def _report_rejected(tasks: TaskList) -> None:
     """Explain why tasks never ran, since they have no logs."""
-    for why in dict.fromkeys(task_error(task) for task in known.tasks if task.state is TaskState.REJECTED):
-        echo_stderr(f"rejected tasks have no logs: {escape_line(why)}")
+    for reason in dict.fromkeys(task_error(task) for task in tasks.tasks if task.state is TaskState.REJECTED):
+        echo_stderr(f"rejected tasks have no logs: {escape_line(reason)}")
 
 
 async def _find(client: ControlClient, name: str) -> tuple[list[str], list[str], TaskList]:
-    """Return (service ids, task ids, what is known of their tasks) for a service's or a task's name or id."""
+    """Return (service ids, task ids, their task list) for a service's or a task's name or id."""
     try:
         service = await client.service(name)
     except NotFound:
         try:
-            listed = await one_task(client, name)
+            tasks = await one_task(client, name)
         except NotFound:
             raise NotFound(
                 f"no such service or task: {name}",
                 remedy="Run `pyswarm service ls` and `service ps` to list services and tasks.",
             ) from None
-        return [], [listed.tasks[0].id], listed
+        return [], [tasks.tasks[0].id], tasks
     return [service.id], [], await client.tasks(service_ids=[service.id])

@@ -30,11 +30,11 @@ SERVICE_FILTERS = ("id", "name", "label", "mode")
 @no_trunc_option
 @pass_settings
 def list_services(settings: Settings, filters: Sequence[str], format_: str, quiet: bool, no_trunc: bool) -> None:
-    wanted = parse_filters(filters, SERVICE_FILTERS)
+    criteria = parse_filters(filters, SERVICE_FILTERS)
 
     async def find() -> list[ServiceRow]:
         async with connect(settings) as client:
-            return filter_services(await client.services(), wanted)
+            return filter_services(await client.services(), criteria)
 
     rows = [service_row(row, no_trunc=no_trunc) for row in run_query(find())]
     echo_list(rows, SERVICE_COLUMNS, format_=format_, quiet=quiet)

@@ -39,7 +39,7 @@ def ps(
     no_resolve: bool,
     names: Sequence[str],
 ) -> None:
-    wanted = parse_filters(filters, TASK_FILTERS)
+    criteria = parse_filters(filters, TASK_FILTERS)
 
     async def find() -> tuple[TaskList | None, list[SwarmError]]:
         async with connect(settings) as client:
@@ -47,7 +47,7 @@ def ps(
             ids = [service.id for service in services]
             return (await client.tasks(service_ids=ids) if ids else None), failures
 
-    listed, failures = run_query(find())
-    if listed is not None:
-        echo_tasks(listed, wanted, format_=format_, quiet=quiet, no_trunc=no_trunc, no_resolve=no_resolve)
+    tasks, failures = run_query(find())
+    if tasks is not None:
+        echo_tasks(tasks, criteria, format_=format_, quiet=quiet, no_trunc=no_trunc, no_resolve=no_resolve)
     echo_each_failure(failures)

@@ -11,7 +11,7 @@ TASK_FILTERS = ("id", "name", "label", "node", "desired-state")
 
 
 def echo_tasks(
-    listed: TaskList,
+    tasks: TaskList,
     filters: Filters,
     *,
     format_: str,
@@ -19,6 +19,6 @@ def echo_tasks(
     no_trunc: bool,
     no_resolve: bool,
 ) -> None:
-    matching = filter_tasks(listed, filters)
+    matching = filter_tasks(tasks, filters)
     rows = task_rows(matching, now=SYSTEM_CLOCK.now(), no_trunc=no_trunc, no_resolve=no_resolve)
     echo_list(rows, TASK_COLUMNS, format_=format_, quiet=quiet)

@@ -24,7 +24,7 @@ def update(settings: Settings, /, **arguments: Any) -> None:
 
 @click.command(cls=Command, help="Scale one or more replicated services.")
 @click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the service to converge")
-@click.argument("wanted", metavar="SERVICE=REPLICAS...", nargs=-1, required=True)
+@click.argument("scales", metavar="SERVICE=REPLICAS...", nargs=-1, required=True)
 @pass_settings
 def scale(settings: Settings, /, **arguments: Any) -> None:
     from pyswarm.cli.commands.services.changes import scale_services

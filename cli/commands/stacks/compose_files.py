@@ -15,7 +15,7 @@ from pyswarm.common.validation.secrets_configs import CONFIG_BYTES_MAX
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 
-_PROGRESSIVE = {"created": "Creating", "updated": "Updating", "converted": "Converting", "removed": "Removing"}
+_ACTION_VERBS = {"created": "Creating", "updated": "Updating", "converted": "Converting", "removed": "Removing"}
 
 
 prune_option = click.option("--prune", is_flag=True, help="Prune services that are no longer referenced")
@@ -62,7 +62,7 @@ def relative_reader(files: Sequence[str]) -> Callable[[str], str]:
 
 def texts_of(files: Sequence[str]) -> list[tuple[str, str]]:
     """Return the files as (name, text); standard input can be read once. Raises InvalidStackFile, OSError."""
-    return [_text(file) for file in files]
+    return [_read_named_text(file) for file in files]
 
 
 def secrets_and_configs_of(parsed: StackFile, files: Sequence[str]) -> tuple[list[SecretSpec], list[ConfigSpec]]:
@@ -74,8 +74,8 @@ def secrets_and_configs_of(parsed: StackFile, files: Sequence[str]) -> tuple[lis
 
 def echo_changes(changes: Sequence[StackChange]) -> None:
     for change in changes:
-        if change.action in _PROGRESSIVE:
-            click.echo(f"{_PROGRESSIVE[change.action]} {change.kind} {change.name}")
+        if change.action in _ACTION_VERBS:
+            click.echo(f"{_ACTION_VERBS[change.action]} {change.kind} {change.name}")
         elif change.action == "kept":
             reason = ": others use it" if change.kind == "network" else ""
             click.echo(f"{change.kind.title()} {change.name} is kept{reason}")
@@ -84,7 +84,7 @@ def echo_changes(changes: Sequence[StackChange]) -> None:
 
 
 def _unread_dot_env(path: Path, environment: Mapping[str, str]) -> UnreadVariables:
-    """Return no variables if Compose could not read the file either. It is not an input, so this is not an error."""
+    """Return the variables in the `.env` file that pyswarm ignores. It is not an input, so errors are ignored."""
     try:
         # `.env` may also be a virtual environment, or a pipe that a password manager fills.
         text = read_text(str(path)) if path.is_file() else ""
@@ -93,8 +93,8 @@ def _unread_dot_env(path: Path, environment: Mapping[str, str]) -> UnreadVariabl
         return UnreadVariables()
 
 
-def _text(file: str) -> tuple[str, str]:
-    """Return (name, text). Raises InvalidStackFile for a file that is not text, OSError for one that is not there."""
+def _read_named_text(file: str) -> tuple[str, str]:
+    """Return (name, text). Raises InvalidStackFile for a file that is not text, and OSError if it is missing."""
     try:
         return "<stdin>" if file == "-" else file, read_text(file, max_bytes=CHARACTERS_MAX)
     except InvalidArgument as error:

@@ -115,8 +115,8 @@ async def _deploy(
         services = await pin_stack_images(settings, client, parsed.services, rows, when=when, logins=logins)
         services = without_implied_network_on_windows(services, parsed)
         echo_warnings(await unmet_needs(client, services))
-        before = {row.service.spec.name: row.service.id for row in rows}
-        known = {} if detach else {n: await goal_before(client, i, n) for n, i in before.items()}
+        ids = {row.service.spec.name: row.service.id for row in rows}
+        goals_by_name = {} if detach else {n: await goal_before(client, i, n) for n, i in ids.items()}
         policy = await policy_of(client, request)
         with explaining_refusals(request, policy):
             changes, warnings = await client.apply_stack(
@@ -133,7 +133,7 @@ async def _deploy(
         echo_warnings(warnings)
         echo_changes(changes)
         written = [c for c in changes if c.kind == "service" and c.action != "removed"]
-        goals = [known.get(c.name, Goal(c.id, c.name)) for c in written]
+        goals = [goals_by_name.get(c.name, Goal(c.id, c.name)) for c in written]
         if request.is_from_manifests:
             goals = [replace(goal, tolerates_crashes=True) for goal in goals]
         routed = {spec.name for spec in services if spec.endpoint_spec.routes}

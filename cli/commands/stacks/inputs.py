@@ -1,4 +1,4 @@
-"""Read what `-c` names: Compose files, or Kubernetes manifests in files, directories and standard input."""
+"""Read the inputs of `-c`: Compose files, or Kubernetes manifests in files, directories and standard input."""
 
 import functools
 import os
@@ -113,7 +113,7 @@ def read_sources(inputs: Inputs) -> Sources:
         _refuse_manifest_options(inputs)
         return Sources(texts=compose_texts)
     for name, text in compose_texts:
-        if parse_documents(text, name, warnings):  # Helm renders a template that is turned off as comments
+        if parse_documents(text, name, warnings):  # Helm renders a disabled template as comments only
             raise InvalidStackFile(
                 f"{name} is not a Kubernetes manifest, and {manifests[0].location.file} is one",
                 remedy="Deploy Compose files and manifests as separate stacks; `--network` connects them.",
@@ -152,17 +152,17 @@ def _manifests_in(name: str, text: str, warnings: list[str]) -> list[Node]:
         return []
     from pyswarm.cli.kubernetes import is_manifest
 
-    own_warnings: list[str] = []
-    documents = parse_documents(text, name, own_warnings)
-    if not any(is_manifest(each) or (isinstance(each, Table) and "kind" in each.entries) for each in documents):
+    file_warnings: list[str] = []
+    documents = parse_documents(text, name, file_warnings)
+    if not any(is_manifest(doc) or (isinstance(doc, Table) and "kind" in doc.entries) for doc in documents):
         return []
-    warnings += own_warnings
+    warnings += file_warnings
     return documents
 
 
 def _refuse_manifest_options(inputs: Inputs) -> None:
-    given = {"--namespace": inputs.namespace, "--network": inputs.networks, "--skip": inputs.skips}
-    if flag := next((flag for flag, value in given.items() if value), ""):
+    options = {"--namespace": inputs.namespace, "--network": inputs.networks, "--skip": inputs.skips}
+    if flag := next((flag for flag, value in options.items() if value), ""):
         raise InvalidArgument(
             f"{flag} applies only to Kubernetes manifests, and the input has none",
             remedy=f"Remove {flag}, or check that the input is not empty.",
@@ -171,8 +171,8 @@ def _refuse_manifest_options(inputs: Inputs) -> None:
 
 def _read_directory(directory: Path, inputs: Inputs, warnings: list[str]) -> list[Node]:
     manifests: list[Node] = []
-    unread: list[Path] = []
-    paths = list(islice(_files_in(directory, inputs, unread), FILES_MAX + 1))
+    skipped: list[Path] = []
+    paths = list(islice(_files_in(directory, inputs, skipped), FILES_MAX + 1))
     _check_limits(directory, paths)
     for path in paths:
         ((name, text),) = texts_of([str(path)])
@@ -182,18 +182,18 @@ def _read_directory(directory: Path, inputs: Inputs, warnings: list[str]) -> lis
             warnings.append(f"{name} is ignored: it is not a Kubernetes manifest")
     if not manifests:
         remedy = "Name a Compose file itself: -c FILE."
-        if unread and all(map(Path.is_symlink, unread)):
-            remedy = f"Links to directories are not followed: name them, as in -c {unread[0]}."
-        elif unread:
+        if skipped and all(map(Path.is_symlink, skipped)):
+            remedy = f"Links to directories are not followed: name them, as in -c {skipped[0]}."
+        elif skipped:
             remedy = "Add --recursive to read its subdirectories."
         raise InvalidStackFile(
             f"{directory} is a directory without Kubernetes manifests (*.yaml, *.yml, *.json)", remedy=remedy
         )
-    for each in unread:
-        if each.is_symlink():
-            warnings.append(f"{each} is ignored: it is a symbolic link; name it with another -c")
+    for subdirectory in skipped:
+        if subdirectory.is_symlink():
+            warnings.append(f"{subdirectory} is ignored: it is a symbolic link; name it with another -c")
         else:
-            warnings.append(f"{each} is ignored: add --recursive to read subdirectories")
+            warnings.append(f"{subdirectory} is ignored: add --recursive to read subdirectories")
     return manifests
 
 
@@ -205,14 +205,14 @@ def _check_limits(directory: Path, paths: Sequence[Path]) -> None:
         raise InvalidArgument(f"{directory} has more than {BYTES_MAX:,} bytes in YAML and JSON files", remedy=remedy)
 
 
-def _files_in(directory: Path, inputs: Inputs, unread: list[Path]) -> Iterator[Path]:
-    """Yield the YAML and JSON files by name, without hidden ones; add subdirectories that are not read to `unread`."""
+def _files_in(directory: Path, inputs: Inputs, skipped: list[Path]) -> Iterator[Path]:
+    """Yield the YAML and JSON files by name, without hidden ones; add subdirectories that are not read to `skipped`."""
     skips_kustomization = "kustomization" in map(str.lower, inputs.skips)
     for parent, subdirectories, names in os.walk(directory, onerror=_reraise):
         subdirectories[:] = sorted(name for name in subdirectories if not name.startswith("."))
         # os.walk does not follow links, which may form a cycle.
         children = (Path(parent, name) for name in subdirectories)
-        unread += (child for child in children if not inputs.recursive or child.is_symlink())
+        skipped += (child for child in children if not inputs.recursive or child.is_symlink())
         if not inputs.recursive:
             subdirectories.clear()
         _refuse_templates(Path(parent), names, skips_kustomization=skips_kustomization)

@@ -27,7 +27,7 @@ POLLS_MAX = 25
 _POLL_SECONDS = 0.2
 """With POLLS_MAX: how long a node may take from joining to its first session, where it reports overlay support."""
 
-_NODES_NAMED = 5
+_MAX_NODES_LISTED = 5
 _UPGRADING = "some managers run a version without network support"
 
 
@@ -100,24 +100,24 @@ def _for_windows(spec: ServiceSpec) -> ServiceSpec:
 
 def leaves_networks(services: Sequence[ServiceSpec], rows: Sequence[ServiceRow]) -> bool:
     """Return whether the deploy would remove all networks from a service."""
-    having = _having_networks(rows)
-    return any(spec.name.casefold() in having and not spec.task_template.networks for spec in services)
+    networked = _services_with_networks(rows)
+    return any(spec.name.casefold() in networked and not spec.task_template.networks for spec in services)
 
 
 def _check_protections(requested: Sequence[NetworkSpec], existing: Sequence[NetworkSpec]) -> None:
-    """A deploy never changes an existing network, so that must already be internal or encrypted if the file says so."""
+    """A deploy never changes an existing network, so it must already be internal or encrypted if the file says so."""
     by_name = {spec.name.casefold(): spec for spec in existing}
-    for wanted in requested:
-        present = by_name.get(wanted.name.casefold(), wanted)
-        for word, is_lacking in (
-            ("internal", wanted.internal and not present.internal),
-            ("encrypted", wanted.is_encrypted and not present.is_encrypted),
+    for desired in requested:
+        actual = by_name.get(desired.name.casefold(), desired)
+        for protection, is_missing in (
+            ("internal", desired.internal and not actual.internal),
+            ("encrypted", desired.is_encrypted and not actual.is_encrypted),
         ):
-            if is_lacking:
+            if is_missing:
                 raise FailedPrecondition(
-                    f"network {present.name} exists and is not {word}, although the stack file says that it is",
-                    remedy=f"A network cannot be changed. Use one with another name that is {word}, or remove "
-                    f"`{word}` from the file to keep using this one.",
+                    f"network {actual.name} exists and is not {protection}, although the stack file says that it is",
+                    remedy=f"A network cannot be changed. Use one with another name that is {protection}, or remove "
+                    f"`{protection}` from the file to keep using this one.",
                 )
 
 
@@ -125,13 +125,13 @@ async def _nodes_without_overlay(client: ControlClient) -> list[Node]:
     """Return the nodes without overlay support that are not down. A node that just joined gets time to report."""
     polls = 1
     while True:
-        lacking = [
+        nodes = [
             node
             for node in await client.nodes()
             if node.status.state is not NodeState.DOWN and not node.description.runtime and _no_overlay_reason(node)
         ]
-        if polls == POLLS_MAX or not any(map(_has_not_reported, lacking)):
-            return lacking
+        if polls == POLLS_MAX or not any(map(_has_not_reported, nodes)):
+            return nodes
         polls += 1
         await sleep(_POLL_SECONDS)
 
@@ -152,8 +152,8 @@ def _no_overlay_reason(node: Node) -> str:
     return "" if path.has_overlay else f"{host}: {path.lacks or 'no overlay networks'}"
 
 
-def _adapt_to_nodes(parsed: StackFile, lacking: Sequence[Node], rows: Sequence[ServiceRow]) -> StackFile:
-    if not lacking:
+def _adapt_to_nodes(parsed: StackFile, unsupported: Sequence[Node], rows: Sequence[ServiceRow]) -> StackFile:
+    if not unsupported:
         return parsed
     placed = [spec for spec in parsed.services if spec.task_template.networks]
     detached = {spec.name for spec in placed if spec.task_template.networks[0].network_name not in BUILT_IN}
@@ -161,14 +161,19 @@ def _adapt_to_nodes(parsed: StackFile, lacking: Sequence[Node], rows: Sequence[S
         echo_stderr(
             f"Warning: network {parsed.networks[0].name} is skipped, so the services cannot resolve each other "
             "by name: "
-            f"{_no_overlay_reasons(lacking)}. Upgrade, repair or remove such nodes and deploy again, or add "
+            f"{_no_overlay_reasons(unsupported)}. Upgrade, repair or remove such nodes and deploy again, or add "
             "`networks: {default: {}}` to the file to create the network and run only on the other nodes."
         )
     # `host` and `none` need no tunnel, only an agent that supports them.
-    old, having = [node for node in lacking if node.description.data_path is None], _having_networks(rows)
-    if old and (modes := [s.name for s in placed if s.name not in detached and s.name.casefold() not in having]):
+    old_nodes, networked = (
+        [node for node in unsupported if node.description.data_path is None],
+        _services_with_networks(rows),
+    )
+    if old_nodes and (
+        modes := [s.name for s in placed if s.name not in detached and s.name.casefold() not in networked]
+    ):
         echo_stderr(
-            f"Warning: network_mode is ignored for {', '.join(modes)}: {_no_overlay_reasons(old)}. Upgrade, and "
+            f"Warning: network_mode is ignored for {', '.join(modes)}: {_no_overlay_reasons(old_nodes)}. Upgrade, and "
             "deploy again."
         )
         detached.update(modes)
@@ -176,11 +181,11 @@ def _adapt_to_nodes(parsed: StackFile, lacking: Sequence[Node], rows: Sequence[S
 
 
 def _no_overlay_reasons(nodes: Sequence[Node]) -> str:
-    more = f"; and {len(nodes) - _NODES_NAMED} more" if len(nodes) > _NODES_NAMED else ""
-    return "; ".join(map(_no_overlay_reason, nodes[:_NODES_NAMED])) + more
+    more = f"; and {len(nodes) - _MAX_NODES_LISTED} more" if len(nodes) > _MAX_NODES_LISTED else ""
+    return "; ".join(map(_no_overlay_reason, nodes[:_MAX_NODES_LISTED])) + more
 
 
-def _having_networks(rows: Sequence[ServiceRow]) -> set[str]:
+def _services_with_networks(rows: Sequence[ServiceRow]) -> set[str]:
     return {row.service.spec.name.casefold() for row in rows if row.service.spec.task_template.networks}
 
 

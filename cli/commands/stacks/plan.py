@@ -59,9 +59,9 @@ def plan(
     async def request_plan() -> pb.StackPlan:
         async with connect(settings) as client:
             rows = await client.services(stack=name)
-            fitted = await adapt_to_cluster(client, request, rows)
-            services = await pin_stack_images(settings, client, fitted.services, rows, when=resolve_image, dry_run=True)
-            services = without_implied_network_on_windows(services, fitted)
+            parsed = await adapt_to_cluster(client, request, rows)
+            services = await pin_stack_images(settings, client, parsed.services, rows, when=resolve_image, dry_run=True)
+            services = without_implied_network_on_windows(services, parsed)
             policy = await policy_of(client, request)
             with explaining_refusals(request, policy):
                 planned = await client.plan_stack(
@@ -70,7 +70,7 @@ def plan(
                     secrets=request.secrets,
                     configs=request.configs,
                     policy=policy,
-                    networks=fitted.networks,
+                    networks=parsed.networks,
                     leaves_networks=leaves_networks(services, rows),
                     prune=prune,
                 )
@@ -98,10 +98,10 @@ def rollback(settings: Settings, detach: bool, quiet: bool, name: str) -> None:
 
 async def _rollback(settings: Settings, name: str, *, detach: bool, quiet: bool) -> None:
     async with connect(settings) as client:
-        before = {row.service.spec.name: row.service.id for row in await client.services(stack=name)}
-        known = {} if detach else {n: await goal_before(client, i, n) for n, i in before.items()}
+        ids = {row.service.spec.name: row.service.id for row in await client.services(stack=name)}
+        goals_by_name = {} if detach else {n: await goal_before(client, i, n) for n, i in ids.items()}
         changes = await client.rollback_stack(name)
         echo_changes(changes)
         services = [c for c in changes if c.kind == "service" and c.action != "removed"]
-        goals = [known.get(c.name, Goal(c.id, c.name)) for c in services]
+        goals = [goals_by_name.get(c.name, Goal(c.id, c.name)) for c in services]
         await follow_unless_detached(client, goals, detach=detach, quiet=quiet, stack=name)

@@ -62,23 +62,25 @@ async def adapt_to_cluster(client: ControlClient, request: StackRequest, rows: S
     _check_restricted_ports(request.parsed, rows)
     parsed = await adapt_networks(client, request.parsed, rows)
     if request.is_from_manifests:
-        return replace(parsed, on_default_network=frozenset(spec.name for spec in parsed.services))  # pods name none
+        return replace(
+            parsed, on_default_network=frozenset(spec.name for spec in parsed.services)
+        )  # pods list no networks
     # Privileges are left out only for Compose files, which earlier versions deployed without them.
     return await adapt_to_node_policies(client, parsed)
 
 
 def _check_restricted_ports(parsed: StackFile, rows: Sequence[ServiceRow]) -> None:
-    """Refuse to publish a port that the file limits to one address. If it is already published, only warn."""
+    """Refuse to publish a port that the file limits to one address, unless it is already published."""
     published = {row.service.spec.name: row.service.spec.endpoint_spec.ports for row in rows}
     for name, ports in parsed.restricted_ports.items():
-        for each in ports:
-            if each.port not in published.get(name, ()):
+        for entry in ports:
+            if entry.port not in published.get(name, ()):
                 raise failure(
-                    each.location,
-                    f"service {name} cannot publish a port only on {each.address}: "
+                    entry.location,
+                    f"service {name} cannot publish a port only on {entry.address}: "
                     "it would be open on every address of every node",
                     "If only other services connect to it, remove the entry; "
-                    f"`pyswarm service port-forward {name} {each.port.target_port}` reaches it from your machine. "
+                    f"`pyswarm service port-forward {name} {entry.port.target_port}` reaches it from your machine. "
                     "Otherwise restrict the port with a firewall, then remove the address.",
                 )
 

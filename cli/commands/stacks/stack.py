@@ -87,14 +87,14 @@ def ps(
     no_resolve: bool,
     name: str,
 ) -> None:
-    wanted = parse_filters(filters, TASK_FILTERS)
+    criteria = parse_filters(filters, TASK_FILTERS)
 
     async def find() -> TaskList:
         async with connect(settings) as client:
             await _services(client, name)
             return await client.tasks(stack=name)
 
-    echo_tasks(run_query(find()), wanted, format_=format_, quiet=quiet, no_trunc=no_trunc, no_resolve=no_resolve)
+    echo_tasks(run_query(find()), criteria, format_=format_, quiet=quiet, no_trunc=no_trunc, no_resolve=no_resolve)
 
 
 @stack.command("services", help="List the services in the stack.")
@@ -104,11 +104,11 @@ def ps(
 @click.argument("name", metavar="STACK")
 @pass_settings
 def services_of_stack(settings: Settings, filters: Sequence[str], format_: str, quiet: bool, name: str) -> None:
-    wanted = parse_filters(filters, SERVICE_FILTERS)
+    criteria = parse_filters(filters, SERVICE_FILTERS)
 
     async def find() -> list[ServiceRow]:
         async with connect(settings) as client:
-            return filter_services(await _services(client, name), wanted)
+            return filter_services(await _services(client, name), criteria)
 
     echo_list([service_row(row) for row in run_query(find())], SERVICE_COLUMNS, format_=format_, quiet=quiet)
 
