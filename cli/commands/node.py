@@ -266,11 +266,9 @@ async def _connected_manager_last(client: ControlClient, names: Sequence[str]) -
 def _role_message(name: str, before: Node, role: Role) -> str:
     if before.spec.role is role:
         return f"Node {name} is already a {role.name.lower()}."
-    return (
-        f"Node {name} promoted to a manager in the swarm."
-        if role is Role.MANAGER
-        else f"Manager {name} demoted in the swarm."
-    )
+    if role is Role.MANAGER:
+        return f"Node {name} promoted to a manager in the swarm."
+    return f"Manager {name} demoted in the swarm."
 
 
 async def _update_spec(client: ControlClient, name: str, change: Callable[[NodeSpec], NodeSpec]) -> Node:

@@ -54,10 +54,8 @@ async def _promotion_error(client: ControlClient, node: Node) -> SwarmError | No
     if node.spec.role is not Role.MANAGER:
         return None
     name = node_name(node)
-    subject, outcome = (
-        f"{name} is not a manager yet",
-        f"the promotion then completes, unless you run `pyswarm node demote {name}`.",
-    )
+    subject = f"{name} is not a manager yet"
+    outcome = f"the promotion then completes, unless you run `pyswarm node demote {name}`."
     if node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED):
         return FailedPrecondition(f"{subject}: it is {node.status.state.name.lower()}", remedy=f"Start it; {outcome}")
     try:

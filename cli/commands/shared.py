@@ -169,6 +169,13 @@ def parse_filters(
     return Filters({key: tuple(dict.fromkeys(values)) for key, values in filters.items()})
 
 
+def tail_count(tail: str) -> int:
+    """Return the number of lines that `--tail` requests, or -1 for all. Raises InvalidArgument."""
+    if tail != "all" and not (tail.isascii() and tail.isdigit() and len(tail) <= 9):
+        raise InvalidArgument(f'invalid number of lines "{tail}"', remedy="Specify a number, or `all`.")
+    return -1 if tail == "all" else int(tail)
+
+
 def read_bytes(file: str, *, max_bytes: int) -> bytes:
     """Read a file, or standard input (`-`). Raises InvalidArgument, OSError.
 

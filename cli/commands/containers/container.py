@@ -22,6 +22,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
     stop_options,
+    tail_count,
 )
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.lazy_group import Lazy
@@ -34,7 +35,7 @@ from pyswarm.cli.view.containers.container_rows import (
 )
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api import container_list
-from pyswarm.proto.errors import InvalidArgument, SwarmError
+from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1.types_pb2 import LogLines
 
 _COMMANDS = "pyswarm.cli.commands"
@@ -163,9 +164,7 @@ def logs(
     from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
     from pyswarm.cli.view.logs import LogStyle, log_lines, write_chunks
 
-    if tail != "all" and not (tail.isascii() and tail.isdigit() and len(tail) <= 9):
-        raise InvalidArgument(f'invalid number of lines "{tail}"', remedy="Specify a number, or `all`.")
-    lines, now = -1 if tail == "all" else int(tail), SYSTEM_CLOCK.now()
+    lines, now = tail_count(tail), SYSTEM_CLOCK.now()
     start, end = parse_since(since, now=now), parse_since(until, now=now)
 
     style = LogStyle(timestamps=timestamps, raw=True, details=details)

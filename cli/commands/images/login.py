@@ -112,11 +112,8 @@ def _log_in_node(settings: Settings, host: str, credentials: Login) -> None:
     logins.setdefault("auths", {})[login_key(host)] = {"auth": credentials.password}
     logins.get(MACHINE_IDENTITY, {}).pop(host.lower(), None)  # it would take precedence
     write_logins(file, logins)
-    click.echo(
-        "Login Succeeded"
-        if is_verified
-        else f"Saved the login for {host} without verifying it: this node's runtime is not running."
-    )
+    unverified = f"Saved the login for {host} without verifying it: this node's runtime is not running."
+    click.echo("Login Succeeded" if is_verified else unverified)
 
 
 async def _verify_login(settings: Settings, registry: str, credentials: Login) -> None:
@@ -127,11 +124,8 @@ async def _verify_login(settings: Settings, registry: str, credentials: Login) -
 async def _log_in_cluster(settings: Settings, host: str, credentials: Login) -> None:
     async with connect(settings) as client:
         is_verified = await client.set_registry_login(host, credentials)
-    click.echo(
-        "Login Succeeded"
-        if is_verified
-        else f"Saved the login for {host} without verifying it: the leader's runtime is not running."
-    )
+    unverified = f"Saved the login for {host} without verifying it: the leader's runtime is not running."
+    click.echo("Login Succeeded" if is_verified else unverified)
 
 
 def _list(settings: Settings, *, cluster: bool, format_: str) -> None:

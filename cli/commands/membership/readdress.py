@@ -48,8 +48,6 @@ async def _check_reachable(settings: Settings, address: str) -> None:
     except Unavailable as error:
         raise Unavailable(
             f"the other managers cannot reach this manager at {address}: {error.message}",
-            remedy=(
-                "If the address is wrong, run the command again with the correct one. Until then, this manager "
-                "counts as unreachable."
-            ),
+            remedy="If the address is wrong, run the command again with the correct one. Until then, this manager "
+            "counts as unreachable.",
         ) from error

@@ -201,11 +201,8 @@ async def _remove(settings: Settings, name: str) -> None:
 
 def _check_removable(name: str) -> None:
     if name in PREDEFINED:
-        remedy = (
-            "`pyswarm update --mesh-nodes` selects the nodes that take part in the routing mesh."
-            if name == INGRESS
-            else ""
-        )
+        hint = "`pyswarm update --mesh-nodes` selects the nodes that take part in the routing mesh."
+        remedy = hint if name == INGRESS else ""
         raise FailedPrecondition(f"{name} is a pre-defined network and cannot be removed", remedy=remedy)
 
 

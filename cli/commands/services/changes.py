@@ -68,7 +68,7 @@ def update_service(
 
 def scale_services(settings: Settings, detach: bool, scales: Sequence[str]) -> None:
     counts = parse_scale(scales)
-    changes = {name: _scaling(count) for name, count in counts.items()}
+    changes = {name: _scale_to(count) for name, count in counts.items()}
     run_and_follow(
         _update(
             settings, changes, lambda name: click.echo(f"{name} scaled to {counts[name]}"), detach=detach, quiet=False
@@ -81,7 +81,7 @@ def roll_back_service(settings: Settings, detach: bool, quiet: bool, name: str) 
     run_and_follow(_roll_back(settings, name, detach=detach, quiet=quiet), status_command=f"pyswarm service ps {name}")
 
 
-def _scaling(count: int) -> Callable[[ServiceRow], ServiceSpec]:
+def _scale_to(count: int) -> Callable[[ServiceRow], ServiceSpec]:
     return lambda row: scaled(row.service.spec, count)
 
 

@@ -1,6 +1,7 @@
 """`pyswarm service logs`: fetch or follow the logs of a service or a task."""
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 
 import click
@@ -9,7 +10,7 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.task_lookup import one_task
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import details_option, echo_stderr, log_time_options, no_trunc_option
+from pyswarm.cli.commands.shared import details_option, echo_stderr, log_time_options, no_trunc_option, tail_count
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
@@ -20,7 +21,7 @@ from pyswarm.common.printable import escape_line
 from pyswarm.common.rpc.log_following import follow_logs
 from pyswarm.common.rpc.log_order import in_timestamp_order
 from pyswarm.common.rules.log_deduplication import chunks_of
-from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
+from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.model.spec import container_names
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1.logs_pb2 import LogOptions
@@ -60,7 +61,7 @@ def logs(
     name: str,
 ) -> None:
     style = LogStyle(timestamps, raw, no_resolve, no_task_ids, no_trunc, details)
-    lines, now = _lines(tail), SYSTEM_CLOCK.now()
+    lines, now = tail_count(tail), SYSTEM_CLOCK.now()
     start, end = parse_since(since, now=now), parse_since(until, now=now)
     print_logs(settings, name, style, follow=follow, tail=lines, since=start, until=end, container=container)
 
@@ -87,21 +88,11 @@ def print_logs(
     run(_logs(settings, name, style, options, seconds=until - now if follow and until else None))
 
 
-def _lines(text: str) -> int:
-    if text == "all":
-        return -1
-    if not (text.isascii() and text.isdigit() and len(text) <= 9):
-        raise InvalidArgument(f'invalid number of lines "{text}"', remedy="Specify a number, or `all`.")
-    return int(text)
-
-
 async def _logs(settings: Settings, name: str, style: LogStyle, options: LogOptions, *, seconds: float | None) -> None:
     """Print the logs. With --follow, stop after `seconds` or when interrupted."""
-    try:
+    with suppress(TimeoutError):  # `until` was reached
         async with asyncio.timeout(seconds):
             await _print(settings, name, style, options)
-    except TimeoutError:
-        pass  # `until` was reached
 
 
 async def _print(settings: Settings, name: str, style: LogStyle, options: LogOptions) -> None:

@@ -143,12 +143,10 @@ def _has_not_reported(node: Node) -> bool:
 def _no_overlay_reason(node: Node) -> str:
     """Return why a node has no overlay support, or "" if it has."""
     host, path = node.description.hostname or node.id, node.description.data_path
+    if _has_not_reported(node):
+        return f"{host} has not reported its status yet"
     if path is None:
-        return (
-            f"{host} has not reported its status yet"
-            if _has_not_reported(node)
-            else f"{host} runs a version without networks"
-        )
+        return f"{host} runs a version without networks"
     return "" if path.has_overlay else f"{host}: {path.lacks or 'no overlay networks'}"
 
 
