@@ -132,10 +132,8 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
         return _failed(progress, failure, _remedy(goal.name))
     if (unplaced := _unplaced_reason(observation)) is not None:
         return _wait_for_a_node(progress, unplaced, timers, now, goal)
-    is_settled = progress.done >= observation.desired and update not in (
-        UpdateState.UPDATING,
-        UpdateState.ROLLBACK_STARTED,
-    )
+    is_updating = update in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+    is_settled = progress.done >= observation.desired and not is_updating
     if not is_settled and _is_paused_earlier(service, observation, slots):
         pause_reason = _update_failure(service.update_status.state, service.update_status.message, goal)
         return _failed(progress, pause_reason, f"Resume it: `pyswarm service update --resume {goal.name}`.")
@@ -143,8 +141,7 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
         note = _rollback_note(update, service.update_status.message) or _slot_order_note(service, progress, surplus)
         return Verdict(_with_note(progress, note), Timers())
     since = now if timers.stable_since is None else timers.stable_since
-    monitored = update in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED) or observation.desired == 0
-    period = 0.0 if monitored else service.spec.update_config.monitor_seconds
+    period = 0.0 if is_updated or observation.desired == 0 else service.spec.update_config.monitor_seconds
     if now - since >= period:
         # If no task had to be replaced, running tasks may violate the new spec.
         note, reason = f"Service {goal.name} converged", update_reason(service.update_status)
@@ -379,12 +376,9 @@ def _task_failure(service: Service, observation: Observation, goal: Goal, slots:
             continue
         last = max(tasks, key=lambda t: (t.status.timestamp, t.id))
         times = f"{len(tasks)} times" if len(tasks) > 1 else "once and is not restarted"
-        return f"task {goal.name}.{name} failed {times}: {_exit_reason(last)}"
+        reason = task_error(last) or last.status.message or f"it is {last.state.name.lower()}"
+        return f"task {goal.name}.{name} failed {times}: {reason}"
     return ""
-
-
-def _exit_reason(task: Task) -> str:
-    return task_error(task) or task.status.message or f"it is {task.state.name.lower()}"
 
 
 def _unplaced_reason(observation: Observation) -> str | None:

@@ -147,11 +147,7 @@ def _after_task(clock: SlotClock, task: Task, now: float) -> SlotClock:
     state = 0 if task.state.is_terminal else int(task.state)
     reason = task_reason(task.status)
     position = (state, pulled_bytes(reason), unpacking_layer(reason))
-    furthest = (
-        max(position[0], clock.furthest[0]),
-        max(position[1], clock.furthest[1]),
-        max(position[2], clock.furthest[2]),
-    )
+    furthest = tuple(max(pair) for pair in zip(position, clock.furthest, strict=True))
     return clock if furthest == clock.furthest else replace(clock, furthest=furthest, progressed_at=now)
 
 
@@ -244,10 +240,8 @@ def _timed_out(
 ) -> ServiceProgress:
     unfinished = [slot for slot in progress.slots if not slot.is_done and slot.name in slots]
     stalled = [slot for slot in unfinished if slot.name in overdue] or unfinished
-    subject, reason = (
-        f"service {progress.name}",
-        progress.note or f"{progress.done} of {progress.desired} tasks are done",
-    )
+    subject = f"service {progress.name}"
+    reason = progress.note or f"{progress.done} of {progress.desired} tasks are done"
     if stalled:
         slot, task = stalled[0], slots[stalled[0].name][-1]
         subject = f"task {progress.name}.{slot.name}" + (f" (and {len(stalled) - 1} more)" if stalled[1:] else "")

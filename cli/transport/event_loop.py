@@ -63,7 +63,7 @@ async def _interruptible(command: Coroutine[Any, Any, T], cleanup_seconds: float
         except asyncio.CancelledError:
             if not handler.number:
                 raise
-            raise _exception_for(handler.number) from None
+            raise KeyboardInterrupt() if handler.number == signal.SIGINT else SystemExit(128 + handler.number) from None
 
 
 class _SignalHandler:
@@ -116,7 +116,3 @@ def _force_exit(number: int) -> None:
     discard_output()
     if sys.platform != "win32":
         signal.pthread_kill(threading.main_thread().ident or 0, number)
-
-
-def _exception_for(number: int) -> BaseException:
-    return KeyboardInterrupt() if number == signal.SIGINT else SystemExit(128 + number)

@@ -141,9 +141,8 @@ class BackupReader:
 
     def _read_metadata(self) -> BackupMetadata:
         try:
-            frame = self._next()
-            return msgspec.msgpack.decode(frame[1:], type=BackupMetadata)
-        except (BackupUnreadable, msgspec.DecodeError, msgspec.ValidationError) as error:
+            return msgspec.msgpack.decode(self._next()[1:], type=BackupMetadata)
+        except (BackupUnreadable, msgspec.DecodeError) as error:
             raise BackupUnreadable(f"{self._path} was encrypted with another key, or is damaged") from error
 
     def _next(self) -> bytes:

@@ -134,6 +134,7 @@ def info_text(info: Mapping[str, Any]) -> str:
         "Node Address": str(info.get("NodeAddr", "")),
     }
     pools = info.get("DefaultAddressPools", ())
+    security_options = (option.partition(",")[0].removeprefix("name=") for option in info.get("SecurityOptions", ()))
     fields: list[Field] = [
         ("Context", str(info.get("Context", ""))),
         ("Containers", _containers(info)),
@@ -146,7 +147,7 @@ def info_text(info: Mapping[str, Any]) -> str:
         ("Docker Engine", str(info.get("DockerEngine", ""))),
         ("Docker API", info.get("DockerAPI", ())),
         ("Logging Driver", str(info.get("LoggingDriver", ""))),
-        ("Security Options", ", ".join(_option_name(each) for each in info.get("SecurityOptions", ()))),
+        ("Security Options", ", ".join(security_options)),
         ("Data Root", str(info.get("DockerRootDir", ""))),
         ("Registry Mirrors", info.get("RegistryConfig", {}).get("Mirrors", ())),
         ("Default Address Pools", [f"Base: {pool['Base']}, Size: {pool['Size']}" for pool in pools]),
@@ -162,10 +163,6 @@ def _containers(info: Mapping[str, Any]) -> str:
         return ""
     counts = (f"{info[f'Containers{state}']} {state.lower()}" for state in ("Running", "Paused", "Stopped"))
     return f"{info['Containers']} ({', '.join(counts)})"
-
-
-def _option_name(option: str) -> str:
-    return option.partition(",")[0].removeprefix("name=")
 
 
 def _leader(info: Mapping[str, Any]) -> str:

@@ -122,12 +122,9 @@ def node_warnings(nodes: Sequence[Node]) -> list[str]:
     ]
     warnings += [f"{node.description.hostname}: {text}" for node in ready for text in network_problems(node)]
     warnings += filter(None, map(pending_role_change, nodes))
-    more = len(warnings) - _WARNINGS_SHOWN
-    return (
-        warnings
-        if more <= 0
-        else [*warnings[:_WARNINGS_SHOWN], f"and {more} more: run `pyswarm node inspect` to see each node's warnings"]
-    )
+    if (more := len(warnings) - _WARNINGS_SHOWN) > 0:
+        warnings[_WARNINGS_SHOWN:] = [f"and {more} more: run `pyswarm node inspect` to see each node's warnings"]
+    return warnings
 
 
 def pending_role_change(node: Node) -> str:

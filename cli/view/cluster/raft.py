@@ -20,7 +20,7 @@ RAFT_COLUMNS = (
     Column("COMMIT", lambda row: _or_dash(row["CommitIndex"])),
     Column("APPLIED", lambda row: _or_dash(row["AppliedIndex"])),
     Column("LAG", lambda row: _or_dash(row["Lag"])),
-    Column("LAST CONTACT", lambda row: _contact(row["LastContactSeconds"])),
+    Column("LAST CONTACT", lambda row: _or_dash(row["LastContactSeconds"], _duration)),
     Column("SNAPSHOT", lambda row: _or_dash(row["SnapshotIndex"])),
     Column("JOURNAL", lambda row: _or_dash(row["JournalBytes"], size)),
     Column("ELECTION TIMEOUT", lambda row: _or_dash(row["ElectionSeconds"], _seconds_range)),
@@ -94,7 +94,7 @@ def why_no_quorum(status: Mapping[str, Any]) -> tuple[str, str] | None:
             "An election takes a second or two. If it takes longer, check that the managers can reach each other on "
             "port 7946.",
         )
-    unreachable = _names([row for row in status["Members"] if row["Role"] == "Unreachable"])
+    unreachable = ", ".join(_name(row) for row in status["Members"] if row["Role"] == "Unreachable")
     return (
         f"the managers have lost their quorum: {counts}; no response from {unreachable}",
         "Bring the managers back online; running tasks are not affected. If they are permanently lost, run "
@@ -116,10 +116,6 @@ def _leader_text(status: Mapping[str, Any]) -> str:
     return f"{status['LeaderHostname'] or status['LeaderNodeID']} (term {status['Term']})"
 
 
-def _names(rows: Sequence[Row]) -> str:
-    return ", ".join(_name(row) for row in rows)
-
-
 def _name(row: Row) -> str:
     return str(row["Hostname"] or row["NodeID"])
 
@@ -133,7 +129,5 @@ def _seconds_range(seconds: Sequence[float]) -> str:
     return f"{low:.3g}-{high:.3g}s"
 
 
-def _contact(seconds: float | None) -> str:
-    if seconds is None:
-        return "-"
+def _duration(seconds: float) -> str:
     return f"{seconds * 1000:.0f}ms" if seconds < 1 else f"{seconds:.1f}s"

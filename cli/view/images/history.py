@@ -15,7 +15,6 @@ COLUMNS = (
     column("COMMENT", "Comment"),
 )
 _WIDTH = 45
-_MISSING = "<missing>"
 
 
 def history_rows(
@@ -37,7 +36,7 @@ def history_rows(
         since = (ago(timestamp, now) if timestamp > 0 else "N/A") if human else created
         rows.append(
             {
-                "ID": _MISSING,
+                "ID": "<missing>",
                 "CreatedSince": since,
                 "CreatedAt": created,
                 "CreatedBy": words,

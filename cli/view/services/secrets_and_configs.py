@@ -19,22 +19,16 @@ SECRET_COLUMNS = (
     column("CREATED", "CreatedAt"),
     column("UPDATED", "UpdatedAt"),
 )
-CONFIG_COLUMNS = (
-    column("ID", "ID"),
-    column("NAME", "Name"),
-    column("CREATED", "CreatedAt"),
-    column("UPDATED", "UpdatedAt"),
-)
+CONFIG_COLUMNS = tuple(entry for entry in SECRET_COLUMNS if entry.key != "Driver")
 
 
 def payload_row(payload: Payload, *, now: float) -> Row:
-    labels = ",".join(f"{key}={value}" for key, value in sorted(payload.spec.labels.items()))
     row = {
         "ID": payload.id,
         "Name": payload.spec.name,
         "CreatedAt": ago(payload.created_at, now),
         "UpdatedAt": ago(payload.updated_at, now),
-        "Labels": labels,
+        "Labels": ",".join(f"{key}={value}" for key, value in sorted(payload.spec.labels.items())),
     }
     return {**row, "Driver": ""} if isinstance(payload, Secret) else row
 

@@ -252,14 +252,10 @@ def _resources(resources: Resources) -> str:
     parts = [
         f"{format_nano_cpus(resources.nano_cpus)} CPUs" if resources.nano_cpus else "",
         f"{format_bytes(resources.memory_bytes)} memory" if resources.memory_bytes else "",
-        _processes(resources.pids) if resources.pids else "",
+        f"{resources.pids if resources.pids < PIDS_MAX else 'any number of'} processes" if resources.pids else "",
         *map(as_text, resources.generic),
     ]
     return ", ".join(part for part in parts if part)
-
-
-def _processes(count: int) -> str:
-    return f"{count} processes" if count < PIDS_MAX else "any number of processes"
 
 
 def _mount(mount: Mount) -> str:

@@ -189,12 +189,11 @@ def _entry_fields(volume: ManagedVolume, entry: HistoryEntry, now: float) -> Row
     if isinstance(entry, VolumeSnapshot):
         details = "scheduled" if entry.is_scheduled else entry.label
         return {"Size": "N/A", "SizeBytes": 0, "Type": "snapshot", "Location": volume.node_name, "Details": details}
-    fields = _backup_fields(entry) if isinstance(entry, Backup) else _copy_fields(entry, now)
+    if isinstance(entry, Backup):
+        fields = {"Type": "backup", "Location": entry.target, "Details": backup_details(entry)}
+    else:
+        fields = _copy_fields(entry, now)
     return {"Size": size(entry.size_bytes) if entry.size_bytes else "N/A", "SizeBytes": entry.size_bytes, **fields}
-
-
-def _backup_fields(backup: Backup) -> dict[str, str]:
-    return {"Type": "backup", "Location": backup.target, "Details": backup_details(backup)}
 
 
 def backup_details(backup: Backup) -> str:

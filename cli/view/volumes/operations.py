@@ -103,14 +103,11 @@ def retained_copy_lines(operation: VolumeOperation, report: VolumeReport, nodes:
         elif node.status.state is NodeState.DOWN:
             yield f"If {hostname} returns with the previous data of {name}, that is kept as copy {copy.id[:SHORT_ID]}."
         elif not was_missing:
+            lifetime = f" for {length(copy.expires_at - copy.created_at)}" if copy.expires_at else ""
             yield (
-                f"The previous data of {name} on {hostname} is kept{_lifetime(copy)}. "
+                f"The previous data of {name} on {hostname} is kept{lifetime}. "
                 f"To delete it: pyswarm volume discard {name} {copy.id[:SHORT_ID]}"
             )
-
-
-def _lifetime(copy: VolumeCopy) -> str:
-    return f" for {length(copy.expires_at - copy.created_at)}" if copy.expires_at else ""
 
 
 def operation_error(operation: VolumeOperation) -> FailedPrecondition:
