@@ -50,7 +50,7 @@ async def supervise(paths: NodePaths) -> None:
     systemd.notify("READY=1")
     try:
         async with asyncio.TaskGroup() as group:
-            alive = group.create_task(systemd.keep_alive(), name="watchdog")
+            keepalive = group.create_task(systemd.keep_alive(), name="watchdog")
             logs = group.create_task(rotate_logs(paths.logs), name="logs")
             checks = group.create_task(membership.daemons.watchdog.run(), name="liveness")
             sockets = group.create_task(_restore_sockets(server, membership.daemons.engine), name="sockets")
@@ -58,7 +58,7 @@ async def supervise(paths: NodePaths) -> None:
                 group.create_task(membership.daemons.engine.reload(), name="engine")
             await stop_requested.wait()
             systemd.notify("STOPPING=1")
-            for task in (alive, logs, checks, sockets):
+            for task in (keepalive, logs, checks, sockets):
                 task.cancel()
     finally:
         await server.close()

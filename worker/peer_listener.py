@@ -36,10 +36,10 @@ class PeerListener:
         """Keep the port open until `release(user)`; idempotent. Raises FailedPrecondition if it cannot be bound."""
         async with self._lock:
             if self._server is None:
-                gate = AuthInterceptor(
+                auth = AuthInterceptor(
                     ListenerKind.MUTUAL, cluster_id=self._node.cluster_id, check_root=self._check_root
                 )
-                server = build_server(gate, self._add_servicers)
+                server = build_server(auth, self._add_servicers)
                 address = with_port(self._node.listen_addr, self.port)
                 add_secure_port(server, address, server_credentials(self._certificates))
                 self._server = server

@@ -22,64 +22,68 @@ _REMEDY = "Stop the containers of one network, or recreate either with another s
 class SubnetOverlaps:
     def __init__(self) -> None:
         self._local: dict[str, NetworkSettings] = {}
-        self._held = Views()
+        self._held_back = Views()
 
     def filter_updates(self, updates: Sequence[NetworkUpdate], views: Views) -> Sequence[NetworkUpdate]:
         """Return the parts of the managers' updates that can be applied now."""
-        if not self._local and not self._held.networks:
+        if not self._local and not self._held_back.networks:
             return updates
-        passed, place = [], views.place
+        applicable, place = [], views.place
         for update in updates:
             place = update.place or place
-            ids = {
-                each.id
-                for each in update.networks
-                if each.settings and _overlapping(each.settings, self._local.values())
-            }
-            ids.update(() if update.is_complete else self._held.networks)
-            held = tuple(each for each in update.networks if each.id in ids)
-            self._held, _ = apply_updates(
-                self._held, [NetworkUpdate(update.is_complete, place, held, gone_networks=update.gone_networks)]
+            ids = {net.id for net in update.networks if self._overlaps_local(net.settings)}
+            ids.update(() if update.is_complete else self._held_back.networks)
+            held = tuple(net for net in update.networks if net.id in ids)
+            self._held_back, _ = apply_updates(
+                self._held_back, [NetworkUpdate(update.is_complete, place, held, gone_networks=update.gone_networks)]
             )
-            passed.append(replace(update, networks=tuple(each for each in update.networks if each.id not in ids)))
-        return passed
+            applicable.append(replace(update, networks=tuple(net for net in update.networks if net.id not in ids)))
+        return applicable
 
-    def admit(self, own: NetworkUpdate, views: Views) -> NetworkUpdate:
+    def admit(self, local: NetworkUpdate, views: Views) -> NetworkUpdate:
         """Record an update of local networks; return an update with the cluster networks that are no longer held back.
 
         Raises FailedPrecondition for a local network that overlaps an active cluster network.
         """
-        added = {each.id: each.settings for each in own.networks if each.settings is not None}
+        added = {net.id: net.settings for net in local.networks if net.settings is not None}
         for settings in added.values():
             others = (view.settings for id, view in views.networks.items() if not is_standalone_id(id))
-            if (other := _overlapping(settings, others)) is not None:
-                raise FailedPrecondition(_overlap(settings, other), remedy=_REMEDY)
+            if (other := _find_overlap(settings, others)) is not None:
+                raise FailedPrecondition(_overlap_message(settings, other), remedy=_REMEDY)
         self._local |= added
-        for id in own.gone_networks:
+        for id in local.gone_networks:
             self._local.pop(id, None)
-        waiting = as_update(self._held).networks if own.gone_networks else ()
-        free = tuple(
-            each for each in waiting if each.settings and not _overlapping(each.settings, self._local.values())
-        )
-        if free:
-            self._held, _ = apply_updates(self._held, [NetworkUpdate(gone_networks=tuple(each.id for each in free))])
-        return NetworkUpdate(networks=free)
+        waiting = as_update(self._held_back).networks if local.gone_networks else ()
+        released = tuple(net for net in waiting if net.settings and not self._overlaps_local(net.settings))
+        if released:
+            self._held_back, _ = apply_updates(
+                self._held_back, [NetworkUpdate(gone_networks=tuple(net.id for net in released))]
+            )
+        return NetworkUpdate(networks=released)
 
     def problems(self) -> dict[str, NetworkTrouble]:
         """Return why each network is held back, by its id."""
         conflicts = (
-            (id, v.settings, _overlapping(v.settings, self._local.values())) for id, v in self._held.networks.items()
+            (id, v.settings, _find_overlap(v.settings, self._local.values()))
+            for id, v in self._held_back.networks.items()
         )
-        return {id: NetworkTrouble(_overlap(held, own), _REMEDY) for id, held, own in conflicts if own is not None}
+        return {
+            id: NetworkTrouble(_overlap_message(held, local), _REMEDY)
+            for id, held, local in conflicts
+            if local is not None
+        }
+
+    def _overlaps_local(self, settings: NetworkSettings | None) -> bool:
+        return settings is not None and _find_overlap(settings, self._local.values()) is not None
 
 
-def _overlapping(network: NetworkSettings, others: Iterable[NetworkSettings]) -> NetworkSettings | None:
+def _find_overlap(network: NetworkSettings, others: Iterable[NetworkSettings]) -> NetworkSettings | None:
     for other in others:
         pairs = ((network.subnet, other.subnet), (network.subnet6, other.subnet6))
-        if any(one and two and ip_network(one).overlaps(ip_network(two)) for one, two in pairs):
+        if any(ours and theirs and ip_network(ours).overlaps(ip_network(theirs)) for ours, theirs in pairs):
             return other
     return None
 
 
-def _overlap(late: NetworkSettings, existing: NetworkSettings) -> str:
-    return f"the subnet of network {late.name} overlaps that of {existing.name}, which has containers on this node"
+def _overlap_message(network: NetworkSettings, existing: NetworkSettings) -> str:
+    return f"the subnet of network {network.name} overlaps that of {existing.name}, which has containers on this node"

@@ -1,7 +1,7 @@
 """A VXLAN device without learning: it has a permanent neighbour and an FDB entry for each peer.
 
-A packet for a peer is routed through the peer's tunnel address, as a gateway on this link. Routes, addresses and rules
-are the caller's. Methods block briefly: call them from one worker thread.
+A packet for a peer is routed through the peer's tunnel address, as a gateway on this link. The caller manages routes,
+addresses and rules. Methods block briefly: call them from one worker thread.
 """
 
 import errno
@@ -50,7 +50,7 @@ def can_reach(own_address: str, peer: Peer) -> bool:
 class Tunnel:
     """The device `name` in the namespace of `rtnl`; the caller owns the sockets.
 
-    `created_in` is a socket in another namespace, which will hold the UDP socket, and the path of the device's own.
+    `created_in` is a netlink socket in the namespace for the UDP socket, and the path of the device's namespace.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class Tunnel:
 
         Returns what it changed. Raises FailedPrecondition when the kernel has no VXLAN or another program has the port.
         """
-        link = self._device(end)
+        link = self._ensure_device(end)
         changed = []
         if not link.is_up or link.mtu != end.mtu:
             self._set_up(end)
@@ -77,30 +77,30 @@ class Tunnel:
         # The uplink already did GRO before decapsulation; trying again costs each packet a queue.
         self._rtnl.disable_gro(self.name)
         self.index, self._end = link.ifindex, end
-        previous, wanted = self._present_and_wanted(peers)
-        self._change(previous, wanted)
-        return changed + self._describe(previous ^ wanted)
+        previous, desired = self._existing_and_desired(peers)
+        self._change(previous, desired)
+        return changed + self._describe(previous ^ desired)
 
     def differing_entries(self, peers: Collection[Peer]) -> list[str]:
         """Describe the neighbour and FDB entries that `converge` would change."""
-        previous, wanted = self._present_and_wanted(peers)
-        return self._describe(previous ^ wanted)
+        previous, desired = self._existing_and_desired(peers)
+        return self._describe(previous ^ desired)
 
     def follow(self, deltas: Iterable[Delta[Peer]]) -> None:
         """Apply added, removed and readdressed peers. Call `converge` first."""
         previous: set[Neighbour | FdbEntry] = set()
-        wanted: set[Neighbour | FdbEntry] = set()
+        desired: set[Neighbour | FdbEntry] = set()
         for old, new in deltas:
             previous.update(self._entries(old))
-            wanted.update(self._entries(new))
-        self._change(previous, wanted)
+            desired.update(self._entries(new))
+        self._change(previous, desired)
 
     def remove(self) -> None:
         """Remove the device with its UDP socket and its routes, if it exists."""
         self._rtnl.execute([rtnetlink.del_link(self.name)], accept=GONE)
         self.index, self._end = 0, None
 
-    def _device(self, end: TunnelEnd) -> Link:
+    def _ensure_device(self, end: TunnelEnd) -> Link:
         vxlan = Vxlan(self._vni, end.port, str(ip_address(end.address)))
         hardware_address = tunnel_hardware_address(end.number)
         link = self._rtnl.link(self.name)
@@ -135,9 +135,9 @@ class Tunnel:
                 remedy=f"Stop the process (`ss -ulpn sport = {end.port}`), or use another `--data-path-port`.",
             ) from error
 
-    def _present_and_wanted(self, peers: Collection[Peer]) -> tuple[_Entries, _Entries]:
-        present: _Entries = {*self._rtnl.neighbours(self.index), *self._rtnl.fdb_entries(self.index)}
-        return present, {entry for peer in peers for entry in self._entries(peer)}
+    def _existing_and_desired(self, peers: Collection[Peer]) -> tuple[_Entries, _Entries]:
+        existing: _Entries = {*self._rtnl.neighbours(self.index), *self._rtnl.fdb_entries(self.index)}
+        return existing, {entry for peer in peers for entry in self._entries(peer)}
 
     def _describe(self, entries: Iterable[Neighbour | FdbEntry]) -> list[str]:
         kinds = {Neighbour: "neighbour", FdbEntry: "FDB entry"}
@@ -154,13 +154,13 @@ class Tunnel:
             *(Neighbour(self.index, gateway, hardware_address) for gateway in gateways),
         ]
 
-    def _change(self, previous: set[Neighbour | FdbEntry], wanted: set[Neighbour | FdbEntry]) -> None:
+    def _change(self, previous: set[Neighbour | FdbEntry], desired: set[Neighbour | FdbEntry]) -> None:
         """Changed entries are replaced atomically, so that the peer is never without one."""
-        added = wanted - previous
+        added = desired - previous
         replaced = {entry[:2] for entry in added}
         self._rtnl.execute([_put(entry) for entry in sorted(added)])
         self._rtnl.execute(
-            [_delete(entry) for entry in sorted(previous - wanted) if entry[:2] not in replaced], accept=GONE
+            [_delete(entry) for entry in sorted(previous - desired) if entry[:2] not in replaced], accept=GONE
         )
 
 

@@ -6,7 +6,7 @@ from typing import Final
 OVERLAY_VNI: Final = 16_000_001
 MESH_VNI: Final = 16_000_002
 ENCRYPTED_VNI: Final = 16_000_003
-"""At the upper end: Docker on the same machine shares the port, and counts its networks up from 4096."""
+"""The VNIs are high because Docker on the same machine shares the port, and numbers its networks from 4096."""
 
 _TUNNEL_ADDRESS_BASE = int(IPv4Address("240.0.0.0"))
 

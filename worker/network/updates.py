@@ -6,7 +6,7 @@ from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, Net
 
 
 class NetworkUpdate(Struct, frozen=True, omit_defaults=True):
-    """The content of one message from the managers. If it `is_complete`, whatever it does not name is gone."""
+    """The content of one message from the managers. If it `is_complete`, everything that it omits has been removed."""
 
     is_complete: bool = False
     place: LocalNodeInfo | None = None

@@ -1,7 +1,7 @@
 """Persist the node's network views across worker restarts, so that it keeps serving with no manager reachable.
 
 A line of JSON is appended for each update. The file begins with a complete snapshot, and is compacted through a
-temporary file when the updates outweigh that. It is never synced: a machine crash ends the containers too.
+temporary file when the updates are larger than the snapshot. It is never synced: a machine crash ends the containers too.
 """
 
 from collections.abc import Sequence
@@ -24,7 +24,7 @@ class ViewFile:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._bytes_until_compaction = 0
-        """How much may still be appended; 0 for a file that another process began, or that lacks a line."""
+        """How much may still be appended; 0 if another process began the file, or if an append failed."""
 
     def read(self) -> Views:
         """Return the views up to the first damaged line: later lines depend on it."""

@@ -29,7 +29,7 @@ PENDING_UPDATES_MAX = 1_000
 
 
 class ViewSync:
-    """`views` are those that the followers were last given, in their order. A node without a cluster has no `file`.
+    """`views` are the views last passed to the followers, which are called in order. `file` is None without a cluster.
 
     The followers get them through a `BackendFilter`; `views` and the file keep what the managers sent.
     """
@@ -39,11 +39,11 @@ class ViewSync:
         self._file = file
         self._followers = followers
         self._failed: dict[Follower, NetworkTrouble] = {}
-        self._waiting: list[NetworkUpdate] = []
-        self._newest = self.views
+        self._pending: list[NetworkUpdate] = []
+        self._latest = self.views
         """The views that the pending updates apply to."""
         self._has_updates = asyncio.Event()
-        self._taken = self._followed = 0
+        self._received_count = self._applied_count = 0
         self._progress = asyncio.Condition()
         self._overlaps = SubnetOverlaps()
         self._lock = asyncio.Lock()
@@ -57,16 +57,16 @@ class ViewSync:
         if own:
             self._overlaps.admit(own, Views())
             views, _ = apply_updates(Views(), [*self._overlaps.filter_updates([as_update(views)], views), own])
-        self.views = self._newest = views
+        self.views = self._latest = views
         self._backend_filter = BackendFilter(views)
         for follower in self._followers:
             await self._attempt(follower, follower.converge(self.views))
 
     def take(self, update: NetworkUpdate) -> None:
-        self._waiting.append(update)
-        if len(self._waiting) > PENDING_UPDATES_MAX:
-            self._waiting = [as_update(apply_updates(self._newest, self._waiting)[0])]
-        self._taken += 1
+        self._pending.append(update)
+        if len(self._pending) > PENDING_UPDATES_MAX:
+            self._pending = [as_update(apply_updates(self._latest, self._pending)[0])]
+        self._received_count += 1
         self._has_updates.set()
 
     def set_unreachable(self, paths: frozenset[PeerPath]) -> None:
@@ -77,30 +77,28 @@ class ViewSync:
 
     async def in_force(self) -> None:
         """Return once all updates received so far have been applied, as far as possible."""
-        taken = self._taken
+        received = self._received_count
         async with self._progress:
-            await self._progress.wait_for(lambda: self._followed >= taken)
+            await self._progress.wait_for(lambda: self._applied_count >= received)
 
-    async def until(self, holds: Callable[[Views], bool]) -> None:
+    async def until(self, predicate: Callable[[Views], bool]) -> None:
         """Return once the applied views satisfy a predicate."""
         async with self._progress:
-            await self._progress.wait_for(lambda: holds(self.views))
+            await self._progress.wait_for(lambda: predicate(self.views))
 
-    async def apply(self, own: NetworkUpdate) -> None:
-        """Apply an update of the node's local networks now, whether or not `run` runs. Raises as
-        `SubnetOverlaps.admit`.
-        """
-        if not own:
+    async def apply(self, update: NetworkUpdate) -> None:
+        """Apply an update of the local networks now, even if `run` is not running. Raises like `SubnetOverlaps.admit`."""
+        if not update:
             return
         async with self._lock:
-            freed = self._overlaps.admit(own, self._newest)
-            await self._follow([own, freed], kept=[freed] if freed else [])
+            freed = self._overlaps.admit(update, self._latest)
+            await self._follow([update, freed], to_store=[freed] if freed else [])
 
     async def forget_cluster(self) -> None:
         """Keep only the node's local networks. `run` must not be running."""
         async with self._lock:
-            self._waiting, self._file, self._was_interrupted = [], None, True
-            await self._follow(self._overlaps.filter_updates([as_update(Views())], self._newest), kept=[])
+            self._pending, self._file, self._was_interrupted = [], None, True
+            await self._follow(self._overlaps.filter_updates([as_update(Views())], self._latest), to_store=[])
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
         return (*self._failed.values(), *self._overlaps.problems().values())
@@ -120,22 +118,19 @@ class ViewSync:
                     await self._has_updates.wait()
             self._has_updates.clear()
             async with self._lock:
-                updates, self._waiting, taken = (
-                    self._overlaps.filter_updates(self._waiting, self._newest),
-                    [],
-                    self._taken,
-                )
-                await self._follow(updates, kept=updates)
+                updates = self._overlaps.filter_updates(self._pending, self._latest)
+                self._pending, received = [], self._received_count
+                await self._follow(updates, to_store=updates)
             async with self._progress:
-                self._followed = taken
+                self._applied_count = received
                 self._progress.notify_all()
 
-    async def _follow(self, updates: Sequence[NetworkUpdate], *, kept: Sequence[NetworkUpdate]) -> None:
-        views, changes = apply_updates(self._newest, updates)
-        has_changed = changes or views != self._newest
-        self._newest = views
-        if has_changed and kept and self._file is not None:
-            self._file.add(kept, views)
+    async def _follow(self, updates: Sequence[NetworkUpdate], *, to_store: Sequence[NetworkUpdate]) -> None:
+        views, changes = apply_updates(self._latest, updates)
+        has_changed = changes or views != self._latest
+        self._latest = views
+        if has_changed and to_store and self._file is not None:
+            self._file.add(to_store, views)
         try:
             await self._notify_followers(*self._backend_filter.apply(views, changes, self._unreachable))
         except asyncio.CancelledError:
@@ -143,7 +138,7 @@ class ViewSync:
             raise
         finally:
             self.views = views
-            if self._was_interrupted or (self._failed and not kept and changes):
+            if self._was_interrupted or (self._failed and not to_store and changes):
                 self._has_updates.set()  # `run` resyncs
         self._was_interrupted = False
 
@@ -161,7 +156,7 @@ class ViewSync:
             self._record_failure(follower, NetworkTrouble(error.message, error.remedy))
         except OSError as error:
             self._record_failure(follower, NetworkTrouble(f"failed to set up the node's network: {error}"))
-        except Exception as error:  # crashing here at each start would cost the node its tasks
+        except Exception as error:  # crashing here at each start would stop the node from running its tasks
             if follower not in self._failed:
                 log.exception("unexpected error in a network component", part=type(follower).__name__)
             self._record_failure(
@@ -172,9 +167,6 @@ class ViewSync:
 
     def _record_failure(self, follower: Follower, problem: NetworkTrouble) -> None:
         if self._failed.get(follower) != problem:
-            log.error(
-                "a network component is out of sync with the managers",
-                part=type(follower).__name__,
-                reason=problem.what,
-            )
+            part = type(follower).__name__
+            log.error("a network component is out of sync with the managers", part=part, reason=problem.what)
         self._failed[follower] = problem

@@ -109,8 +109,8 @@ class Follower(Protocol):
 def apply_updates(views: Views, updates: Iterable[NetworkUpdate]) -> tuple[Views, Changes]:
     """Return the views after these updates, and the changes, at a cost that depends only on the updates."""
     draft = _Draft(views)
-    for each in updates:
-        draft.apply(each)
+    for update in updates:
+        draft.apply(update)
     return draft.finish()
 
 
@@ -127,30 +127,30 @@ def as_update(views: Views) -> NetworkUpdate:
     return NetworkUpdate(is_complete=True, place=views.place, networks=networks, mesh=(mesh,))
 
 
-class _Table(Generic[K, V]):
-    """A map that is being changed, and tracks its changed keys."""
+class _TrackedMap(Generic[K, V]):
+    """A mutable view of a map that tracks which keys have changed."""
 
     def __init__(self, before: Map[K, V], key: Callable[[V], K]) -> None:
         self._before = self.now = before
         self._key = key
-        self._touched: dict[K, None] = {}
+        self._changed_keys: dict[K, None] = {}
 
     def change(self, values: Iterable[V], removed: Iterable[K], *, is_whole: bool) -> None:
         if is_whole:
-            self._touched |= dict.fromkeys(self.now)
+            self._changed_keys |= dict.fromkeys(self.now)
             self.now = Map()
         with self.now.mutate() as changed:
             for key in removed:
                 changed.pop(key, None)
-                self._touched[key] = None
+                self._changed_keys[key] = None
             for value in values:
                 key = self._key(value)
                 changed[key] = value
-                self._touched[key] = None
+                self._changed_keys[key] = None
             self.now = changed.finish()
 
     def deltas(self) -> tuple[Delta[V], ...]:
-        candidates = (Delta(self._before.get(key), self.now.get(key)) for key in self._touched)
+        candidates = (Delta(self._before.get(key), self.now.get(key)) for key in self._changed_keys)
         return tuple([delta for delta in candidates if delta.old != delta.new])
 
 
@@ -162,9 +162,9 @@ class _NetworkDraft:
     def __init__(self, before: View | None) -> None:
         self.before = self.settings = before.settings if before is not None else None
         view = before or View(NetworkSettings())
-        self.endpoints = _Table(view.endpoints, attrgetter("address"))
-        self.services = _Table(view.services, attrgetter("id"))
-        self.peers = _Table(view.peers, _NUMBER)
+        self.endpoints = _TrackedMap(view.endpoints, attrgetter("address"))
+        self.services = _TrackedMap(view.services, attrgetter("id"))
+        self.peers = _TrackedMap(view.peers, _NUMBER)
 
     def apply(self, update: NetworkViewUpdate, own_number: int) -> None:
         is_whole = update.settings is not None
@@ -173,13 +173,13 @@ class _NetworkDraft:
             return  # leftovers of a removed network, in a file whose beginning was damaged
         endpoints, removed, peers = update.endpoints, update.gone_endpoints, update.peers
         if self.settings.is_local and not is_standalone_id(update.id):
-            removed += tuple(each.address for each in endpoints if each.node_number != own_number)
-            endpoints, peers = tuple(each for each in endpoints if each.node_number == own_number), ()
+            removed += tuple(item.address for item in endpoints if item.node_number != own_number)
+            endpoints, peers = tuple(item for item in endpoints if item.node_number == own_number), ()
         self.endpoints.change(endpoints, removed, is_whole=is_whole)
         for addresses, is_serving in ((update.serving, True), (update.leaving, False)):
             # Most endpoints of a local network are on other nodes.
-            if known := [each for each in map(self.endpoints.now.get, addresses) if each is not None]:
-                self.endpoints.change([replace(each, is_serving=is_serving) for each in known], (), is_whole=False)
+            if existing := [item for item in map(self.endpoints.now.get, addresses) if item is not None]:
+                self.endpoints.change([replace(item, is_serving=is_serving) for item in existing], (), is_whole=False)
         self.services.change(update.services, update.gone_services, is_whole=is_whole)
         self.peers.change(peers, update.gone_peers, is_whole=is_whole)
 
@@ -194,8 +194,8 @@ class _Draft:
         self._before = before
         self._place = before.place
         self._networks: dict[str, _NetworkDraft] = {}
-        self._shares = _Table(before.mesh.shares, _SHARE_KEY)
-        self._mesh_peers = _Table(before.mesh.peers, _NUMBER)
+        self._shares = _TrackedMap(before.mesh.shares, _SHARE_KEY)
+        self._mesh_peers = _TrackedMap(before.mesh.peers, _NUMBER)
 
     def apply(self, update: NetworkUpdate) -> None:
         self._place = update.place or self._place
@@ -244,8 +244,8 @@ class _Draft:
         place = Delta(self._before.place, self._place) if self._place != self._before.place else None
         return views, Changes(tuple(changed), self._shares.deltas(), peers.deltas(), place, self._mesh_peers.deltas())
 
-    def _all_peers(self, tables: Iterable[_Table[int, Peer]]) -> tuple[_Table[int, Peer], Map[int, int]]:
-        peers, named_by = _Table(self._before.peers, _NUMBER), self._before.named_by
+    def _all_peers(self, tables: Iterable[_TrackedMap[int, Peer]]) -> tuple[_TrackedMap[int, Peer], Map[int, int]]:
+        peers, named_by = _TrackedMap(self._before.peers, _NUMBER), self._before.named_by
         for old, new in (delta for table in tables for delta in table.deltas()):
             peer = new or old
             assert peer is not None, "a delta has an old or a new value"

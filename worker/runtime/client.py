@@ -77,7 +77,7 @@ class RuntimeClient:
             iter([pb.ExecInput(start=config)]), timeout=timeout_seconds + EXEC_MARGIN_SECONDS
         ):
             if message.HasField("end"):
-                # The reason why it could not be executed is not part of its output.
+                # An error from starting the program is reported separately from its output.
                 output = captured or message.end.error.encode()[:OUTPUT_BYTES]
                 return ExecResult(message.end.exit_code, output, message.end.timed_out)
             captured += (message.stdout or message.stderr)[: OUTPUT_BYTES - len(captured)]

@@ -1,4 +1,4 @@
-"""The agent's interface to the runtime. `client.py` implements it over gRPC; a fake is provided beside it.
+"""The agent's interface to the runtime. `client.py` implements it over gRPC, and `worker/docker` on Docker Engine.
 
 It uses the messages of `proto/v1/runtime.proto` directly.
 """
@@ -45,7 +45,7 @@ class RuntimePort(Protocol):
     async def remove(self, container_id: str, *, force: bool = False) -> None: ...
 
     async def execute(self, container_id: str, args: Sequence[str], *, timeout_seconds: float) -> ExecResult:
-        """Run a program in a running container to its end; it is killed after `timeout_seconds`, even if we are gone.
+        """Run a program in a running container. It is killed after `timeout_seconds`, even if the caller has exited.
 
         A runtime that cannot kill it reports a timeout, and starts no second one while it hangs.
 
@@ -53,17 +53,14 @@ class RuntimePort(Protocol):
         """
 
     async def report_health(self, container_id: str, health: pb.ContainerHealth) -> pb.Container:
-        """Report the result of its health check. Raises FailedPrecondition if it is not running."""
+        """Report the result of a container's health check. Raises FailedPrecondition if it is not running."""
 
     async def containers(self) -> list[pb.Container]: ...
 
     def watch(self) -> AsyncIterator[pb.Container]:
-        """Yield every container, then each change of one."""
+        """Yield every container, then each container again whenever it changes."""
 
     def logs(
         self, container_id: str, *, follow: bool, tail: int, since: float, until: float = 0.0
     ) -> AsyncIterator[pb.LogRecord]:
-        """Yield its log lines, many per record; `until` 0 means no end.
-
-        Raises FailedPrecondition if its log driver stores none.
-        """
+        """Yield log lines, many per record; `until` 0 means no end. Raises FailedPrecondition if no log is stored."""

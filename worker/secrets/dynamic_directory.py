@@ -1,7 +1,7 @@
 """A directory whose files are added, replaced and removed in one atomic step, as in a Kubernetes projected volume.
 
     ..<n>/     the files
-    ..data     a link to that directory; renaming another link over it is the step
+    ..data     a link to that directory; renaming another link over it is the atomic step
     <name>     a link to ..data/<name>
 
 A new name is linked before the step and a removed one is unlinked after it. In between they dangle, so opening them
@@ -18,7 +18,7 @@ _DATA: Final = "..data"
 
 
 def publish(directory: Path, contents: Mapping[str, bytes], write: Callable[[Path], None]) -> bool:
-    """Make `directory` hold exactly `contents`, and return whether that changed it. `write` creates one of them."""
+    """Make `directory` hold exactly `contents`, and return whether that changed it. `write` creates one file."""
     data = directory / _DATA
     version = data.readlink().name if is_published(directory) else "..0"
     names = {path.name for path in data.iterdir()} if is_published(directory) else set()

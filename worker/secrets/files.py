@@ -62,10 +62,10 @@ class SecretFiles(PayloadStore):
         container or sidecar, and "" for the task's main container.
 
         Raises:
-            Unavailable: what one of them holds is not here (yet).
-            NotFound, InvalidArgument: a template asks for what the task does not have.
+            Unavailable: the content of a secret or config has not been received.
+            NotFound, InvalidArgument: a template refers to something that the task does not have.
             InvalidArgument: a secret cannot be the value of a variable.
-            OSError: there is no memory for them.
+            OSError: the tmpfs is out of memory.
         """
         if not spec.secrets and not spec.configs:
             return ()
@@ -82,13 +82,13 @@ class SecretFiles(PayloadStore):
         ]
 
     def _container_directory(self, task_id: str, container: str) -> Path:
-        # The name is checked by the managers; quoting keeps any other inside the task's directory.
+        # The managers validate the name; quoting keeps even an invalid one inside the task's directory.
         return self._directory / task_id / (f"of-{quote(container, safe='')}" if container else "")
 
     def _write(self, directory: Path, spec: ContainerSpec, values: Mapping[str, str]) -> tuple[Mount, ...]:
         dynamic = dynamic_directory(spec)
         # Files are numbered without those of the dynamic directory, whose count changes.
-        references = [each for each in files_of(spec) if posixpath.dirname(each.path) != dynamic]
+        references = [ref for ref in files_of(spec) if posixpath.dirname(ref.path) != dynamic]
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         shared = _shared_directories(spec)
         content_of = partial(self.render, spec, values)
@@ -104,12 +104,14 @@ class SecretFiles(PayloadStore):
             self._publish(directory / shared[dynamic], dynamic, spec, values)
         mounts = []
         for number, reference in enumerate(references):
-            within = posixpath.dirname(reference.path)
-            if within in shared:
-                self._file(directory / shared[within] / posixpath.basename(reference.path), reference, content_of)
+            parent = posixpath.dirname(reference.path)
+            if parent in shared:
+                self._ensure_file(
+                    directory / shared[parent] / posixpath.basename(reference.path), reference, content_of
+                )
             else:
-                mounts.append(self._file(directory / str(number), reference, content_of))
-        mounts += [_bind_mount(directory / name, within) for within, name in shared.items()]
+                mounts.append(self._ensure_file(directory / str(number), reference, content_of))
+        mounts += [_bind_mount(directory / name, parent) for parent, name in shared.items()]
         return tuple(mounts)
 
     def replace(
@@ -118,20 +120,18 @@ class SecretFiles(PayloadStore):
         """Replace a container's outdated files; return the signals to send to it.
 
         A file whose content has not arrived, or cannot be rendered, stays unchanged, and in a dynamic directory so do
-        all the others. Raises OSError if there is no memory for one.
+        all the others. Raises OSError if the tmpfs is out of memory.
         """
         shared = _shared_directories(spec)
         signals: dict[str, None] = {}
         dynamic = dynamic_directory(spec)
         # One reference stands for the whole dynamic directory.
-        targets = {
-            dynamic if posixpath.dirname(each.path) == dynamic else each.path: each for each in replaced_files(spec)
-        }
+        targets = {dynamic if posixpath.dirname(ref.path) == dynamic else ref.path: ref for ref in replaced_files(spec)}
         for target, reference in targets.items():
-            within, name = posixpath.split(reference.path)
-            directory = self._container_directory(task_id, container) / shared[within]
+            parent, name = posixpath.split(reference.path)
+            directory = self._container_directory(task_id, container) / shared[parent]
             try:
-                if within == dynamic:
+                if parent == dynamic:
                     is_changed = is_published(directory) and self._publish(directory, dynamic, spec, values)
                 else:
                     is_changed = _replace_file(directory / name, self.render(spec, values, reference), reference)
@@ -152,7 +152,7 @@ class SecretFiles(PayloadStore):
     def _publish(self, directory: Path, target: str, spec: ContainerSpec, values: Mapping[str, str]) -> bool:
         """Update the dynamic directory that the container has at `target`; return whether it changed."""
         references = {
-            posixpath.basename(each.path): each for each in files_of(spec) if posixpath.dirname(each.path) == target
+            posixpath.basename(ref.path): ref for ref in files_of(spec) if posixpath.dirname(ref.path) == target
         }
         contents = {name: self.render(spec, values, reference) for name, reference in references.items()}
         return publish(
@@ -170,7 +170,7 @@ class SecretFiles(PayloadStore):
             await run_command("umount", "--lazy", str(self._directory))
         self._is_ready = False
 
-    def _file(self, path: Path, reference: Reference, content_of: Callable[[Reference], bytes]) -> Mount:
+    def _ensure_file(self, path: Path, reference: Reference, content_of: Callable[[Reference], bytes]) -> Mount:
         # An existing file is complete, because it was renamed into place.
         if not path.exists():
             _write_atomically(path, content_of(reference), reference)
@@ -209,7 +209,7 @@ def _variables(spec: ContainerSpec) -> list[tuple[str, SecretReference]]:
 def _shared_directories(spec: ContainerSpec) -> Mapping[str, str]:
     """Return the container directories in which files are replaced, with their names on the tmpfs."""
     directories = sorted(in_place_directories(spec))
-    return {within: f"in-place-{number}" for number, within in enumerate(directories)}
+    return {parent: f"in-place-{number}" for number, parent in enumerate(directories)}
 
 
 def _bind_mount(source: Path, target: str) -> Mount:

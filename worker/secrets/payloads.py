@@ -29,7 +29,7 @@ class PayloadStore:
         self._payloads |= payloads
 
     def keep_only(self, payloads: Mapping[str, bytes]) -> None:
-        """Keep these and no others."""
+        """Replace all stored contents with these."""
         self._payloads = dict(payloads)
 
     def forget(self, ids: Iterable[str]) -> None:
@@ -37,9 +37,9 @@ class PayloadStore:
             self._payloads.pop(id, None)
 
     async def run_file_operation(self, spec: ContainerSpec, work: Callable[[], T]) -> T:
-        """Do `work` on a task's files; in a thread, one task at a time, if it has templates: each may take 0.5 s."""
+        """Run `work` on a task's files. Templates may take 0.5 s each, so they are rendered in a thread, serially."""
         references: tuple[Reference, ...] = (*spec.secrets, *spec.configs)
-        if not any(isinstance(self._payloads.get(payload_id(each)), Template) for each in references):
+        if not any(isinstance(self._payloads.get(payload_id(ref)), Template) for ref in references):
             return work()
         async with self._rendering:
             return await asyncio.to_thread(work)
@@ -68,11 +68,9 @@ class PayloadStore:
         )
 
     def _content(self, reference: Reference) -> bytes:
-        is_secret = isinstance(reference, SecretReference)
-        id = payload_id(reference)
-        name = reference.secret_name if isinstance(reference, SecretReference) else reference.config_name
-        content = self._payloads.get(id)
+        content = self._payloads.get(payload_id(reference))
         if content is None:
-            kind = "secret" if is_secret else "config"
+            kind = "secret" if isinstance(reference, SecretReference) else "config"
+            name = reference.secret_name if isinstance(reference, SecretReference) else reference.config_name
             raise Unavailable(f"{kind} {name} has not been received from the managers, or was removed")
         return content

@@ -38,13 +38,11 @@ class HealthCheck:
         observed: ObservedState,
         open_socket: SocketFactory,
     ) -> None:
-        self._runtime, self._clock, self._id, self._config, self._open_socket = (
-            runtime,
-            clock,
-            container_id,
-            config,
-            open_socket,
-        )
+        self._runtime = runtime
+        self._clock = clock
+        self._id = container_id
+        self._config = config
+        self._open_socket = open_socket
         started_at = asyncio.get_running_loop().time() - max(0.0, clock.now() - observed.started_at)
         verdict = _VERDICTS.get(observed.health, HealthState.STARTING)
         self._health = Health(verdict, started_at, started_at, observed.failing_streak)
@@ -56,7 +54,7 @@ class HealthCheck:
         while True:
             began_at = self._clock.now()
             result = None
-            # Its network may be taken away while it is probed.
+            # The container's network may be removed during the probe.
             with suppress(SwarmError):
                 result = await probe_container(self._runtime, self._id, self._config, self._open_socket)
             if result is None:
@@ -80,6 +78,5 @@ class HealthCheck:
             try:
                 await self._runtime.report_health(self._id, message)
             except SwarmError as error:
-                # It has just exited, or the runtime is down; a restarted runtime gets the status again once it is
-                # missed.
+                # The container has just exited, or the runtime is down. The status is resent after a runtime restart.
                 log.debug("failed to report container health", container=self._id, reason=error.message)

@@ -21,7 +21,7 @@ _TASK_LABEL = "pyswarm.task"
 
 
 def with_ids(spec: StandaloneSpec, id_of: Callable[[str], str]) -> StandaloneSpec:
-    """Return the spec with the containers whose namespaces and volumes it shares named by id: names may change."""
+    """Replace the names of containers whose namespaces or volumes are shared with their ids, as names can change."""
 
     def namespace(mode: str) -> str:
         return OF_CONTAINER + id_of(mode.removeprefix(OF_CONTAINER)) if mode.startswith(OF_CONTAINER) else mode
@@ -111,21 +111,20 @@ def hosts_of(
 ) -> list[str]:
     """Return the "name:address" lines for one run. A container that cannot reach its node gets no name for it."""
     container = spec.container_spec
-    named = (host.partition(":") for host in container.extra_hosts)
-    hosts = [(name, gateway if target == HOST_GATEWAY else target) for name, _, target in named]
+    entries = (host.partition(":") for host in container.extra_hosts)
+    hosts = [(name, gateway if target == HOST_GATEWAY else target) for name, _, target in entries]
     if container.domainname:
         hosts.append((f"{hostname}.{container.domainname}", address))
-    hosts += [(hostname, each) for each in (address, *other_addresses)]
+    hosts += [(hostname, ip) for ip in (address, *other_addresses)]
     return [f"{name}:{target}" for name, target in hosts if target]
 
 
 def shares_etc_files(spec: StandaloneSpec) -> bool:
-    """Whether it uses the /etc files of the container whose network it shares: it asks for no other content."""
+    """Whether a container uses its network owner's /etc files, which it does unless it sets names or DNS options."""
     container = spec.container_spec
-    own = (container.hostname, container.domainname, container.extra_hosts)
-    return bool(network_owner(spec)) and not any(
-        (*own, container.dns_servers, container.dns_search, container.dns_options)
-    )
+    names = (container.hostname, container.domainname, container.extra_hosts)
+    dns = (container.dns_servers, container.dns_search, container.dns_options)
+    return bool(network_owner(spec)) and not any((*names, *dns))
 
 
 def updated(

@@ -60,12 +60,12 @@ class Containers:
         await _check_sources(requested)
         spec, owner_hostname = await self._networks.check(requested), ""
         if shares_anything(spec):
-            listed = await self._runtime.stub.ListContainers(
+            response = await self._runtime.stub.ListContainers(
                 pb.ListContainersRequest(), timeout=CREATE_SECONDS, wait_for_ready=True
             )
-            spec, owner_hostname = resolve_shared(spec, listed.containers)
-        if (holder := self._table.by_name.get(name)) is not None and holder.state.phase is Phase.REMOVING:
-            async with holder.lock:  # its destroy event precedes the release of its name
+            spec, owner_hostname = resolve_shared(spec, response.containers)
+        if (owner := self._table.by_name.get(name)) is not None and owner.state.phase is Phase.REMOVING:
+            async with owner.lock:  # its destroy event precedes the release of its name
                 pass
         container_id = self._entropy.bytes(32).hex()
         hostname = config.hostname_of(
@@ -77,7 +77,7 @@ class Containers:
         self.exist.set()
         async with entry.lock, entry.changing():
             try:
-                # The journal first: a worker that dies in between leaves a record, which the next one drops.
+                # Write the journal first: if the worker dies in between, the next worker drops the leftover record.
                 await self._table.store(entry, spec)
                 created = await self._runtime.stub.CreateContainer(request, timeout=CREATE_SECONDS, wait_for_ready=True)
             except Unavailable:
@@ -113,8 +113,7 @@ class Containers:
         try:
             await self._controller.start(entry, by_policy=False)
         except SwarmError:
-            # With `auto_remove`, the container is gone by the time the caller gets the error. The rest is retried
-            # later.
+            # With `auto_remove`, remove the container before the caller gets the error. A failure is retried later.
             with suppress(SwarmError):
                 await self._controller.run_due_steps(entry, may_start=False)
             raise
@@ -136,7 +135,7 @@ class Containers:
         return True
 
     async def _stop(self, entry: Entry, grace_seconds: float | None, signal: str) -> None:
-        # Without the lock, so that the user can still kill or remove it during the grace period.
+        # Do not hold the lock, so that the user can still kill or remove the container during the grace period.
         await self._controller.stop(entry, grace_seconds, signal)
         async with entry.lock:
             await self._controller.run_due_steps(entry, may_start=False)
@@ -170,7 +169,7 @@ class Containers:
             if not entry.observed.runs:
                 wake_waiters(entry.exits, entry.observed.exit_code)
                 return
-            # It may end by itself meanwhile.
+            # The container may exit on its own in the meantime.
             with suppress(FailedPrecondition):
                 await self._runtime.kill(entry.id, signal or "SIGKILL")
             if is_sigkill:
@@ -247,11 +246,11 @@ class Containers:
             if was_waiting and entry.state.phase is Phase.RESTING:
                 wake_waiters(entry.exits, entry.observed.exit_code)
 
-    async def change(self, container: str, do: Callable[[str, StandaloneSpec], Awaitable[StandaloneSpec]]) -> str:
-        """Replace a container's spec with what `do` returns for its id and spec, under its lock; return its id."""
+    async def change(self, container: str, edit: Callable[[str, StandaloneSpec], Awaitable[StandaloneSpec]]) -> str:
+        """Replace a container's spec with what `edit` returns for its id and spec, under its lock; return its id."""
         entry = self._table.find(container)
         async with self._locked(entry), entry.changing():
-            await self._table.store(entry, await do(entry.id, entry.spec))
+            await self._table.store(entry, await edit(entry.id, entry.spec))
             await self._controller.name_resolution.update(entry)
         await self._controller.name_resolution.update_linking_containers()
         return entry.id
@@ -262,16 +261,13 @@ class Containers:
         if condition not in CONDITIONS:
             raise InvalidArgument(f'invalid condition: "{condition}"', remedy=f"Use one of {', '.join(CONDITIONS)}.")
         if entry.state.phase not in _ALIVE and entry.observed == lifecycle.ObservedState():
-            await self._refresh(entry)  # its exit code, after a restart of the worker
-        with _waiter(entry.removals if condition == "removed" else entry.exits) as end:
+            async with entry.lock:
+                await refresh(self._runtime, entry)  # the exit code is unknown after a restart of the worker
+        with _waiter(entry.removals if condition == "removed" else entry.exits) as exit_code:
             runs = entry.observed.runs or entry.state.phase in _ALIVE
             if entry.is_gone or (condition == "not-running" and not runs):
-                end.set_result(entry.observed.exit_code)
-            yield end
-
-    async def _refresh(self, entry: Entry) -> None:
-        async with entry.lock:
-            await refresh(self._runtime, entry)
+                exit_code.set_result(entry.observed.exit_code)
+            yield exit_code
 
     @asynccontextmanager
     async def _locked(self, entry: Entry) -> AsyncIterator[None]:
@@ -283,10 +279,8 @@ class Containers:
             try:
                 yield
             finally:
-                if lifecycle.next_step(entry.state, entry.observed, 0.0) not in (
-                    lifecycle.Step.REST,
-                    lifecycle.Step.WATCH,
-                ):
+                step = lifecycle.next_step(entry.state, entry.observed, 0.0)
+                if step not in (lifecycle.Step.REST, lifecycle.Step.WATCH):
                     self._controller.schedule(entry)
 
     async def _reconcile_with_runtime(self, entry: Entry) -> None:
@@ -315,14 +309,14 @@ def _waiter(waiters: set[asyncio.Future[int]]) -> Iterator[asyncio.Future[int]]:
 
 
 def _validate(spec: StandaloneSpec) -> None:
-    # Imported lazily: it costs half a MiB, which a node that runs only tasks saves.
+    # Imported lazily, which saves half a MiB on a node that runs only tasks.
     from pyswarm.worker.standalone.validation import validate
 
     validate(spec)
 
 
 async def _check_sources(spec: StandaloneSpec) -> None:
-    """Reject a missing bind source that is not to be created. In a thread, since its file server may be down."""
+    """Reject a missing bind source unless it will be created. Uses a thread, since a file server may be down."""
     for mount in spec.container_spec.mounts:
         is_needed = mount.type is MountType.BIND and not mount.create_source
         if is_needed and not await asyncio.to_thread(os.path.exists, mount.source):

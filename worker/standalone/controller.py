@@ -70,7 +70,7 @@ class Controller:
                 return
             except (SwarmError, OSError) as error:
                 log.warning("failed to reconcile a container; retrying", container=entry.id, reason=str(error))
-            except Exception:  # crashing here at each start would cost the node its tasks
+            except Exception:  # crashing here at each start would stop the node from running its tasks
                 log.exception("unexpected error while reconciling a container", container=entry.id)
             self._schedule_later(entry, RETRY_SECONDS)
 
@@ -168,7 +168,7 @@ class Controller:
             extra_hosts=names.extra_hosts,
             machines_resolver=names.machines_resolver,
             has_health_check=effective(spec.container_spec.healthcheck, image.healthcheck, image.shell) is not None,
-            link_env=[line for each in joined.linked for line in await self._link_env(each, spec.name)],
+            link_env=[line for link in joined.linked for line in await self._link_env(link, spec.name)],
         )
 
     async def _link_env(self, link: Linked, own_name: str) -> Iterable[str]:
@@ -193,7 +193,7 @@ class Controller:
                 await check.report()
             self._checks[entry.id] = (check, self._tasks.create_task(check.run(), name=f"check-{entry.id[:12]}"))
         elif not entry.observed.health:
-            await self._checks[entry.id][0].report()  # a runtime that was restarted has forgotten it
+            await self._checks[entry.id][0].report()  # a restarted runtime has lost the health status
 
     # -- ending
 
@@ -211,18 +211,18 @@ class Controller:
     async def _handle_exit(self, entry: Entry) -> None:
         await self._release(entry)
         is_restarted = entry.pending_restarts > 0
-        after = lifecycle.after_exit(
+        new_state = lifecycle.after_exit(
             entry.state, entry.spec, entry.observed, now=self._clock.now(), is_restarted=is_restarted
         )
-        if after.is_stopped and not entry.state.is_stopped:
-            await self._table.set_state_durably(entry, after)
+        if new_state.is_stopped and not entry.state.is_stopped:
+            await self._table.set_state_durably(entry, new_state)
         else:
-            self._table.set_state(entry, after)
+            self._table.set_state(entry, new_state)
         wake_waiters(entry.exits, entry.observed.exit_code)
 
     async def _release(self, entry: Entry) -> None:
-        if (checked := self._checks.pop(entry.id, None)) is not None:
-            checked[1].cancel()
+        if (check := self._checks.pop(entry.id, None)) is not None:
+            check[1].cancel()
         await self._leave_networks(entry)
 
     async def _leave_networks(self, entry: Entry) -> None:
@@ -234,7 +234,8 @@ class Controller:
 
     async def _remove(self, entry: Entry) -> None:
         if entry.observed.runs and not entry.is_lost:
-            await self._kill(entry)
+            await self.stop(entry, 0.0, "SIGKILL")
+            await refresh(self._runtime, entry)
         await self._release(entry)
         if not entry.is_lost:
             request = pb.RemoveContainerRequest(id=entry.id, force=True, with_volumes=entry.state.with_volumes)
@@ -247,18 +248,14 @@ class Controller:
         self._table.drop(entry)
         wake_waiters((*entry.exits, *entry.removals), entry.observed.exit_code)
 
-    async def _kill(self, entry: Entry) -> None:
-        await self.stop(entry, 0.0, "SIGKILL")
-        await refresh(self._runtime, entry)
-
     async def end_all(self) -> None:
         """Stop every container within its grace period, for machine shutdown."""
         self.is_ending = True
         async with asyncio.TaskGroup() as group:
             for entry in self._table:
-                group.create_task(self._end(entry), name=f"end-{entry.id[:12]}")
+                group.create_task(self._stop_for_shutdown(entry), name=f"end-{entry.id[:12]}")
 
-    async def _end(self, entry: Entry) -> None:
+    async def _stop_for_shutdown(self, entry: Entry) -> None:
         try:
             async with entry.lock:
                 await refresh(self._runtime, entry)
@@ -277,7 +274,7 @@ class Controller:
             )
 
 
-def wake_waiters(waiting: Iterable[asyncio.Future[int]], exit_code: int) -> None:
-    for future in waiting:
+def wake_waiters(waiters: Iterable[asyncio.Future[int]], exit_code: int) -> None:
+    for future in waiters:
         if not future.done():
             future.set_result(exit_code)

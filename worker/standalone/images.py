@@ -16,7 +16,7 @@ class ImageMetadata:
     healthcheck: HealthConfig
     shell: tuple[str, ...] = ()
     exposed: tuple[str, ...] = ()
-    """As "80/tcp"."""
+    """In the form "80/tcp"."""
     env: tuple[str, ...] = ()
 
 
@@ -29,7 +29,7 @@ class ImageMetadataCache:
         """Return the image's metadata; empty if the image was removed by force."""
         if (cached := self._cache.get(image_id)) is not None:
             return cached
-        image = next((each for each in await self._runtime.images() if each.id == image_id), None)
+        image = next((image for image in await self._runtime.images() if image.id == image_id), None)
         if image is None:
             return ImageMetadata(HealthConfig())
         config = await self._runtime.stub.GetImageConfig(pb.GetImageConfigRequest(reference=image_id))

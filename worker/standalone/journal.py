@@ -67,12 +67,12 @@ class Journal:
         spec, lines = self._written.get(record.id, (None, 0))
         if spec is None:
             self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        whole = _Line(VERSION, record.state, record.spec, record.hostname)
+        full_line = _Line(VERSION, record.state, record.spec, record.hostname)
         if lines < LINES_MAX:
-            line = _Line(VERSION, record.state) if spec is record.spec else whole
+            line = _Line(VERSION, record.state) if spec is record.spec else full_line
             _append(f"{self.directory}/{record.id}.log", line)
         else:
-            self._compact(self._path(record.id), whole)
+            self._compact(self._path(record.id), full_line)
         self._written[record.id] = (record.spec, lines + 1 if lines < LINES_MAX else 1)
 
     async def sync(self, container_id: str) -> None:
@@ -80,9 +80,7 @@ class Journal:
         await asyncio.to_thread(self._sync, self._path(container_id))
 
     def remove(self, container_id: str) -> None:
-        """Delete a container's file. If that fails or is lost, the next worker finds that the runtime has no such
-        container.
-        """
+        """Delete a container's file. If it survives, the next worker sees that the runtime has no such container."""
         self._written.pop(container_id, None)
         try:
             self._path(container_id).unlink(missing_ok=True)
@@ -98,9 +96,9 @@ class Journal:
         for directory in (self.directory, self.directory.parent, self.directory.parent.parent):
             sync_directory(directory)
 
-    def _compact(self, path: Path, whole: _Line) -> None:
+    def _compact(self, path: Path, full_line: _Line) -> None:
         with open_atomic(path, sync=Sync.CONTENT, mode=0o600, temporary=path.with_suffix(".new")) as file:
-            file.write(b"\n" + json.encode(whole))
+            file.write(b"\n" + json.encode(full_line))
 
 
 def _append(path: str, line: _Line) -> None:

@@ -5,7 +5,7 @@
     policy            after an exit                          after a boot
     always            restarted                              started, even if the user had stopped it
     unless-stopped    restarted                              started, unless the user had stopped it
-    on-failure[:n]    if it failed, n times since its start  left alone
+    on-failure[:n]    restarted if it failed, up to n times  left alone
 
 A container that the user has stopped is not restarted after its exit. `controller.py` executes these decisions.
 """
@@ -91,8 +91,8 @@ def next_step(state: LifecycleState, observed: ObservedState, now: float) -> Ste
 
 def seconds_to_start(state: LifecycleState, now: float) -> float:
     """Return the remaining restart delay; 0 if the clock was set back to before the delay began."""
-    left = state.start_at - now
-    return left if 0 < left <= state.pause_seconds + RESTART_DELAY_FIRST_SECONDS else 0.0
+    remaining = state.start_at - now
+    return remaining if 0 < remaining <= state.pause_seconds + RESTART_DELAY_FIRST_SECONDS else 0.0
 
 
 def started_by_user(state: LifecycleState) -> LifecycleState:
@@ -174,8 +174,7 @@ def _should_restart(spec: StandaloneSpec, state: LifecycleState, *, has_failed: 
 
 
 def _waiting(state: LifecycleState, now: float, *, ran_long: bool) -> LifecycleState:
-    pause = min(
-        max(0.0 if ran_long else 2 * state.pause_seconds, RESTART_DELAY_FIRST_SECONDS), RESTART_DELAY_MAX_SECONDS
-    )
+    doubled = 0.0 if ran_long else 2 * state.pause_seconds
+    pause = min(max(doubled, RESTART_DELAY_FIRST_SECONDS), RESTART_DELAY_MAX_SECONDS)
     count = state.restart_count + 1
     return replace(state, phase=Phase.WAITING, restart_count=count, pause_seconds=pause, start_at=now + pause)

@@ -25,12 +25,12 @@ def link_variables(
 ) -> Iterator[str]:
     """Yield NAME=value for one link to `other`, which runs at `address`. Raises InvalidArgument."""
     prefix = alias.upper().replace("-", "_")
-    ports = sorted({each for text in (*other.exposed_ports, *image_ports) for each in exposed_in(text)})
+    ports = sorted({port for text in (*other.exposed_ports, *image_ports) for port in exposed_in(text)})
     yield f"{prefix}_NAME=/{own_name}/{alias}"
     if ports:
         protocol, number = min(ports, key=lambda port: (port[1], port[0] != "tcp"))
         yield f"{prefix}_PORT={protocol}://{address}:{number}"
-    for (protocol, _), run in groupby(enumerate(ports), key=lambda each: (each[1][0], each[1][1] - each[0])):
+    for (protocol, _), run in groupby(enumerate(ports), key=lambda item: (item[1][0], item[1][1] - item[0])):
         yield from _port_variables(prefix, protocol, address, [number for _, (_, number) in run])
     variables = {text.partition("=")[0]: text for text in (*image_env, *other.container_spec.env)}
     yield from (

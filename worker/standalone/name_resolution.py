@@ -35,7 +35,7 @@ class NameResolution:
         self._sending = asyncio.Lock()
         self._sent: dict[str, pb.UpdateContainerNetworkRequest] = {}
         self._sources: dict[str, tuple[Sandbox | None, StandaloneSpec]] = {}
-        """What `at_start` computed a container's names from. Without links, they depend on nothing else."""
+        """The inputs from which `at_start` computed a container's names. Without links, there are no others."""
         self._link_targets: dict[str, dict[str, str]] = {}
         """For each container with links, the id that each name resolved to, since a target may be renamed."""
 
@@ -107,7 +107,7 @@ class NameResolution:
 
     def _running_link_targets(self, entry: Entry) -> Iterator[Linked]:
         """A target that is not running has no entry, because its address may be given to another container."""
-        for alias, name in (link for each in entry.spec.endpoints if each.network == BRIDGE for link in links_of(each)):
+        for alias, name in (link for ep in entry.spec.endpoints if ep.network == BRIDGE for link in links_of(ep)):
             ids = self._link_targets.setdefault(entry.id, {})
             if ids.get(name) not in self._table.by_id:
                 with suppress(NotFound, InvalidArgument):  # it was removed, or its id prefix has become ambiguous

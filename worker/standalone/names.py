@@ -35,8 +35,8 @@ def normalize_name(name: str) -> str:
     return bare
 
 
-def generate_name(container_id: str, taken: Container[str]) -> str:
+def generate_name(container_id: str, used: Container[str]) -> str:
     """Return two words chosen by the id. If that name is taken, append as much of the id as makes it unique."""
     number, adjectives, animals = int(container_id, 16), _ADJECTIVES.split(), _ANIMALS.split()
     words = f"{adjectives[number % len(adjectives)]}_{animals[number // len(adjectives) % len(animals)]}"
-    return next(name for n in range(len(container_id) + 1) if (name := words + container_id[:n]) not in taken)
+    return next(name for n in range(len(container_id) + 1) if (name := words + container_id[:n]) not in used)

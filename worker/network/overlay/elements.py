@@ -23,7 +23,7 @@ LOCAL_ENDPOINTS: Final = "here"
 Elements = dict[tuple[str, str], str]
 """Maps (set name, key) to the value, which is "" in a set that is not a map. The key implies the address family."""
 
-_BATCH_SIZE = 500
+BATCH_SIZE = 500
 """Maximum elements per transaction: libnftables needs 16 MiB to parse 10,000."""
 
 _SUBNET_SETS = (SAME_SUBNET, PLAIN, ENCRYPTED)
@@ -68,8 +68,8 @@ def scripts(previous: Mapping[tuple[str, str], str], desired: Mapping[tuple[str,
         *(key for key in removed if key[0] != VIPS and key[0] not in _SUBNET_SETS),
     ]
     for keys in (subnets, rest):
-        for start in range(0, len(keys), _BATCH_SIZE):
-            yield _script(keys[start : start + _BATCH_SIZE], previous, desired)
+        for start in range(0, len(keys), BATCH_SIZE):
+            yield _script(keys[start : start + BATCH_SIZE], previous, desired)
 
 
 def _script(

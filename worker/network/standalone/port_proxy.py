@@ -23,7 +23,7 @@ CONNECTIONS_MAX = 16_384
 """The limit for TCP connections and UDP flows of all ports; lower if the worker has a low limit of open files."""
 
 PORT_SHARE = 4
-"""One port may use a quarter of them, so that a flood of it does not close the others."""
+"""One port may use a quarter of the limit, so that a flood on one port does not block the others."""
 
 CONNECT_SECONDS = 10.0
 UDP_IDLE_SECONDS = 90.0
@@ -43,14 +43,14 @@ class _Flow(NamedTuple):
 
 
 class PortProxy:
-    """Sockets listen from `put` on, and are served while `run` runs."""
+    """A socket listens once it is added with `put`, and is served while `run` is running."""
 
     def __init__(self) -> None:
         self._listeners: dict[str, dict[ProxiedPort, socket.socket]] = {}
         self._tasks: dict[socket.socket, asyncio.Task[None]] = {}
         self._group: asyncio.TaskGroup | None = None
         self._connections = 0
-        self._connections_of: Counter[ProxiedPort] = Counter()
+        self._connections_by_port: Counter[ProxiedPort] = Counter()
         # Listeners and connections, which take two descriptors each, may use less than half of the worker's.
         self._limit = min(CONNECTIONS_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 8)
 
@@ -73,8 +73,8 @@ class PortProxy:
             for port in listeners.keys() - set(ports):
                 await self._stop(listeners.pop(port))
             for port in sorted(set(ports) - listeners.keys()):
-                is_affordable = port.is_requested or sum(map(len, self._listeners.values())) < self._limit
-                if is_affordable and (listener := _listen(port)) is not None:
+                has_capacity = port.is_requested or sum(map(len, self._listeners.values())) < self._limit
+                if has_capacity and (listener := _listen(port)) is not None:
                     listeners[port] = listener
                     self._start(port, listener)
         finally:
@@ -115,7 +115,9 @@ class PortProxy:
                     await asyncio.sleep(RETRY_SECONDS)
                     continue
                 if self._is_below_limit(port):
-                    self._count(port, group.create_task(_relay_tcp(client, port), name="port-proxy-tcp"), client)
+                    self._track_connection(
+                        port, group.create_task(_relay_tcp(client, port), name="port-proxy-tcp"), client
+                    )
                 else:
                     client.close()
 
@@ -127,40 +129,40 @@ class PortProxy:
                 # A datagram that cannot be forwarded is dropped, as UDP allows.
                 with suppress(OSError):
                     if flow not in flows and self._is_below_limit(port):
-                        upstream = flows[flow] = _socket(socket.AF_INET, socket.SOCK_DGRAM)
+                        upstream = flows[flow] = _new_socket(socket.AF_INET, socket.SOCK_DGRAM)
                         replies = _relay_udp_replies(listener, flow, flows)
-                        self._count(port, group.create_task(replies, name="port-proxy-udp"), upstream)
+                        self._track_connection(port, group.create_task(replies, name="port-proxy-udp"), upstream)
                         upstream.connect(port.target)
                     if flow in flows:
                         flows[flow].send(datagram)
                 await asyncio.sleep(0)  # a socket that is always readable would starve the event loop
 
     def _is_below_limit(self, port: ProxiedPort) -> bool:
-        has_room = self._connections < self._limit and self._connections_of[port] < self._limit // PORT_SHARE
+        has_room = self._connections < self._limit and self._connections_by_port[port] < self._limit // PORT_SHARE
         if not has_room:
             log.debug("too many relayed IPv6 connections: refusing one", port=port.host_port, limit=self._limit)
         return has_room
 
-    def _count(self, port: ProxiedPort, task: asyncio.Task[None], owned: socket.socket) -> None:
-        """Close `owned` when the task ends, also if it is cancelled before it has begun."""
+    def _track_connection(self, port: ProxiedPort, task: asyncio.Task[None], sock: socket.socket) -> None:
+        """Close `sock` when the task ends, even if it is cancelled before it starts."""
 
-        def end(_: object) -> None:
+        def on_done(_: object) -> None:
             self._connections -= 1
-            self._connections_of[port] -= 1
-            if not self._connections_of[port]:
-                del self._connections_of[port]
-            owned.close()
+            self._connections_by_port[port] -= 1
+            if not self._connections_by_port[port]:
+                del self._connections_by_port[port]
+            sock.close()
 
         self._connections += 1
-        self._connections_of[port] += 1
-        task.add_done_callback(end)
+        self._connections_by_port[port] += 1
+        task.add_done_callback(on_done)
 
 
 def _listen(port: ProxiedPort) -> socket.socket | None:
     """Return None if an optional port cannot be bound, as on a host without IPv6."""
     listener = None
     try:
-        listener = _socket(socket.AF_INET6, socket.SOCK_STREAM if port.protocol == "tcp" else socket.SOCK_DGRAM)
+        listener = _new_socket(socket.AF_INET6, socket.SOCK_STREAM if port.protocol == "tcp" else socket.SOCK_DGRAM)
         listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         listener.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, port.is_requested)  # the address may be tentative
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, port.protocol == "tcp")
@@ -171,10 +173,10 @@ def _listen(port: ProxiedPort) -> socket.socket | None:
     except OSError as error:
         if listener is not None:
             listener.close()
-        what = f"failed to bind host port [{port.host_address}]:{port.host_port}/{port.protocol}: {error.strerror}"
+        message = f"failed to bind host port [{port.host_address}]:{port.host_port}/{port.protocol}: {error.strerror}"
         if port.is_requested:
-            raise AlreadyExists(what, remedy="Stop the process that uses it, or publish another port.") from error
-        log.info("a published port is not served at ::1", reason=what)
+            raise AlreadyExists(message, remedy="Stop the process that uses it, or publish another port.") from error
+        log.info("a published port is not served at ::1", reason=message)
         return None
     return listener
 
@@ -182,7 +184,7 @@ def _listen(port: ProxiedPort) -> socket.socket | None:
 async def _relay_tcp(client: socket.socket, port: ProxiedPort) -> None:
     """If either side fails, the other's connection is closed: a relay has no other way to signal that."""
     try:
-        with _socket(socket.AF_INET, socket.SOCK_STREAM) as upstream:
+        with _new_socket(socket.AF_INET, socket.SOCK_STREAM) as upstream:
             async with asyncio.timeout(CONNECT_SECONDS):
                 await asyncio.get_running_loop().sock_connect(upstream, port.target)
             async with asyncio.TaskGroup() as group:
@@ -204,7 +206,7 @@ async def _copy(source: socket.socket, sink: socket.socket) -> None:
 
 
 async def _receive_datagram(listener: socket.socket) -> tuple[bytes, _Flow]:
-    """asyncio has no recvmsg, which alone reports a datagram's destination."""
+    """asyncio has no recvmsg, which is the only call that reports a datagram's destination."""
     loop = asyncio.get_running_loop()
     while True:
         with suppress(BlockingIOError):
@@ -231,7 +233,7 @@ async def _relay_udp_replies(listener: socket.socket, flow: _Flow, flows: dict[_
     del flows[flow]
 
 
-def _socket(family: socket.AddressFamily, kind: socket.SocketKind) -> socket.socket:
-    created = socket.socket(family, kind)
-    created.setblocking(False)
-    return created
+def _new_socket(family: socket.AddressFamily, kind: socket.SocketKind) -> socket.socket:
+    sock = socket.socket(family, kind)
+    sock.setblocking(False)
+    return sock

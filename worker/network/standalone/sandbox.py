@@ -69,10 +69,9 @@ class SandboxAttachment(Struct, frozen=True, omit_defaults=True):
 
 
 class Sandbox(Struct, frozen=True, omit_defaults=True):
-    """A sandbox that is `alone_on` host or "container:ID" has no namespace of its own. On none, it has no link.
+    """`alone_on` is host or "container:ID" for a sandbox without its own namespace, and none for one without links.
 
-    One that was disconnected from its last network has no link either. Its `ports` stay reserved, but are closed.
-
+    A sandbox that was disconnected from its last network has no link either. Its `ports` stay reserved, but are closed.
     `joining`, `address`, `gateway` and `link_options` describe its link to the default bridge, which a container on
     local networks does not need. `has_names`: its resolv.conf names our DNS server.
     """
@@ -91,7 +90,7 @@ class Sandbox(Struct, frozen=True, omit_defaults=True):
     has_names: bool = False
     link_options: LinkOptions = LinkOptions()
     loopback6_ports: tuple[PortBinding, ...] = ()
-    """Those of `ports` that were published without an address, and are served at ::1 too."""
+    """The `ports` that were published without an address, and are served at ::1 too."""
 
     @property
     def attachments(self) -> tuple[SandboxAttachment, ...]:
@@ -108,7 +107,7 @@ def with_attachments(sandbox: Sandbox, attachments: tuple[SandboxAttachment, ...
     joining = sandbox.joining
     if is_on_bridge or _needs_gateway_link(sandbox, attachments):
         if not joining.link:
-            has_ipv6 = joining.has_ipv6 or any(each.network.subnet6 for each in attachments if not each.is_of_node)
+            has_ipv6 = joining.has_ipv6 or any(link.network.subnet6 for link in attachments if not link.is_of_node)
             joining = Joining(link=free_link([attachment.link for attachment in attachments]), has_ipv6=has_ipv6)
         may_call_out = is_on_bridge or any(not attachment.network.is_internal for attachment in attachments)
         joining = replace(joining, is_apart=not is_on_bridge, may_call_out=may_call_out)
@@ -121,10 +120,10 @@ def with_attachments(sandbox: Sandbox, attachments: tuple[SandboxAttachment, ...
 def _needs_gateway_link(sandbox: Sandbox, attachments: Sequence[SandboxAttachment]) -> bool:
     """Whether a container that is not on `bridge` still uses the default bridge for outbound traffic."""
     has_link = bool(sandbox.joining.link)
-    if not all(each.is_of_node for each in attachments):
-        return has_link or not any(each.is_of_node and not each.network.is_internal for each in attachments)
+    if not all(link.is_of_node for link in attachments):
+        return has_link or not any(link.is_of_node and not link.network.is_internal for link in attachments)
     # An earlier release gave every container this link, and its connections depend on it.
-    was_migrated = has_link and not sandbox.is_on_bridge and all(each.is_of_node for each in sandbox.attachments)
+    was_migrated = has_link and not sandbox.is_on_bridge and all(link.is_of_node for link in sandbox.attachments)
     return was_migrated and bool(attachments)
 
 
@@ -135,8 +134,8 @@ def default_route_of(sandbox: Sandbox, family: Family) -> SandboxAttachment | No
     """
     if sandbox.joining.link and (family == IPV4 or sandbox.joining.has_ipv6):
         return None
-    candidates = (each for each in sandbox.attachments if each.is_of_node and (family == IPV4 or each.network.subnet6))
-    return min(candidates, key=lambda each: each.network.is_internal, default=None)
+    candidates = (link for link in sandbox.attachments if link.is_of_node and (family == IPV4 or link.network.subnet6))
+    return min(candidates, key=lambda link: link.network.is_internal, default=None)
 
 
 def port_target_of(sandbox: Sandbox, family: Family) -> str:
@@ -154,12 +153,12 @@ def _derived_ipv6(address: str, network: NetworkSettings) -> str:
 
 def join_update(sandboxes: Iterable[Sandbox], views: Views) -> NetworkUpdate:
     """Return the update that adds containers to the views of local networks; a network appears with its first one."""
-    updates, known = [], set[str]()
+    updates, added = [], set[str]()
     for sandbox in sandboxes:
         for attachment in sandbox.attachments:
             if attachment.is_of_node:
-                is_new = attachment.network_id not in views.networks and attachment.network_id not in known
-                known.add(attachment.network_id)
+                is_new = attachment.network_id not in views.networks and attachment.network_id not in added
+                added.add(attachment.network_id)
                 endpoint = Endpoint(
                     attachment.address,
                     container_id=sandbox.id,
@@ -176,7 +175,7 @@ def join_update(sandboxes: Iterable[Sandbox], views: Views) -> NetworkUpdate:
 
 def leave_update(attachments: Iterable[SandboxAttachment], views: Views) -> NetworkUpdate:
     """Return the update that removes one container's attachments from the views, and any unused network."""
-    left = [
+    leaving = [
         (attachment, len(view.endpoints))
         for attachment in attachments
         if attachment.is_of_node
@@ -184,18 +183,20 @@ def leave_update(attachments: Iterable[SandboxAttachment], views: Views) -> Netw
         and attachment.address in view.endpoints
     ]
     return NetworkUpdate(
-        networks=tuple(NetworkViewUpdate(s.network_id, gone_endpoints=(s.address,)) for s, count in left if count > 1),
-        gone_networks=tuple(attachment.network_id for attachment, count in left if count == 1),
+        networks=tuple(
+            NetworkViewUpdate(a.network_id, gone_endpoints=(a.address,)) for a, count in leaving if count > 1
+        ),
+        gone_networks=tuple(attachment.network_id for attachment, count in leaving if count == 1),
     )
 
 
-def shadowing(present: Iterable[Sandbox], shares: Iterable[Share]) -> tuple[NetworkTrouble, ...]:
+def shadowing(sandboxes: Iterable[Sandbox], shares: Iterable[Share]) -> tuple[NetworkTrouble, ...]:
     """Report services' published ports that are shadowed by a standalone container on this node, which has priority."""
-    holders = {(port.host_port, port.protocol): each.name for each in present for port in each.open_ports}
-    both = sorted(holders.keys() & {(share.port, share.protocol) for share in shares}) if holders else []
-    if not both:
+    owners = {(port.host_port, port.protocol): box.name for box in sandboxes for port in box.open_ports}
+    shadowed = sorted(owners.keys() & {(share.port, share.protocol) for share in shares}) if owners else []
+    if not shadowed:
         return ()
-    (number, protocol), name = both[0], holders[both[0]]
-    more = f" (and {len(both) - 1} more)" if len(both) > 1 else ""
-    what = f"port {number}/{protocol}{more} of a service is shadowed on this node by container {name}"
-    return (NetworkTrouble(what, f"Stop container {name} there, or publish another port."),)
+    (number, protocol), name = shadowed[0], owners[shadowed[0]]
+    more = f" (and {len(shadowed) - 1} more)" if len(shadowed) > 1 else ""
+    message = f"port {number}/{protocol}{more} of a service is shadowed on this node by container {name}"
+    return (NetworkTrouble(message, f"Stop container {name} there, or publish another port."),)

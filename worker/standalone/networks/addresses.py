@@ -18,31 +18,31 @@ def requested_address(network: Network, endpoint: StandaloneEndpoint) -> str:
     """
     name, subnet, address = network.spec.name, IPv4Network(network.subnets[0].subnet), endpoint.address
     if address and not _is_host_address(address, network.subnets[0]):
-        raise _outside(address, network)
+        raise _outside_subnets_error(address, network)
     if not endpoint.address6:
         return address
     if len(network.subnets) < 2 or not _is_host_address(endpoint.address6, network.subnets[1]):
-        raise _outside(endpoint.address6, network)
+        raise _outside_subnets_error(endpoint.address6, network)
     if is_standalone_id(network.id):
         return address
     subnet6 = IPv6Network(network.subnets[1].subnet)
-    distance = int(IPv6Address(endpoint.address6)) - int(subnet6.network_address)
-    if not 0 < distance < subnet.num_addresses - 1 or address not in ("", str(subnet[distance])):
-        like = derive_ipv6(address or str(subnet[2]), subnet=str(subnet), subnet6=str(subnet6))
+    offset = int(IPv6Address(endpoint.address6)) - int(subnet6.network_address)
+    if not 0 < offset < subnet.num_addresses - 1 or address not in ("", str(subnet[offset])):
+        example = derive_ipv6(address or str(subnet[2]), subnet=str(subnet), subnet6=str(subnet6))
         raise InvalidArgument(
             f"the address {endpoint.address6} on network {name} is not supported: its offset in "
             f"{subnet6} must equal the offset of the container's IPv4 address in {subnet}",
-            remedy=f"Use {like}, or specify only the IPv4 address.",
+            remedy=f"Use {example}, or specify only the IPv4 address.",
         )
-    return str(subnet[distance])
+    return str(subnet[offset])
 
 
 def reserved_addresses(network: Network, specs: Iterable[StandaloneSpec]) -> set[str]:
     """Return the addresses that these containers request on a network, whether or not they run."""
     name = network.spec.name.casefold()
-    endpoints = (each for spec in specs for each in spec.endpoints if each.address or each.address6)
-    on_network = (each for each in endpoints if each.network.casefold() == name)
-    return {address for each in on_network for address in (each.address, each.address6) if address}
+    endpoints = (endpoint for spec in specs for endpoint in spec.endpoints if endpoint.address or endpoint.address6)
+    on_network = (endpoint for endpoint in endpoints if endpoint.network.casefold() == name)
+    return {address for endpoint in on_network for address in (endpoint.address, endpoint.address6) if address}
 
 
 def address_on(
@@ -62,10 +62,10 @@ def address6_on(
     """Like `address_on`. Prefers the address that follows from the IPv4 `address`, and returns "" for that one."""
     if len(network.subnets) < 2:
         return ""
-    first, second = network.subnets
-    derived = derive_ipv6(address, subnet=first.subnet, subnet6=second.subnet)
-    preferred = [derived] if ip_address(derived) in ip_network(second.ip_range or second.subnet) else []
-    chosen = _allocate(network, second, endpoint.address6, preferred, used, reserved)
+    subnet4, subnet6 = network.subnets
+    derived = derive_ipv6(address, subnet=subnet4.subnet, subnet6=subnet6.subnet)
+    preferred = [derived] if ip_address(derived) in ip_network(subnet6.ip_range or subnet6.subnet) else []
+    chosen = _allocate(network, subnet6, endpoint.address6, preferred, used, reserved)
     return "" if chosen == derived else chosen
 
 
@@ -78,7 +78,7 @@ def _allocate(
     reserved: Container[str],
 ) -> str:
     name = network.spec.name
-    excluded = {str(ip_address(each)) for each in (subnet.gateway, *subnet.aux_addresses.values()) if each}
+    excluded = {str(ip_address(ip)) for ip in (subnet.gateway, *subnet.aux_addresses.values()) if ip}
     if requested in excluded or requested in used:
         raise AlreadyExists(
             f"Address already in use: {requested} on network {name}",
@@ -87,9 +87,9 @@ def _allocate(
     if requested:
         return requested
     for candidates in (preferred, _host_addresses(subnet)):
-        for each in candidates:
-            if each not in used and each not in excluded and each not in reserved:
-                return each
+        for ip in candidates:
+            if ip not in used and ip not in excluded and ip not in reserved:
+                return ip
     pool = ip_network(subnet.ip_range or subnet.subnet)
     raise ResourceExhausted(
         f"no available IPv{pool.version} addresses on this network's address pools: {name} ({pool})",
@@ -98,18 +98,18 @@ def _allocate(
 
 
 def _host_addresses(subnet: Subnet) -> Iterator[str]:
-    whole = ip_network(subnet.subnet)
-    ends = (whole.network_address, whole.broadcast_address)
-    return (str(each) for each in ip_network(subnet.ip_range or subnet.subnet) if each not in ends)
+    network = ip_network(subnet.subnet)
+    reserved = (network.network_address, network.broadcast_address)
+    return (str(ip) for ip in ip_network(subnet.ip_range or subnet.subnet) if ip not in reserved)
 
 
 def _is_host_address(text: str, subnet: Subnet) -> bool:
-    address, whole = ip_address(text), ip_network(subnet.subnet)
-    return address in whole and address not in (whole.network_address, whole.broadcast_address)
+    address, network = ip_address(text), ip_network(subnet.subnet)
+    return address in network and address not in (network.network_address, network.broadcast_address)
 
 
-def _outside(address: str, network: Network) -> InvalidArgument:
+def _outside_subnets_error(address: str, network: Network) -> InvalidArgument:
     return InvalidArgument(
         f"invalid address {address}: it does not belong to any of this network's subnets",
-        remedy=f"Network {network.spec.name} has {' and '.join(each.subnet for each in network.subnets)}.",
+        remedy=f"Network {network.spec.name} has {' and '.join(subnet.subnet for subnet in network.subnets)}.",
     )

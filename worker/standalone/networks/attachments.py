@@ -58,8 +58,8 @@ class Linked(NamedTuple):
 
     @property
     def hosts(self) -> list[str]:
-        """As "name:address"."""
-        return [f"{each}:{self.address}" for each in dict.fromkeys((self.alias, self.id[:12], self.name))]
+        """In the form "name:address"."""
+        return [f"{name}:{self.address}" for name in dict.fromkeys((self.alias, self.id[:12], self.name))]
 
 
 def settings_of(network: Network) -> NetworkSettings:
@@ -81,36 +81,36 @@ def names_of(spec: StandaloneSpec, endpoint: StandaloneEndpoint) -> tuple[str, .
     return tuple(dict.fromkeys(filter(None, (*endpoint.aliases, spec.container_spec.hostname))))
 
 
-def attachment_of(spec: StandaloneSpec, wanted: RequestedEndpoint, link: str) -> SandboxAttachment:
-    endpoint, network = wanted.endpoint, wanted.network
+def attachment_of(spec: StandaloneSpec, requested: RequestedEndpoint, link: str) -> SandboxAttachment:
+    endpoint, network = requested.endpoint, requested.network
     aliases, links = names_of(spec, endpoint), links_of(endpoint)
     return SandboxAttachment(
         network.id,
         settings_of(network),
-        wanted.address,
+        requested.address,
         link,
         endpoint.hardware_address,
         aliases,
         links,
-        address6=wanted.address6,
+        address6=requested.address6,
         bridge=bridge_options_of(network) if is_standalone_id(network.id) else BridgeOptions(),
         options=link_options_of(endpoint),
     )
 
 
-def at_start(id: str, spec: StandaloneSpec, wanted: Sequence[RequestedEndpoint]) -> Sandbox:
+def at_start(id: str, spec: StandaloneSpec, requested: Sequence[RequestedEndpoint]) -> Sandbox:
     """Return a container that starts on these networks, without its ports."""
-    links = [interface_name_of(each.endpoint) for each in wanted]
+    links = [interface_name_of(request.endpoint) for request in requested]
     for number, link in enumerate(links):
         links[number] = link or free_link(links)
-    named = list(zip(wanted, links, strict=True))
-    attachments = tuple(attachment_of(spec, each, link) for each, link in named if not each.is_bridge)
+    with_links = list(zip(requested, links, strict=True))
+    attachments = tuple(attachment_of(spec, request, link) for request, link in with_links if not request.is_bridge)
     joining, link_options = Joining(link=""), LinkOptions()
-    for each, link in named:
-        if each.is_bridge:
+    for request, link in with_links:
+        if request.is_bridge:
             has_ipv6 = any(attachment.network.subnet6 for attachment in attachments if not attachment.is_of_node)
-            joining = Joining(link=link, has_ipv6=has_ipv6, hardware_address=each.endpoint.hardware_address)
-            link_options = link_options_of(each.endpoint)
+            joining = Joining(link=link, has_ipv6=has_ipv6, hardware_address=request.endpoint.hardware_address)
+            link_options = link_options_of(request.endpoint)
     container_spec = spec.container_spec
     sandbox = Sandbox(
         id,
@@ -124,30 +124,30 @@ def at_start(id: str, spec: StandaloneSpec, wanted: Sequence[RequestedEndpoint])
     return with_attachments(sandbox, attachments, is_on_bridge=bool(joining.link))
 
 
-def connected(sandbox: Sandbox, spec: StandaloneSpec, wanted: RequestedEndpoint) -> Sandbox:
+def connected(sandbox: Sandbox, spec: StandaloneSpec, requested: RequestedEndpoint) -> Sandbox:
     """Return a running container with one more endpoint. Raises AlreadyExists if it names an interface that exists."""
-    taken = [sandbox.joining.link, *(attachment.link for attachment in sandbox.attachments)]
-    if (link := interface_name_of(wanted.endpoint) or free_link(taken)) in taken:
+    used = [sandbox.joining.link, *(attachment.link for attachment in sandbox.attachments)]
+    if (link := interface_name_of(requested.endpoint) or free_link(used)) in used:
         raise AlreadyExists(f"container {spec.name} already has an interface {link}", remedy="Choose another name.")
-    if wanted.is_bridge:
+    if requested.is_bridge:
         return with_attachments(sandbox, sandbox.attachments, is_on_bridge=True)
-    attachments = (*sandbox.attachments, attachment_of(spec, wanted, link))
+    attachments = (*sandbox.attachments, attachment_of(spec, requested, link))
     return with_attachments(sandbox, attachments, is_on_bridge=sandbox.is_on_bridge)
 
 
-def find_running(text: str, present: Iterable[Sandbox]) -> Sandbox | None:
+def find_running(text: str, sandboxes: Iterable[Sandbox]) -> Sandbox | None:
     """Return the container with this name or id, or the only one with this id prefix."""
-    matches = [each for each in present if each.name == text.removeprefix("/") or each.id.startswith(text)]
-    named = [each for each in matches if text.removeprefix("/") in (each.name, each.id)]
-    return named[0] if named else matches[0] if len(matches) == 1 else None
+    matches = [box for box in sandboxes if box.name == text.removeprefix("/") or box.id.startswith(text)]
+    exact = [box for box in matches if text.removeprefix("/") in (box.name, box.id)]
+    return exact[0] if exact else matches[0] if len(matches) == 1 else None
 
 
-def linked_by(endpoint: StandaloneEndpoint, present: Iterable[Sandbox]) -> Iterator[Linked]:
+def linked_by(endpoint: StandaloneEndpoint, sandboxes: Iterable[Sandbox]) -> Iterator[Linked]:
     """Yield the targets of the `--link`s of an endpoint on `bridge`. Raises NotFound, FailedPrecondition."""
     links = links_of(endpoint)
-    known = {key: each for each in (present if links else ()) for key in (each.name, each.id)}
+    by_key = {key: box for box in (sandboxes if links else ()) for key in (box.name, box.id)}
     for alias, name in links:
-        if (other := known.get(name) or find_running(name, present)) is None:
+        if (other := by_key.get(name) or find_running(name, sandboxes)) is None:
             raise NotFound(f"Cannot link to a non running container: /{name}", remedy="Start that container first.")
         if not other.is_on_bridge:
             raise FailedPrecondition(
@@ -165,17 +165,17 @@ def link_index(links: Sequence[AttachedNetwork], network_id: str, name: str) -> 
 
 
 def check_connectable(
-    spec: StandaloneSpec, links: Sequence[AttachedNetwork], wanted: RequestedEndpoint, sandbox: Sandbox | None
+    spec: StandaloneSpec, links: Sequence[AttachedNetwork], requested: RequestedEndpoint, sandbox: Sandbox | None
 ) -> None:
     """Raise unless a container can have one more endpoint. It has a `sandbox` while it runs."""
-    name = wanted.network.spec.name
-    if link_index(links, wanted.network.id, name) is not None:
+    name = requested.network.spec.name
+    if link_index(links, requested.network.id, name) is not None:
         raise AlreadyExists(
             f"endpoint with name {spec.name} already exists in network {name}", remedy="Disconnect it first."
         )
-    check_on_built_in(wanted.endpoint, name)
-    check_together([*(each.network for each in spec.endpoints), name])
-    check_interface_names([*spec.endpoints, wanted.endpoint])
+    check_on_built_in(requested.endpoint, name)
+    check_together([*(endpoint.network for endpoint in spec.endpoints), name])
+    check_interface_names([*spec.endpoints, requested.endpoint])
     if sandbox is None:
         return
     if sandbox.alone_on or is_alone(name):
@@ -183,7 +183,7 @@ def check_connectable(
             f"a running container cannot be moved to or from network {sandbox.alone_on or name}",
             remedy="Stop it first.",
         )
-    if wanted.is_bridge and wanted.endpoint != StandaloneEndpoint(wanted.endpoint.network):
+    if requested.is_bridge and requested.endpoint != StandaloneEndpoint(requested.endpoint.network):
         raise InvalidArgument(
             "links, a mac-address, link-local addresses and driver options on network bridge are not supported for a "
             "running container",

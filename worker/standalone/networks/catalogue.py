@@ -53,10 +53,10 @@ class Catalogue:
         return [self.shown(network) for _, network in sorted(self._by_name.items())]
 
     def shown(self, network: Network) -> Network:
-        """Return a network with its subnet. That of `bridge` is read from the kernel."""
+        """Return a network as clients see it. The subnet of `bridge` is read from the kernel."""
         if network.spec.name != BRIDGE:
             return network
-        subnet = self._subnet_of_bridge()
+        subnet = self._default_bridge_subnet()
         return replace(network, subnets=(Subnet(str(subnet), gateway=ipam.gateway_of(subnet)),))
 
     def named(self, text: str) -> Network | None:
@@ -75,11 +75,11 @@ class Catalogue:
             )
         return matches[0] if matches else None
 
-    async def create(self, spec: NetworkSpec, of_cluster: Iterable[Network]) -> tuple[Network, list[str]]:
-        """Return the new network and warnings. Raises InvalidArgument, AlreadyExists, as `allocate_subnets` does."""
+    async def create(self, spec: NetworkSpec, cluster_networks: Iterable[Network]) -> tuple[Network, list[str]]:
+        """Return the new network and warnings. Raises InvalidArgument, AlreadyExists, or `allocate_subnets`' errors."""
         spec = replace(spec, driver=spec.driver or BRIDGE)
-        _check(spec)
-        others = [*self.all(), *of_cluster]
+        _validate_spec(spec)
+        others = [*self.all(), *cluster_networks]
         if any(other.spec.name.casefold() == spec.name.casefold() for other in others):
             raise AlreadyExists(
                 f"network with name {spec.name} already exists",
@@ -87,7 +87,7 @@ class Catalogue:
             )
         _check_bridge_name(spec, self._by_id.values())
         taken: dict[AnySubnet, str] = {ipam.SUBNET6: BRIDGE}
-        taken |= {parse_subnet(each.subnet): other.spec.name for other in others for each in other.subnets}
+        taken |= {parse_subnet(subnet.subnet): other.spec.name for other in others for subnet in other.subnets}
         id, now = os.urandom(STANDALONE_ID_CHARACTERS // 2).hex(), SYSTEM_CLOCK.now()
         subnets = allocate_subnets(
             spec, id, taken=taken, routed=[route.network for route in routes()], pools=self._pools
@@ -104,12 +104,12 @@ class Catalogue:
         del self._by_id[network.id], self._by_name[network.spec.name.casefold()]
         await asyncio.to_thread(sync_directory, self._directory)
 
-    def _subnet_of_bridge(self) -> IPv4Network:
+    def _default_bridge_subnet(self) -> IPv4Network:
         if self._bridge_subnet:
             return IPv4Network(self._bridge_subnet)
-        present = routes()
-        own = next((route.network for route in present if route.link == BRIDGE_LINK), None)
-        return ipam.choose_subnet(own, [route.network for route in present])
+        host_routes = routes()
+        current = next((route.network for route in host_routes if route.link == BRIDGE_LINK), None)
+        return ipam.choose_subnet(current, [route.network for route in host_routes])
 
     def _write(self, network: Network) -> None:
         self._directory.mkdir(parents=True, exist_ok=True)
@@ -119,7 +119,7 @@ class Catalogue:
         sync_directory(self._directory.parent)
 
 
-def _check(spec: NetworkSpec) -> None:
+def _validate_spec(spec: NetworkSpec) -> None:
     if spec.driver != BRIDGE:
         raise InvalidArgument(
             f"the network driver {spec.driver!r} is not supported for a node-local network",
@@ -137,7 +137,7 @@ def _check(spec: NetworkSpec) -> None:
 def _check_bridge_name(spec: NetworkSpec, others: Iterable[Network]) -> None:
     if not (name := spec.options.get(NAME_OPTION)):
         return
-    owners = [f"network {each.spec.name}" for each in others if each.spec.options.get(NAME_OPTION) == name]
+    owners = [f"network {other.spec.name}" for other in others if other.spec.options.get(NAME_OPTION) == name]
     owners += ["an interface of this host" for _, existing in socket.if_nameindex() if existing == name]
     if owners:
         raise AlreadyExists(

@@ -131,7 +131,7 @@ def test_large_sets_are_loaded_in_parts_and_no_virtual_ip_before_its_backends() 
     views, _ = service_of(1200)
     scripts = list(elements.scripts({}, Balancing(views, {}).elements(views)))
     assert [" vips " in script for script in scripts] == [False, False, True]
-    assert max(script.count(" . ") for script in scripts) == elements.AT_ONCE
+    assert max(script.count(" . ") for script in scripts) == elements.BATCH_SIZE
 
 
 @pytest.mark.parametrize(
