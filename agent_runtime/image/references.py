@@ -70,7 +70,7 @@ class References:
             self.origins.tagged(digest, SYSTEM_CLOCK.now())
 
     def untag(self, names: Iterable[str]) -> None:
-        """Remove names but keep their images. A REPOSITORY@DIGEST goes with the image's last name in that repository."""
+        """Remove names but keep their images. A REPOSITORY@DIGEST is removed with the last name in its repository."""
         removed = set(names)
         images = {self._digests[name] for name in removed if name in self._digests}
         mapping = {n: d for n, d in self._digests.items() if n not in removed}

@@ -26,40 +26,40 @@ def copy_directory(rootfs: int, path: str, tree: int, *, keep_own: bool = False)
     except FileNotFoundError:
         return False
     try:
-        into = os.open(".", flags, dir_fd=tree)
+        target = os.open(".", flags, dir_fd=tree)
         try:
-            _copy_content(source, into)
+            _copy_content(source, target)
             if not keep_own:
-                copy_attributes(source, into)
+                copy_attributes(source, target)
         finally:
-            os.close(into)
+            os.close(target)
     finally:
         os.close(source)
     return True
 
 
-def _copy_content(source: int, into: int) -> None:
+def _copy_content(source: int, target: int) -> None:
     for name in os.listdir(source):
-        _copy(source, into, name)
+        _copy(source, target, name)
 
 
-def _copy(source: int, into: int, name: str) -> None:
+def _copy(source: int, target: int, name: str) -> None:
     status = os.stat(name, dir_fd=source, follow_symlinks=False)
     if stat.S_ISLNK(status.st_mode):
-        os.symlink(os.readlink(name, dir_fd=source), name, dir_fd=into)
-        os.chown(name, status.st_uid, status.st_gid, dir_fd=into, follow_symlinks=False)
+        os.symlink(os.readlink(name, dir_fd=source), name, dir_fd=target)
+        os.chown(name, status.st_uid, status.st_gid, dir_fd=target, follow_symlinks=False)
         return
     if not stat.S_ISDIR(status.st_mode) and not stat.S_ISREG(status.st_mode):
-        os.mknod(name, status.st_mode, status.st_rdev, dir_fd=into)
-        os.chown(name, status.st_uid, status.st_gid, dir_fd=into, follow_symlinks=False)
-        os.chmod(name, stat.S_IMODE(status.st_mode), dir_fd=into)
+        os.mknod(name, status.st_mode, status.st_rdev, dir_fd=target)
+        os.chown(name, status.st_uid, status.st_gid, dir_fd=target, follow_symlinks=False)
+        os.chmod(name, stat.S_IMODE(status.st_mode), dir_fd=target)
         return
     is_directory = stat.S_ISDIR(status.st_mode)
     old = os.open(name, _OPEN | (os.O_DIRECTORY if is_directory else 0), dir_fd=source)
     try:
         if is_directory:
-            os.mkdir(name, 0o700, dir_fd=into)
-        new = os.open(name, _OPEN | os.O_DIRECTORY, dir_fd=into) if is_directory else _new_file(name, into)
+            os.mkdir(name, 0o700, dir_fd=target)
+        new = os.open(name, _OPEN | os.O_DIRECTORY, dir_fd=target) if is_directory else _new_file(name, target)
         try:
             if is_directory:
                 _copy_content(old, new)
@@ -73,8 +73,8 @@ def _copy(source: int, into: int, name: str) -> None:
         os.close(old)
 
 
-def _new_file(name: str, into: int) -> int:
-    return os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600, dir_fd=into)
+def _new_file(name: str, target: int) -> int:
+    return os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600, dir_fd=target)
 
 
 def copy_attributes(old: int, new: int) -> None:

@@ -49,7 +49,7 @@ _syscall.argtypes = [ctypes.c_long] * 7
 
 
 _Call = tuple[int, int, int, list[int], tuple[tuple[int, int], ...], dict[int, int], int]
-"""number, save slot, skip, arguments, (place, slot) of arguments that are slots, {errno: skip}, least result"""
+"""number, save slot, skip, arguments, (position, slot) of arguments that are slots, {errno: skip}, least result"""
 
 
 class LoadedProgram:
@@ -68,28 +68,28 @@ class LoadedProgram:
         at += len(relocations)
         self._buffer = ctypes.create_string_buffer(encoded[at : at + length], length or 1)
         base = ctypes.addressof(self._buffer)
-        for place, target in POINTER.iter_unpack(relocations):
-            struct.pack_into("=Q", self._buffer, place, base + target)
+        for position, target in POINTER.iter_unpack(relocations):
+            struct.pack_into("=Q", self._buffer, position, base + target)
         self.calls = [_decode(fields, base) for fields in OPERATION.iter_unpack(table)]
 
 
-_NO_KINDS, _NOTHING_EXPECTED = bytes(6), bytes(EXPECTED.size)
-_NONE: dict[int, int] = {}
+_NO_KINDS, _NO_EXPECTED_ERRNOS = bytes(6), bytes(EXPECTED.size)
+_NO_TOLERATED: dict[int, int] = {}
 
 
 def _decode(fields: tuple[Any, ...], base: int) -> _Call:
     number, save, skip, kinds, least, *arguments, expected = fields
     slots: tuple[tuple[int, int], ...] = ()
     if kinds != _NO_KINDS:
-        for place, kind in enumerate(kinds):
+        for position, kind in enumerate(kinds):
             if kind == Kind.DATA:
-                arguments[place] += base
+                arguments[position] += base
             elif kind == Kind.SLOT:
-                slots += ((place, arguments[place]),)
-    tolerated = _NONE
-    if expected != _NOTHING_EXPECTED:
+                slots += ((position, arguments[position]),)
+    tolerated = _NO_TOLERATED
+    if expected != _NO_EXPECTED_ERRNOS:
         flat = EXPECTED.unpack(expected)
-        tolerated = {errno: over for errno, over in zip(flat[::2], flat[1::2], strict=True) if errno}
+        tolerated = {errno: skip_count for errno, skip_count in zip(flat[::2], flat[1::2], strict=True) if errno}
     return number, save, skip, arguments, slots, tolerated, least
 
 
@@ -139,17 +139,17 @@ def clone(
     clone_child = partial(_clone, program, descriptors, into_cgroup, native=native, opens_gate=opens_gate)
     if beside is None:
         return clone_child(shares_memory=shares_memory, others_from=others_from)
-    own = os.open("/proc/self/ns/pid", os.O_RDONLY | os.O_CLOEXEC)
+    own_namespace = os.open("/proc/self/ns/pid", os.O_RDONLY | os.O_CLOEXEC)
     try:
-        _pid_namespace_of_children(beside)
+        _set_child_pid_namespace(beside)
         try:
             # The processes of that namespace must not be able to reach our memory.
             return clone_child(shares_memory=False)
         finally:
             if not last:
-                _pid_namespace_of_children(own)
+                _set_child_pid_namespace(own_namespace)
     finally:
-        os.close(own)
+        os.close(own_namespace)
 
 
 def keep_from_children() -> None:
@@ -205,8 +205,8 @@ def _clone_in_python(
     slots[REPORT_INDEX], slots[GATE_INDEX] = report_write, gate_read
     failure = ctypes.create_string_buffer(FAILURE.size)
     failure_address = ctypes.addressof(failure)
-    one = ctypes.create_string_buffer(1)
-    one_address = ctypes.addressof(one)
+    gate_byte = ctypes.create_string_buffer(1)
+    gate_address = ctypes.addressof(gate_byte)
     # struct clone_args: flags pidfd child_tid parent_tid exit_signal stack stack_size tls set_tid set_tid_size cgroup
     flags = program.clone_flags | (0 if into_cgroup is None else n.CLONE_INTO_CGROUP)
     arguments = ctypes.create_string_buffer(struct.pack("=11Q", flags, 0, 0, 0, _SIGCHLD, *[0] * 5, into_cgroup or 0))
@@ -216,7 +216,7 @@ def _clone_in_python(
     if pid == 0:
         _syscall(n.SYS["close"], gate_write, 0, 0, 0, 0, 0)
         # The gate opens once the parent has recorded our PID. EOF: the parent died, and no record of us exists.
-        if _syscall(n.SYS["read"], gate_read, one_address, 1, 0, 0, 0) != 1:
+        if _syscall(n.SYS["read"], gate_read, gate_address, 1, 0, 0, 0) != 1:
             _syscall(n.SYS["exit_group"], 125, 0, 0, 0, 0, 0)
         index, errno = _run(program.calls, slots)
         FAILURE.pack_into(failure, 0, index, errno)
@@ -228,7 +228,7 @@ def _clone_in_python(
     return pid
 
 
-def _pid_namespace_of_children(descriptor: int) -> None:
+def _set_child_pid_namespace(descriptor: int) -> None:
     """Set the pid namespace for future children. Raises OSError."""
     if _syscall(n.SYS["setns"], descriptor, n.CLONE_NEWPID, 0, 0, 0, 0) != 0:
         number = ctypes.get_errno()
@@ -240,9 +240,9 @@ def _run(calls: list[_Call], slots: list[int]) -> tuple[int, int]:
     get_errno, syscall = ctypes.get_errno, _syscall
     at, end, tries = 0, len(calls), 0
     while at < end:
-        number, save, skip, arguments, places, tolerated, least = calls[at]
-        for place, slot in places:
-            arguments[place] = slots[slot]
+        number, save, skip, arguments, slot_arguments, tolerated, least = calls[at]
+        for position, slot in slot_arguments:
+            arguments[position] = slots[slot]
         result = syscall(number, *arguments)
         if result < 0 and number == _OPENAT2 and get_errno() == errors.EAGAIN and tries < OPENING_TRIES:
             tries += 1

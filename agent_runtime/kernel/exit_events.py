@@ -36,7 +36,7 @@ class ExitEvents:
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, _NETLINK_CONNECTOR)
         try:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
-            program = array.array("B", b"".join(struct.pack("=HBBI", *each) for each in _ONLY_EXITS))
+            program = array.array("B", b"".join(struct.pack("=HBBI", *op) for op in _ONLY_EXITS))
             filter_ = struct.pack("HP", len(_ONLY_EXITS), program.buffer_info()[0])
             self._socket.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, filter_)
             self._socket.bind((0, _PROCESSES))

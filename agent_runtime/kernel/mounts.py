@@ -60,9 +60,9 @@ def _overlay_detached(lower: Sequence[Path | str], upper: Path | str, work: Path
 
 def _clear_volatile_mark(calls: SyscallBatch, work: Path | str) -> None:
     """Remove the marker that makes the kernel refuse to mount a volatile overlay twice."""
-    mark = os.fsencode(f"{work}/work/incompat/volatile")
-    calls.call("unlinkat", n.AT_FDCWD, mark + b"/dirty", 0, tolerated=errno.ENOENT)
-    calls.call("unlinkat", n.AT_FDCWD, mark, n.AT_REMOVEDIR, tolerated=errno.ENOENT)
+    marker = os.fsencode(f"{work}/work/incompat/volatile")
+    calls.call("unlinkat", n.AT_FDCWD, marker + b"/dirty", 0, tolerated=errno.ENOENT)
+    calls.call("unlinkat", n.AT_FDCWD, marker, n.AT_REMOVEDIR, tolerated=errno.ENOENT)
 
 
 def _set(context: int, key: str, value: Path | str) -> None:
@@ -119,11 +119,11 @@ def clone_tree(path: Path, *, recursive: bool = True) -> int:
 
 def clone_beneath(directory: str, path: str, *, recursive: bool = True) -> int:
     """Return `clone_tree` of a path in a directory. Raises OSError (EXDEV if a symlink leads outside it)."""
-    top = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    root = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        target = openat2(top, path, os.O_PATH | os.O_CLOEXEC, resolve=n.RESOLVE_BENEATH | n.RESOLVE_NO_MAGICLINKS)
+        target = openat2(root, path, os.O_PATH | os.O_CLOEXEC, resolve=n.RESOLVE_BENEATH | n.RESOLVE_NO_MAGICLINKS)
     finally:
-        os.close(top)
+        os.close(root)
     try:
         flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH | (n.AT_RECURSIVE if recursive else 0)
         return syscall("open_tree", target, b"", flags)
@@ -153,19 +153,17 @@ def change(
 def mounts_below(directory: Path) -> list[Path]:
     """Return the mount points under `directory` in our mount namespace, deepest first."""
     prefix = f"{os.path.realpath(directory)}/"
-    return [Path(point) for point, _ in sorted(_mounted(), reverse=True) if point.startswith(prefix)]
+    return [Path(point) for point, _ in sorted(_list_mounts(), reverse=True) if point.startswith(prefix)]
 
 
 def kernel_mounts_outside(directory: Path) -> list[str]:
-    """Return the mount points of procfs and sysfs outside `directory`, newest first. Stacked mounts repeat their mount
-    point.
-    """
+    """Return the mount points of procfs and sysfs outside `directory`, newest first, once for each stacked mount."""
     prefix = f"{os.path.realpath(directory)}/"
-    points = [point for point, kind in _mounted() if kind in ("proc", "sysfs") and not point.startswith(prefix)]
+    points = [point for point, kind in _list_mounts() if kind in ("proc", "sysfs") and not point.startswith(prefix)]
     return points[::-1]
 
 
-def _mounted() -> list[tuple[str, str]]:
+def _list_mounts() -> list[tuple[str, str]]:
     """Return (mount point, kind of file system) of all mounts in our mount namespace."""
     lines = [line.split() for line in Path("/proc/self/mountinfo").read_text().splitlines()]
     return [(words[4].encode().decode("unicode_escape"), words[words.index("-") + 1]) for words in lines]

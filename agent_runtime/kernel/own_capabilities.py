@@ -4,7 +4,7 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import capabilities
 
-_EVERY_ID = ["0", "0", "4294967295"]
+_IDENTITY_MAP = ["0", "0", "4294967295"]
 
 
 def own_capabilities(which: str) -> frozenset[str]:
@@ -15,4 +15,4 @@ def own_capabilities(which: str) -> frozenset[str]:
 
 def in_user_namespace() -> bool:
     """Whether we are in a user namespace other than the host's, so that our capabilities apply only inside it."""
-    return Path("/proc/self/uid_map").read_text().split() != _EVERY_ID
+    return Path("/proc/self/uid_map").read_text().split() != _IDENTITY_MAP

@@ -63,22 +63,22 @@ def _read(pid: int, booted_at: float) -> ProcessInfo | None:
     try:
         stat = ProcessStat((directory / "stat").read_bytes())
         with (directory / "cmdline").open("rb") as file:
-            words = file.read(LONGEST_COMMAND_BYTES).rstrip(b"\0")
+            cmdline = file.read(LONGEST_COMMAND_BYTES).rstrip(b"\0")
         status = (directory / "status").read_text(errors="replace")
     except (FileNotFoundError, ProcessLookupError):
         return None
     # Not the directory's owner: that is root while a process is not dumpable.
     uid, gid = (int(line.split()[1]) for line in status.split("\n") if line.startswith(("Uid:", "Gid:")))
-    return parse_process(pid, uid, stat, words, booted_at, gid=gid)
+    return parse_process(pid, uid, stat, cmdline, booted_at, gid=gid)
 
 
 def parse_process(
-    pid: int, uid: int, stat: ProcessStat, words: bytes, booted_at: float, *, gid: int = 0
+    pid: int, uid: int, stat: ProcessStat, cmdline: bytes, booted_at: float, *, gid: int = 0
 ) -> ProcessInfo:
     """Parse a process's `stat` and `cmdline` (proc(5)). A process without arguments is shown as its [name]."""
     group, session, foreground_group, priority, nice, threads = map(stat.field, (5, 6, 8, 18, 19, 20))
-    marks = {"<": nice < 0, "N": nice > 0, "s": session == pid, "l": threads > 1, "+": foreground_group == group}
-    command = words.replace(b"\0", b" ").decode(errors="replace") or f"[{stat.name}]"
+    flags = {"<": nice < 0, "N": nice > 0, "s": session == pid, "l": threads > 1, "+": foreground_group == group}
+    command = cmdline.replace(b"\0", b" ").decode(errors="replace") or f"[{stat.name}]"
     return ProcessInfo(
         pid=pid,
         parent_pid=stat.field(4),
@@ -88,7 +88,7 @@ def parse_process(
         terminal=_terminal(stat.field(7)),
         command=command,
         name=stat.name,
-        state=stat.state + "".join(mark for mark, holds in marks.items() if holds),
+        state=stat.state + "".join(flag for flag, is_set in flags.items() if is_set),
         virtual_bytes=stat.field(23),
         resident_bytes=stat.field(24) * _PAGE_BYTES,
         threads=threads,

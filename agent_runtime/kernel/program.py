@@ -81,7 +81,7 @@ class Program:
         return b"".join((HEADER.pack(MAGIC, VERSION, *counts, self.clone_flags), self.tables, self.data))
 
 
-_NO_KINDS, _NOTHING_EXPECTED = bytes(6), bytes(EXPECTED.size)
+_NO_KINDS, _NO_EXPECTED_ERRNOS = bytes(6), bytes(EXPECTED.size)
 
 
 def _encode(
@@ -95,7 +95,7 @@ def _encode(
             kind, value = (Kind.DATA, argument.offset) if isinstance(argument, Data) else (Kind.SLOT, argument.index)
             kinds = kinds[:position] + bytes([kind]) + kinds[position + 1 :]
             values[position] = value
-    expected = _NOTHING_EXPECTED
+    expected = _NO_EXPECTED_ERRNOS
     if tolerated:
         flat = [number for pair in tolerated for number in pair]
         expected = EXPECTED.pack(*flat, *[0] * (6 - len(flat)))
@@ -109,7 +109,7 @@ class Writer:
         self._operations: list[Operation] = []
         self._data = bytearray()
         self._pointers: list[tuple[int, int]] = []
-        self._known: dict[bytes, Data] = {}
+        self._strings: dict[bytes, Data] = {}
         self._slots = FIRST_SAVED_SLOT
         self.clone_flags = 0
         self.field = ""
@@ -122,9 +122,9 @@ class Writer:
     def text(self, value: str | bytes) -> Data:
         """Add a NUL-terminated string to the data block. Equal strings are stored once."""
         raw = (value.encode("utf-8", "surrogateescape") if isinstance(value, str) else value) + b"\0"
-        if raw not in self._known:
-            self._known[raw] = self.block(raw)
-        return self._known[raw]
+        if raw not in self._strings:
+            self._strings[raw] = self.block(raw)
+        return self._strings[raw]
 
     def block(self, value: bytes) -> Data:
         """Add bytes to the data block, aligned to 8."""
@@ -139,9 +139,9 @@ class Writer:
         self._pointers.extend((array.offset + 8 * at, text.offset) for at, text in enumerate(texts))
         return array
 
-    def pointer(self, at: Data, inside: int, to: Data) -> None:
-        """Make the eight bytes `inside` the block `at` point to the block `to`."""
-        self._pointers.append((at.offset + inside, to.offset))
+    def pointer(self, block: Data, offset: int, target: Data) -> None:
+        """Make the eight bytes at `offset` in `block` point to the block `target`."""
+        self._pointers.append((block.offset + offset, target.offset))
 
     def call(
         self,
@@ -163,5 +163,5 @@ class Writer:
 
     def finish(self) -> Program:
         operations, pointers = tuple(self._operations), self._pointers
-        tables = b"".join((*(each.encoded for each in operations), *(POINTER.pack(*pair) for pair in pointers)))
+        tables = b"".join((*(op.encoded for op in operations), *(POINTER.pack(*pair) for pair in pointers)))
         return Program(self.clone_flags, operations, bytes(self._data), len(pointers), self._slots, tables)

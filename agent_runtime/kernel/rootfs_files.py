@@ -43,21 +43,21 @@ def read_file(root: int, path: str) -> str:
 
 def follow_links(root: int, path: str) -> str:
     """Resolve the symlinks in a path of the rootfs, including dangling ones."""
-    done: list[str] = []
-    links, left = 0, path.split("/")[::-1]
-    while left and links <= _MAX_SYMLINKS:
-        part = left.pop()
+    resolved: list[str] = []
+    links, pending = 0, path.split("/")[::-1]
+    while pending and links <= _MAX_SYMLINKS:
+        part = pending.pop()
         if part == "..":
-            done = done[:-1]
+            resolved = resolved[:-1]
         elif part not in ("", "."):
-            link = _read_link(root, "/".join((*done, part)))
+            link = _read_link(root, "/".join((*resolved, part)))
             if link:
                 links += 1
-                done = [] if link.startswith("/") else done
-                left += link.split("/")[::-1]
+                resolved = [] if link.startswith("/") else resolved
+                pending += link.split("/")[::-1]
             else:
-                done.append(part)
-    return path if left else f"/{'/'.join(done)}"
+                resolved.append(part)
+    return path if pending else f"/{'/'.join(resolved)}"
 
 
 def _read_link(root: int, path: str) -> str:

@@ -19,6 +19,8 @@ RUNTIME_DIRECTORY = Path("/run/systemd/system")
 """Exists while systemd is the host's PID 1 (sd_booted(3))."""
 NO_LIMIT = 2**64 - 1
 _SYSTEM_BUS = "/run/dbus/system_bus_socket"
+_BUS = ("org.freedesktop.DBus", "/org/freedesktop/DBus", "org.freedesktop.DBus")
+_MANAGER = ("org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager")
 _TIMEOUT_SECONDS = 25.0
 _UNIT_EXISTS = "org.freedesktop.systemd1.UnitExists"
 _NO_SUCH_UNIT = "org.freedesktop.systemd1.NoSuchUnit"
@@ -65,7 +67,7 @@ class Manager:
                 f"cannot connect to systemd at {path}: {error}",
                 remedy="Debian: apt-get install dbus" + ("-user-session, and log in again." if of_user else "."),
             ) from error
-        self._call("Hello", to=("org.freedesktop.DBus", "/org/freedesktop/DBus", "org.freedesktop.DBus"))
+        self._call("Hello", to=_BUS)
 
     def __enter__(self) -> "Manager":
         return self
@@ -74,13 +76,12 @@ class Manager:
         self._socket.close()
 
     def start_scope(self, name: str, processes: Sequence[int], properties: Sequence[Property]) -> None:
-        """Create a scope for running processes, and wait until they are in it. Raises UnitExists, Refused."""
+        """Create a scope for running processes, and wait until they are in it. Raises UnitExists, SystemdError."""
         rule = "type='signal',interface='org.freedesktop.systemd1.Manager',member='JobRemoved'"
-        bus = ("org.freedesktop.DBus", "/org/freedesktop/DBus", "org.freedesktop.DBus")
-        self._call("AddMatch", "s", (rule,), to=bus)
+        self._call("AddMatch", "s", (rule,), to=_BUS)
         self._call("Subscribe")
-        wanted = [("PIDs", ("au", list(processes))), *properties]
-        (job,) = self._call("StartTransientUnit", "ssa(sv)a(sa(sv))", (name, "fail", wanted, []))
+        all_properties = [("PIDs", ("au", list(processes))), *properties]
+        (job,) = self._call("StartTransientUnit", "ssa(sv)a(sa(sv))", (name, "fail", all_properties, []))
         deadline = time.monotonic() + _TIMEOUT_SECONDS
         while (result := self._result_of(job)) is None:
             if time.monotonic() > deadline:
@@ -94,22 +95,22 @@ class Manager:
         return next((body[3] for body in self._signals if len(body) == 4 and body[1] == job), None)
 
     def attach(self, name: str, subgroup: str, processes: Sequence[int]) -> None:
-        """Put processes into a cgroup of a delegated unit. Raises NoSuchUnit, Refused."""
+        """Put processes into a cgroup of a delegated unit. Raises NoSuchUnit, SystemdError."""
         self._call("AttachProcessesToUnit", "ssau", (name, subgroup, list(processes)))
 
     def set_properties(self, name: str, properties: Sequence[Property]) -> None:
-        """Change a unit's properties until it ends. Raises NoSuchUnit, Refused."""
+        """Change a unit's properties until it ends. Raises NoSuchUnit, SystemdError."""
         self._call("SetUnitProperties", "sba(sv)", (name, True, list(properties)))
 
     def stop(self, name: str) -> None:
-        """Stop a unit. Does nothing if it is already stopped. Raises Refused."""
+        """Stop a unit. Does nothing if it is already stopped. Raises SystemdError."""
         with suppress(NoSuchUnit):
             self._call("StopUnit", "ss", (name, "replace"))
 
     def cgroup(self) -> str:
         """Return this systemd instance's root cgroup: "" for the system instance."""
-        about = ("org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.DBus.Properties")
-        ((_, path),) = self._call("Get", "ss", ("org.freedesktop.systemd1.Manager", "ControlGroup"), to=about)
+        destination = ("org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.DBus.Properties")
+        ((_, path),) = self._call("Get", "ss", ("org.freedesktop.systemd1.Manager", "ControlGroup"), to=destination)
         return str(path)
 
     def _authenticate(self) -> None:
@@ -117,18 +118,16 @@ class Manager:
         self._socket.sendall(b"\0AUTH EXTERNAL\r\nDATA\r\n")
         reply = b""
         while b"OK " not in reply or not reply.endswith(b"\r\n"):
-            more = self._socket.recv(4096)
-            reply += more
-            if not more or b"REJECTED" in reply or b"ERROR" in reply:
+            data = self._socket.recv(4096)
+            reply += data
+            if not data or b"REJECTED" in reply or b"ERROR" in reply:
                 raise ConnectionRefusedError(f"authentication failed: {reply.decode(errors='replace').strip()}")
         self._socket.sendall(b"BEGIN\r\n")
 
     def _call(
-        self, member: str, signature: str = "", body: tuple[Any, ...] = (), *, to: tuple[str, str, str] | None = None
+        self, member: str, signature: str = "", body: tuple[Any, ...] = (), *, to: tuple[str, str, str] = _MANAGER
     ) -> tuple[Any, ...]:
-        name, path, interface = to or (
-            "org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager",
-        )  # fmt: skip
+        name, path, interface = to
         address = self._jeepney.DBusAddress(path, bus_name=name, interface=interface)
         message = self._jeepney.new_method_call(address, member, signature or None, body)
         self._serial += 1

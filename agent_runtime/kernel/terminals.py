@@ -18,9 +18,7 @@ _FLAGS = os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC
 
 
 def open_pair(devpts: int) -> tuple[int, int]:
-    """Return (master, slave) of a new terminal in the devpts whose root is `devpts`. The master is non-blocking. Raises
-    OSError.
-    """
+    """Return (non-blocking master, slave) of a new terminal in the devpts whose root is `devpts`. Raises OSError."""
     master = os.open("ptmx", _FLAGS | os.O_NONBLOCK, dir_fd=devpts)
     try:
         fcntl.ioctl(master, n.TIOCSPTLCK, struct.pack("=i", 0))

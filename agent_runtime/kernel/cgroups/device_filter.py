@@ -17,9 +17,9 @@ from pyswarm.agent_runtime.kernel.syscalls import syscall
 _INSTRUCTION = struct.Struct("=BBhi")
 _LOAD_WORD, _MOVE, _MOVE_REGISTER, _EXIT = 0x61, 0xB7, 0xBF, 0x95
 _AND, _SHIFT_RIGHT = 0x57, 0x77
-_JUMP_IF_OTHER, _JUMP_IF_ZERO = 0x55, 0x15
+_JUMP_NOT_EQUAL, _JUMP_IF_ZERO = 0x55, 0x15
 _TYPE, _ACCESS, _MAJOR, _MINOR, _SCRATCH = 2, 3, 4, 5, 6
-"""Registers."""
+"""Register numbers."""
 _TYPES = {"b": 1, "c": 2}
 _ACCESSES = {"m": 1, "r": 2, "w": 4}
 _PROG_LOAD, _PROG_ATTACH, _PROG_GET_FD_BY_ID, _PROG_QUERY = 5, 8, 13, 16
@@ -30,7 +30,7 @@ _MAX_PROGRAMS = 64
 
 @dataclass(frozen=True)
 class Rule:
-    """`type` is a, b or c; None stands for every number."""
+    """`type` is a, b or c. A `major` or `minor` of None matches any number."""
 
     allow: bool
     type: str = "a"
@@ -72,27 +72,27 @@ def _rule(rule: Rule) -> list[bytes]:
     verdict = _verdict(allow=rule.allow)
     tests: list[tuple[int, int, int]] = []  # (jump, register, value): continue with the next rule
     if rule.type != "a":
-        tests.append((_JUMP_IF_OTHER, _TYPE, _TYPES[rule.type]))
+        tests.append((_JUMP_NOT_EQUAL, _TYPE, _TYPES[rule.type]))
     if rule.major is not None:
-        tests.append((_JUMP_IF_OTHER, _MAJOR, rule.major))
+        tests.append((_JUMP_NOT_EQUAL, _MAJOR, rule.major))
     if rule.minor is not None:
-        tests.append((_JUMP_IF_OTHER, _MINOR, rule.minor))
+        tests.append((_JUMP_NOT_EQUAL, _MINOR, rule.minor))
     access = sum(_ACCESSES[letter] for letter in set(rule.access))
     by_access: list[bytes] = []
     if access != 7:
         # An allow rule must cover all of the requested access; a deny rule matches any part of it.
-        mask, jump = (~access & 7, _JUMP_IF_OTHER) if rule.allow else (access, _JUMP_IF_ZERO)
+        mask, jump = (~access & 7, _JUMP_NOT_EQUAL) if rule.allow else (access, _JUMP_IF_ZERO)
         by_access = [
             _INSTRUCTION.pack(_MOVE_REGISTER, _ACCESS << 4 | _SCRATCH, 0, 0),
             _INSTRUCTION.pack(_AND, _SCRATCH, 0, mask),
             _INSTRUCTION.pack(jump, _SCRATCH, len(verdict), 0),
         ]
     rest = len(by_access) + len(verdict)
-    compared = [
+    comparisons = [
         _INSTRUCTION.pack(jump, register, len(tests) - 1 - at + rest, value)
         for at, (jump, register, value) in enumerate(tests)
     ]
-    return [*compared, *by_access, *verdict]
+    return [*comparisons, *by_access, *verdict]
 
 
 def _verdict(*, allow: bool) -> list[bytes]:
@@ -104,9 +104,9 @@ def attach(cgroup: Path, rules: Sequence[Rule]) -> None:
     program = _load(assemble(rules))
     directory = os.open(cgroup, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        before = _attached(directory)
-        if len(before) == 1:
-            old = _bpf(_PROG_GET_FD_BY_ID, struct.pack("=III", before[0], 0, 0))
+        existing = _attached(directory)
+        if len(existing) == 1:
+            old = _bpf(_PROG_GET_FD_BY_ID, struct.pack("=III", existing[0], 0, 0))
             try:
                 flags = _ALLOW_MULTI | _REPLACE
                 _bpf(_PROG_ATTACH, struct.pack("=IIIII", directory, program, _CGROUP_DEVICE, flags, old))

@@ -36,10 +36,10 @@ class Layout:
     @property
     def joined(self) -> tuple[Path, ...]:
         """The distinct mount points in which a container gets a directory: cpu and cpuacct often share one."""
-        tops = dict.fromkeys(self.v1.values())
+        roots = dict.fromkeys(self.v1.values())
         if self.unified:
-            tops[self.unified] = None
-        return tuple(tops)
+            roots[self.unified] = None
+        return tuple(roots)
 
     @property
     def hierarchies(self) -> tuple[Path, ...]:

@@ -42,9 +42,7 @@ _FREEZE_SECONDS = 10.0
 _FIRST_PAUSE_SECONDS = 0.0005
 
 _FileWrite = tuple[bytes, bytes, tuple[bytes, ...], bool]
-"""The parent's directory in a hierarchy, a file in a container's cgroup, the values to write, and whether the file may
-be missing.
-"""
+"""The parent's directory, a file in a container's cgroup, the values to write, and whether the file is optional."""
 
 
 class CgroupPaths:
@@ -100,14 +98,16 @@ class Cgroups:
     @cached_property
     def optional(self) -> dict[str, Path]:
         """The v1 hierarchies in which only containers with a recorded path have a directory."""
-        tops = {"cpuset": self.layout.cpuset, "blkio": self.layout.blkio}
-        return {controller: top for controller, top in tops.items() if top is not None}
+        roots = {"cpuset": self.layout.cpuset, "blkio": self.layout.blkio}
+        return {controller: root for controller, root in roots.items() if root is not None}
 
     @cached_property
     def privileged_view(self) -> dict[str, Path]:
         """Every hierarchy under each name that programs look for; empty on a host with only v2."""
-        tops = self.layout.v1 | self.optional
-        return tops | {top.name: top for top in (*tops.values(), self.layout.unified) if top is not None and tops}
+        roots = self.layout.v1 | self.optional
+        return roots | {
+            root.name: root for root in (*roots.values(), self.layout.unified) if root is not None and roots
+        }
 
     def path_of(self, name: str) -> str:
         """Return a container's cgroup, relative to a hierarchy's root."""
@@ -115,8 +115,8 @@ class Cgroups:
 
     def from_parent(self, name: str) -> str:
         """Return a container's cgroup relative to the parent, which for nearly all is just its name."""
-        place = self.paths.known.get(name)
-        return name if place is None else os.path.relpath(place, self.parent)
+        path = self.paths.known.get(name)
+        return name if path is None else os.path.relpath(path, self.parent)
 
     def prepare(self) -> None:
         """Create the parent in every hierarchy and enable its v2 controllers. Call once at start."""
@@ -125,8 +125,8 @@ class Cgroups:
                 f"cgroup-parent {self.parent!r} is not a relative path",
                 remedy='Write a name such as cgroup-parent = "pyswarm" in config.toml.',
             )
-        for top in self.layout.hierarchies:
-            (top / self.parent).mkdir(parents=True, exist_ok=True)
+        for root in self.layout.hierarchies:
+            (root / self.parent).mkdir(parents=True, exist_ok=True)
         if self.layout.cpuset:
             for directory in reversed((Path(self.parent), *Path(self.parent).parents[:-1])):
                 inherit_cpus(self.layout.cpuset / directory)
@@ -145,8 +145,7 @@ class Cgroups:
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise
-            # The parent already has children, from an older version. Until they are gone, rules are written per
-            # container.
+            # The parent has children from an older version. Until they are gone, rules are written per container.
 
     @cached_property
     def _inherits_devices(self) -> bool:
@@ -158,45 +157,43 @@ class Cgroups:
     @cached_property
     def _parents(self) -> tuple[bytes, ...]:
         """The parent's directory in every hierarchy that containers join, with a slash at its end."""
-        return tuple(os.fsencode(f"{top / self.parent}/") for top in self.layout.joined)
+        return tuple(os.fsencode(f"{root / self.parent}/") for root in self.layout.joined)
 
     def enable_controllers(self, parent: str, controllers: Sequence[str] = V2_CONTROLLERS) -> None:
         """Enable v2 controllers on `parent` and its ancestors; children have only those that their parent enables."""
-        top, wanted = self.layout.unified, [name for name in controllers if name not in self.layout.v1]
-        if not wanted or top is None:
+        root, required = self.layout.unified, [name for name in controllers if name not in self.layout.v1]
+        if not required or root is None:
             return
-        available = (top / "cgroup.controllers").read_text().split()
-        wanted += [name for name in V2_OBSERVED if name in available]
-        given = self.given if Path(parent).is_relative_to(self.given) else ""
-        directory = top / given
-        for part in (*Path(parent).relative_to(given).parts, None):
+        available = (root / "cgroup.controllers").read_text().split()
+        required += [name for name in V2_OBSERVED if name in available]
+        delegated = self.given if Path(parent).is_relative_to(self.given) else ""
+        directory = root / delegated
+        for part in (*Path(parent).relative_to(delegated).parts, None):
             control = directory / "cgroup.subtree_control"
             enabled = control.read_text().split()
-            for name in wanted:
+            for name in required:
                 if name not in enabled:
-                    _enable_controller(directory, name, is_top=directory == top)
+                    _enable_controller(directory, name, is_top=directory == root)
             if part is not None:
                 directory /= part
 
     def create(self, name: str, limits: Limits) -> None:
         """Create the container's cgroup with its limits, replacing an empty leftover. Raises OSError."""
         directories, encoded = SyscallBatch(), self.from_parent(name).encode()
-        made = [
+        mkdirs = [
             directories.call("mkdirat", n.AT_FDCWD, parent + encoded, 0o755, tolerated=errno.EEXIST)
             for parent in self._parents
         ]
         results = directories.make()
-        are_new = not any(results[each] for each in made)
+        are_new = not any(results[mkdir] for mkdir in mkdirs)
         files = SyscallBatch()
-        for parent, file, words, is_optional in self._files_of(limits, are_new):
-            files.write_file(n.AT_FDCWD, b"%b%b/%b" % (parent, encoded, file), *words, optional=is_optional)
+        for parent, file, values, is_optional in self._cached_writes(limits, are_new):
+            files.write_file(n.AT_FDCWD, b"%b%b/%b" % (parent, encoded, file), *values, optional=is_optional)
         files.make()
 
     @cached_property
-    def _files_of(self) -> Callable[[Limits, bool], tuple[_FileWrite, ...]]:
-        """Cached: the writes for given limits, for new or reused cgroups. The containers of a service have the same
-        ones.
-        """
+    def _cached_writes(self) -> Callable[[Limits, bool], tuple[_FileWrite, ...]]:
+        """A cache of `_writes_for`, since the containers of a service have the same limits."""
         return lru_cache(maxsize=64)(self._decide_files)
 
     def _decide_files(self, limits: Limits, are_new: bool) -> tuple[_FileWrite, ...]:
@@ -208,12 +205,12 @@ class Cgroups:
             if self._inherits_devices:
                 settings = [s for s in settings if s.controller != "devices"]
         writes: list[_FileWrite] = []
-        for _, same_file in groupby(settings, lambda each: (each.controller, each.file)):
-            first, *more = same_file
-            if (top := self._top_of(first)) is not None:
-                words = tuple(each.value.encode() for each in (first, *more))
-                parent = os.fsencode(f"{top / self.parent}/")
-                writes.append((parent, first.file.encode(), words, first.optional))
+        for _, same_file in groupby(settings, lambda setting: (setting.controller, setting.file)):
+            first, *rest = same_file
+            if (root := self._root_of(first)) is not None:
+                values = tuple(setting.value.encode() for setting in (first, *rest))
+                parent = os.fsencode(f"{root / self.parent}/")
+                writes.append((parent, first.file.encode(), values, first.optional))
         return tuple(writes)
 
     def update(self, name: str, old: Limits, new: Limits) -> None:
@@ -226,46 +223,48 @@ class Cgroups:
                 self._write(name, setting)
 
     def _write(self, name: str, setting: Setting) -> None:
-        top = self._top_of(setting)
-        if top is None:
+        root = self._root_of(setting)
+        if root is None:
             return
         try:
-            small_files.write_kernel_file(top / self.path_of(name) / setting.file, setting.value.encode())
+            small_files.write_kernel_file(root / self.path_of(name) / setting.file, setting.value.encode())
         except FileNotFoundError:
             if not setting.optional:
                 raise
 
-    def _top_of(self, setting: Setting) -> Path | None:
+    def _root_of(self, setting: Setting) -> Path | None:
         """Return the mount point of the hierarchy for a setting, or None if there is none."""
-        top = self.layout.v1.get(setting.controller)
-        return top if top is not None or self._only_in_v1(setting) else self.layout.unified
+        root = self.layout.v1.get(setting.controller)
+        return root if root is not None or self._only_in_v1(setting) else self.layout.unified
 
     def _only_in_v1(self, setting: Setting) -> bool:
         """Return whether this setting was written for a v1 hierarchy that is absent (or lives in v2 now)."""
         return setting in v1_settings(Limits()) and setting.controller not in V2_CONTROLLERS
 
     def _directories(self, name: str) -> list[Path]:
-        return [top / self.path_of(name) for top in self._tops_of(name)]
+        return [root / self.path_of(name) for root in self._roots_of(name)]
 
-    def _tops_of(self, name: str) -> tuple[Path, ...]:
-        more = self.optional.values() if name in self.paths.known else ()
-        return tuple(dict.fromkeys((*self.layout.hierarchies, *more)))
+    def _roots_of(self, name: str) -> tuple[Path, ...]:
+        optional = self.optional.values() if name in self.paths.known else ()
+        return tuple(dict.fromkeys((*self.layout.hierarchies, *optional)))
 
     def attach_files(self, name: str) -> list[str]:
         """Return the files to which a single-threaded process writes `0` to join the container's v1 cgroups."""
         # Not cgroup.procs, whose global lock has to wait for all CPUs.
         if name in self.paths.known:
-            return [f"{top / self.path_of(name)}/tasks" for top in self._tops_of(name) if top != self.layout.unified]
+            return [
+                f"{root / self.path_of(name)}/tasks" for root in self._roots_of(name) if root != self.layout.unified
+            ]
         return [*(f"{parent}{name}/tasks" for parent in self._v1_parents), *self._shared_tasks]
 
     @cached_property
     def _shared_tasks(self) -> tuple[str, ...]:
-        """The `tasks` file of the cpuset that all containers share: see `mounts/root_view.py`."""
+        """The `tasks` file of the cpuset that all containers share: see `view.py`."""
         return (f"{self.layout.cpuset / self.parent}/tasks",) if self.layout.cpuset else ()
 
     @cached_property
     def _v1_parents(self) -> tuple[str, ...]:
-        return tuple(f"{top / self.parent}/" for top in dict.fromkeys(self.layout.v1.values()))
+        return tuple(f"{root / self.parent}/" for root in dict.fromkeys(self.layout.v1.values()))
 
     def clone_target(self, name: str) -> Path | None:
         """Return the cgroup v2 directory that the container's first process is to be cloned into, if there is one."""
@@ -311,14 +310,14 @@ class Cgroups:
         caller must close it. Raises OSError, or FileNotFoundError if the cgroup is gone.
         """
         directory = self.oom_file(name).parent
-        notified = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        eventfd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         try:
             with _removed_is_not_found(), self.oom_file(name).open() as control:
-                (directory / "cgroup.event_control").write_text(f"{notified} {control.fileno()}")
+                (directory / "cgroup.event_control").write_text(f"{eventfd} {control.fileno()}")
         except BaseException:
-            os.close(notified)
+            os.close(eventfd)
             raise
-        return notified
+        return eventfd
 
     def kill(self, name: str) -> None:
         """SIGKILL every process in the container's cgroup."""
@@ -330,10 +329,8 @@ class Cgroups:
             except FileNotFoundError:
                 pass  # before Linux 5.14, kill them one by one below
         for pid in self.processes(name):
-            try:
+            with suppress(ProcessLookupError):
                 os.kill(pid, 9)
-            except ProcessLookupError:
-                continue
 
     def freeze(self, name: str, *, frozen: bool) -> None:
         """Freeze or thaw all processes of the container, and wait until that is complete.
@@ -372,12 +369,8 @@ class Cgroups:
     def _remove_separate_parents(self, name: str) -> None:
         """Remove our parent directories that existed only for this container. A parent given by absolute path stays."""
         with self.paths.lock:
-            ours = [
-                directory
-                for directory in Path(self.path_of(name)).parents
-                if directory.is_relative_to(self.separate_parent)
-            ]
-            empty = [top / directory for top in self._tops_of(name) for directory in ours]
+            parents = [path for path in Path(self.path_of(name)).parents if path.is_relative_to(self.separate_parent)]
+            empty = [root / directory for root in self._roots_of(name) for directory in parents]
             if self.layout.blkio is not None:
                 empty.append(self.layout.blkio / self.parent)
             for directory in empty:
@@ -389,9 +382,7 @@ class Cgroups:
             self.paths.forget(name)
 
     def try_remove(self, name: str) -> bool:
-        """Remove the container's cgroup without waiting, and return whether it is gone: it stays while it has
-        processes. Raises OSError.
-        """
+        """Remove the container's cgroup without waiting. Return False if it still has processes. Raises OSError."""
         if name in self.paths.known:
             return False
         directories, encoded = SyscallBatch(), name.encode()
@@ -408,8 +399,8 @@ class Cgroups:
     def names(self) -> set[str]:
         """Return the containers that have a cgroup in any hierarchy."""
         names = set(self.paths.known)
-        for top in self.layout.hierarchies:
-            with os.scandir(top / self.parent) as entries:
+        for root in self.layout.hierarchies:
+            with os.scandir(root / self.parent) as entries:
                 names.update(entry.name for entry in entries if entry.is_dir())
         return names
 
@@ -465,9 +456,9 @@ def _remove_directory(directory: Path, deadline: float) -> None:
             if error.errno != errno.EBUSY or time.monotonic() > deadline:
                 raise
         with os.scandir(directory) as entries:
-            below = [Path(entry.path) for entry in entries if entry.is_dir()]
-        for each in below:
-            _remove_directory(each, deadline)
+            children = [Path(entry.path) for entry in entries if entry.is_dir()]
+        for child in children:
+            _remove_directory(child, deadline)
         # A v1 hierarchy has no event for "the last dying task has left".
         time.sleep(pause)
         pause = min(pause * 2, 0.05)
@@ -487,11 +478,11 @@ def _freeze_v2(directory: Path, *, frozen: bool) -> None:
 
 def _freeze_v1(directory: Path, *, frozen: bool) -> None:
     deadline = time.monotonic() + _FREEZE_SECONDS
-    wanted, pause = "FROZEN" if frozen else "THAWED", _FIRST_PAUSE_SECONDS
+    desired, pause = "FROZEN" if frozen else "THAWED", _FIRST_PAUSE_SECONDS
     state = directory / "freezer.state"
-    state.write_text(wanted)
-    # A v1 hierarchy has no event for this either.
-    while state.read_text().strip() != wanted:
+    state.write_text(desired)
+    # A v1 hierarchy has no event for the end of a freeze.
+    while state.read_text().strip() != desired:
         if time.monotonic() > deadline:
             raise TimeoutError(f"the processes did not freeze within {_FREEZE_SECONDS:.0f} s")
         time.sleep(pause)

@@ -79,13 +79,8 @@ class UsageFiles:
         limits["pids.max"] = v1.get("pids", v2)
         if not v2:
             return UsageFiles(clock, counters, limits, {}, cgroups.from_parent)
-        return UsageFiles(
-            clock,
-            counters | {"io.stat": v2},
-            limits,
-            {f"{kind}.pressure": v2 for kind in _PRESSURES},
-            cgroups.from_parent,
-        )
+        pressure = {f"{kind}.pressure": v2 for kind in _PRESSURES}
+        return UsageFiles(clock, counters | {"io.stat": v2}, limits, pressure, cgroups.from_parent)
 
 
 def read_usage(cgroups: Cgroups, name: str) -> Usage:
@@ -101,8 +96,8 @@ def read_usages(files: UsageFiles, containers: Sequence[tuple[str, bytes]]) -> l
     """Return the containers' usage, without limits and pressure, given each one's name and clock. Raises OSError."""
     texts = _read_texts(files.counters, [files.from_parent(name) for name, _ in containers])
     return [
-        parse_usage({files.clock[1]: clock, **each}, block_io)
-        for (_, clock), each, block_io in zip(containers, texts, _read_block_io(texts), strict=True)
+        parse_usage({files.clock[1]: clock, **contents}, block_io)
+        for (_, clock), contents, block_io in zip(containers, texts, _read_block_io(texts), strict=True)
     ]
 
 
@@ -157,12 +152,12 @@ def _read_block_io(containers: Sequence[Texts]) -> list[tuple[int, int]]:
     """Return the bytes (read, written) for each container's counters. Raises OSError."""
     # Without io.stat, sum /proc/PID/io, which covers a process and the children it has reaped.
     pids = [() if texts.get("io.stat") else _processes(texts) for texts in containers]
-    counted = iter(read_files([f"/proc/{pid}/io" for each in pids for pid in each]))
+    contents = iter(read_files([f"/proc/{pid}/io" for members in pids for pid in members]))
     return [
         parse_io_stat(texts["io.stat"].decode())
         if texts.get("io.stat")
-        else _sum_io([next(counted) or b"" for _ in each])
-        for texts, each in zip(containers, pids, strict=True)
+        else _sum_io([next(contents) or b"" for _ in members])
+        for texts, members in zip(containers, pids, strict=True)
     ]
 
 
@@ -202,8 +197,8 @@ def parse_pressure(text: str) -> Pressure:
         values = dict(word.split("=", 1) for word in words)
         averages = (float(values["avg10"]), float(values["avg60"]), float(values["avg300"]))
         lines[kind] = averages, int(values["total"])
-    nothing = (0.0, 0.0, 0.0), 0
-    return Pressure(*lines.get("some", nothing), *lines.get("full", nothing))
+    zero = (0.0, 0.0, 0.0), 0
+    return Pressure(*lines.get("some", zero), *lines.get("full", zero))
 
 
 def parse_net_dev(lines: Iterable[str]) -> tuple[int, int]:

@@ -65,8 +65,8 @@ class Details(NamedTuple):
 
 def read_details(cgroups: Cgroups, name: str, pid: int | None) -> Details:
     """Return the details of the container `name`, with the interfaces of the process `pid`, if any. Raises OSError."""
-    tops = {file: cgroups.layout.v1.get(controller, cgroups.layout.unified) for file, controller in _FILES.items()}
-    paths = {file: f"{top}/{cgroups.path_of(name)}/{file}" for file, top in tops.items() if top is not None}
+    roots = {file: cgroups.layout.v1.get(controller, cgroups.layout.unified) for file, controller in _FILES.items()}
+    paths = {file: f"{root}/{cgroups.path_of(name)}/{file}" for file, root in roots.items() if root is not None}
     paths[_MACHINE] = "/proc/stat"
     if pid is not None:
         paths[_NETWORK] = f"/proc/{pid}/net/dev"
@@ -108,7 +108,7 @@ def _devices_v1(texts: Mapping[str, str]) -> list[Device]:
         for words in map(str.split, texts.get(f"blkio.throttle.{file}_recursive", "").splitlines()):
             if words[1] in ("Read", "Write"):
                 counts[words[0]][first + (words[1] == "Write")] = int(words[2])
-    return [_device(numbers, each) for numbers, each in counts.items()]
+    return [_device(numbers, values) for numbers, values in counts.items()]
 
 
 def _device(numbers: str, counts: list[int]) -> Device:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.kernel.cgroups.layout import Layout
 
-_SHOWN = ("memory", "cpu", "cpuacct", "pids")
+_VISIBLE_CONTROLLERS = ("memory", "cpu", "cpuacct", "pids")
 
 
 @dataclass(frozen=True)
@@ -26,27 +26,27 @@ class CgroupView:
     directories: Mapping[str, Path]
     shared: Mapping[str, Path]
 
-    def source(self, place: str, container_id: str) -> str:
+    def source(self, name: str, container_id: str) -> str:
         """Return the directory that a container sees at the mount point `name`; "" is the directory of mount points."""
-        if not place:
+        if not name:
             return str(self.mount_points)
-        return str(self.shared[place]) if place in self.shared else f"{self.directories[place]}/{container_id}"
+        return str(self.shared[name]) if name in self.shared else f"{self.directories[name]}/{container_id}"
 
 
 def make_view(layout: Layout, parent: str, mount_points: Path) -> CgroupView | None:
     """Create the directory of mount points; return None on a host with only cgroup v2."""
     if not layout.v1:
         return None
-    tops = {name: top for name, top in layout.v1.items() if name in _SHOWN}
+    roots = {name: root for name, root in layout.v1.items() if name in _VISIBLE_CONTROLLERS}
     shared = {} if layout.cpuset is None else {layout.cpuset.name: layout.cpuset / parent}
-    if layout.unified is not None and len(tops) < len(_SHOWN):
-        tops["unified"] = layout.unified  # which has the limits that are missing there
-    directories = {top.name: top / parent for top in tops.values()}
+    if layout.unified is not None and len(roots) < len(_VISIBLE_CONTROLLERS):
+        roots["unified"] = layout.unified  # it has the limits of the controllers that v1 lacks
+    directories = {root.name: root / parent for root in roots.values()}
     for name in (*directories, *shared):
         (mount_points / name).mkdir(parents=True, exist_ok=True)
-    for controller, top in tops.items():
-        if controller != top.name and not (mount_points / controller).is_symlink():
-            (mount_points / controller).symlink_to(top.name)  # cpu -> cpu,cpuacct
+    for controller, root in roots.items():
+        if controller != root.name and not (mount_points / controller).is_symlink():
+            (mount_points / controller).symlink_to(root.name)  # cpu -> cpu,cpuacct
     return CgroupView(mount_points, directories, shared)
 
 

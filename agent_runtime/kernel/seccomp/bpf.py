@@ -42,8 +42,11 @@ def only_if(argument: int, accepted: Sequence[tuple[int, int]], otherwise: Code)
     values = {value for mask, value in accepted if mask == _ALL_BITS}
     code = otherwise
     if values:
-        edges = sorted({0, *values, *(value + 1 for value in values if value < _ALL_BITS)})
-        code = (load, *_search(_merged(edges, lambda edge: return_action(ALLOW) if edge in values else otherwise)))
+        boundaries = sorted({0, *values, *(value + 1 for value in values if value < _ALL_BITS)})
+        code = (
+            load,
+            *_search(_merge_runs(boundaries, lambda number: return_action(ALLOW) if number in values else otherwise)),
+        )
     for mask, value in accepted:
         if mask != _ALL_BITS:
             code = (load, (_AND, 0, 0, mask), (_JUMP_EQUAL, 0, 1, value), *return_action(ALLOW), *code)
@@ -95,14 +98,14 @@ def _intervals(table: Table, denied: Code, unknown: Code) -> list[tuple[int, Cod
         return table.known.get(number, denied if number <= table.newest else unknown)
 
     # 32-bit ARM numbers its private calls, such as set_tls, far above the newest call.
-    edges = {*range(table.newest + 2), *table.known, *(number + 1 for number in table.known)}
-    intervals = _merged(sorted(edges), action)
+    boundaries = {*range(table.newest + 2), *table.known, *(number + 1 for number in table.known)}
+    intervals = _merge_runs(sorted(boundaries), action)
     if table.machine == X86_64:
         intervals.append((_X32_BIT, return_action(KILL)))  # this bit marks an x32 system call
     return [*intervals, (_ALL_BITS, denied)]  # -1, which a tracer sets to skip a call
 
 
-def _merged(numbers: Iterable[int], decide: Callable[[int], Code]) -> list[tuple[int, Code]]:
+def _merge_runs(numbers: Iterable[int], decide: Callable[[int], Code]) -> list[tuple[int, Code]]:
     """Return (first number, code) for each run of ascending numbers with the same code."""
     return [(next(run), code) for code, run in groupby(numbers, decide)]
 
@@ -125,13 +128,13 @@ def _search(choices: Sequence[tuple[int, Code]]) -> Code:
         written.append((_JUMP, 0, 0, len(written) - index))
         return len(written)
 
-    def find(among: Sequence[tuple[int, Code]]) -> int:
-        if len(among) == 1:
-            return write(among[0][1])
-        middle = len(among) // 2
-        upper, lower = find(among[middle:]), find(among[:middle])
+    def find(candidates: Sequence[tuple[int, Code]]) -> int:
+        if len(candidates) == 1:
+            return write(candidates[0][1])
+        middle = len(candidates) // 2
+        upper, lower = find(candidates[middle:]), find(candidates[:middle])
         upper, lower = within_reach(upper), within_reach(lower)
-        written.append((_JUMP_AT_LEAST, len(written) - upper, len(written) - lower, among[middle][0]))
+        written.append((_JUMP_AT_LEAST, len(written) - upper, len(written) - lower, candidates[middle][0]))
         return len(written)
 
     find(choices)

@@ -35,8 +35,8 @@ _LOAD_WORD = 0x20
 _JUMP_EQUAL, _JUMP_GREATER = 0x15, 0x25
 _RETURN = 0x06
 _AUDIT_ARCHITECTURE = {"x86_64": X86_64, "aarch64": 0xC00000B7}
-_OF_64_BITS = {"x86_64": pyseccomp.Arch.X86_64, "aarch64": pyseccomp.Arch.AARCH64}
-_OF_32_BITS = {"x86_64": (pyseccomp.Arch.X86, 0x40000003), "aarch64": (pyseccomp.Arch.ARM, 0x40000028)}
+_ARCH_64_BIT = {"x86_64": pyseccomp.Arch.X86_64, "aarch64": pyseccomp.Arch.AARCH64}
+_ARCH_32_BIT = {"x86_64": (pyseccomp.Arch.X86, 0x40000003), "aarch64": (pyseccomp.Arch.ARM, 0x40000028)}
 """The 32-bit architecture that the host also runs, as libseccomp and the kernel identify it."""
 _X32_BIT = 0x3FFFFFFF
 _DIRECT_ON_X86 = {
@@ -48,7 +48,7 @@ _DIRECT_ON_X86 = {
 """Calls that libseccomp treats as multiplexed through `socketcall` and `ipc` on x86 (asm/unistd_32.h)."""
 _SUBVOLUME_IOCTLS = (0x9401, 0x940E, 0x9417, 0x9418, 0x941A, 0x9425)
 """BTRFS_IOC_SNAP_CREATE, SUBVOL_CREATE, their V2, SUBVOL_SETFLAGS and SET_RECEIVED_SUBVOL: none needs a capability."""
-_NEWEST_CHECKED = 1024
+_MAX_SYSCALL_NUMBER = 1024
 _COMPILER_VERSION = 4
 """Part of the cache key, so that filters compiled by another version of this code are not used."""
 
@@ -60,28 +60,26 @@ class SeccompFilters:
         self._directory = directory
         self._compiled: dict[frozenset[str], bytes] = {}
         # Containers are prepared in threads, and libseccomp is not thread-safe.
-        self._compiling = threading.Lock()
+        self._lock = threading.Lock()
 
     def filter_for(self, capabilities: frozenset[str]) -> bytes:
         """Return the encoded BPF program for a container with these capabilities."""
-        with self._compiling:
+        with self._lock:
             if capabilities not in self._compiled:
                 self._compiled[capabilities] = self._load(profile(capabilities, ARCHITECTURE))
             return self._compiled[capabilities]
 
-    def _load(self, wanted: Profile) -> bytes:
+    def _load(self, policy: Profile) -> bytes:
         # The library's version matters too: a newer one knows more calls.
-        key = hashlib.sha256(
-            msgspec.json.encode([_COMPILER_VERSION, wanted, ARCHITECTURE, newest_known_call()])
-        ).hexdigest()
-        path = self._directory / f"{key}.bpf"
+        key = msgspec.json.encode([_COMPILER_VERSION, policy, ARCHITECTURE, newest_known_call()])
+        path = self._directory / f"{hashlib.sha256(key).hexdigest()}.bpf"
         try:
             blob = path.read_bytes()
         except FileNotFoundError:
             blob = b""
         if blob and len(blob) % _INSTRUCTION.size == 0:
             return blob
-        blob = compile_profile(wanted)
+        blob = compile_profile(policy)
         self._directory.mkdir(parents=True, exist_ok=True)
         temporary = path.with_suffix(f".{os.getpid()}")
         temporary.write_bytes(blob)
@@ -89,11 +87,11 @@ class SeccompFilters:
         return blob
 
 
-def compile_profile(wanted: Profile, architecture: str = ARCHITECTURE) -> bytes:
+def compile_profile(policy: Profile, architecture: str = ARCHITECTURE) -> bytes:
     """Return the profile as BPF. libseccomp only resolves call numbers, because the filters it generates are longer."""
-    tables = [(_OF_64_BITS[architecture], _AUDIT_ARCHITECTURE[architecture]), _OF_32_BITS[architecture]]
+    tables = [(_ARCH_64_BIT[architecture], _AUDIT_ARCHITECTURE[architecture]), _ARCH_32_BIT[architecture]]
     return write_filter(
-        [Table(machine, _actions(wanted, names), newest_known_call(names)) for names, machine in tables],
+        [Table(machine, _actions(policy, names), newest_known_call(names)) for names, machine in tables],
         denied=return_action(errno_action(EPERM)),
         unknown=return_action(errno_action(ENOSYS)),
     )
@@ -102,22 +100,22 @@ def compile_profile(wanted: Profile, architecture: str = ARCHITECTURE) -> bytes:
 @cache
 def deny_subvolume_ioctls() -> bytes:
     """Return instructions that keep a container from creating or altering btrfs subvolumes, and pass on all else."""
-    tables = [(pyseccomp.Arch.NATIVE, _AUDIT_ARCHITECTURE[ARCHITECTURE]), _OF_32_BITS[ARCHITECTURE]]
+    tables = [(pyseccomp.Arch.NATIVE, _AUDIT_ARCHITECTURE[ARCHITECTURE]), _ARCH_32_BIT[ARCHITECTURE]]
     numbers = {machine: next(_numbers(["ioctl"], names)) for names, machine in tables}
     return deny_ioctls(numbers, _SUBVOLUME_IOCTLS, errno_action(EPERM))
 
 
-def _actions(wanted: Profile, architecture: int) -> dict[int, Code]:
+def _actions(policy: Profile, architecture: int) -> dict[int, Code]:
     """Return the action for each system call of an architecture that the profile names."""
-    known = dict.fromkeys(_numbers(wanted.allow, architecture), return_action(ALLOW))
-    known |= dict.fromkeys(_numbers(wanted.not_implemented, architecture), return_action(errno_action(ENOSYS)))
-    for (call, argument), rules in groupby(wanted.rules, lambda rule: (rule.call, rule.argument)):
+    actions = dict.fromkeys(_numbers(policy.allow, architecture), return_action(ALLOW))
+    actions |= dict.fromkeys(_numbers(policy.not_implemented, architecture), return_action(errno_action(ENOSYS)))
+    for (call, argument), rules in groupby(policy.rules, lambda rule: (rule.call, rule.argument)):
         accepted = [(rule.mask, rule.value) for rule in rules]
         code = only_if(argument, accepted, return_action(errno_action(EPERM)))
         conditional = dict.fromkeys(_numbers([call], architecture), code)
-        assert known.keys().isdisjoint(conditional), f"{call} has conditions on one argument, or none"
-        known |= conditional
-    return known
+        assert actions.keys().isdisjoint(conditional), f"{call} has conditions on one argument, or none"
+        actions |= conditional
+    return actions
 
 
 def _numbers(names: Iterable[str], architecture: int) -> Iterator[int]:
@@ -128,14 +126,14 @@ def _numbers(names: Iterable[str], architecture: int) -> Iterator[int]:
             number = direct.get(name) or pyseccomp.resolve_syscall(architecture, name)
         except ValueError:
             continue
-        if number >= 0:  # below: a call of other architectures
+        if number >= 0:  # a negative number is a call of another architecture
             yield number
 
 
 @cache
 def newest_known_call(architecture: int = pyseccomp.Arch.NATIVE) -> int:
     """Return the highest number libseccomp has a name for on an architecture."""
-    return next(number for number in range(_NEWEST_CHECKED, 0, -1) if _has_name(architecture, number))
+    return next(number for number in range(_MAX_SYSCALL_NUMBER, 0, -1) if _has_name(architecture, number))
 
 
 def _has_name(architecture: int, number: int) -> bool:

@@ -46,7 +46,7 @@ def compile_config(seccomp: Any) -> bytes:
     """Return the BPF program of a `spec_linux.Seccomp`. Raises ValueError naming what the library refuses."""
     default = _action(seccomp.default_action, seccomp.default_errno_ret)
     compiled = pyseccomp.SyscallFilter(default)
-    if len(seccomp.syscalls) and sum(len(rule.names) for rule in seccomp.syscalls) >= _OPTIMISED_FROM_RULES:
+    if sum(len(rule.names) for rule in seccomp.syscalls) >= _OPTIMISED_FROM_RULES:
         compiled.set_attr(pyseccomp.Attr.CTL_OPTIMIZE, 2)
     for name in seccomp.architectures:
         _add_architecture(compiled, name.removeprefix("SCMP_ARCH_"))
@@ -91,7 +91,7 @@ def _add_architecture(compiled: "pyseccomp.SyscallFilter", name: str) -> None:
         return  # the native one is already added, and unknown ones cannot make calls here
     try:
         compiled.add_arch(architecture)
-    except (FileExistsError, OSError) as error:
+    except OSError as error:
         if not isinstance(error, FileExistsError):
             raise ValueError(f"architectures: {name} is invalid: {error}") from error
 
@@ -104,13 +104,13 @@ def _add(compiled: "pyseccomp.SyscallFilter", action: int, name: str, arguments:
     if number == -1:  # an unknown name; other negative numbers are calls of other architectures
         return
     conditions = [
-        pyseccomp.Arg(each.index, _OPERATORS[each.op], each.value, each.value_two)
-        if each.op == "SCMP_CMP_MASKED_EQ"
-        else pyseccomp.Arg(each.index, _OPERATORS[each.op], each.value)
-        for each in arguments
+        pyseccomp.Arg(arg.index, _OPERATORS[arg.op], arg.value, arg.value_two)
+        if arg.op == "SCMP_CMP_MASKED_EQ"
+        else pyseccomp.Arg(arg.index, _OPERATORS[arg.op], arg.value)
+        for arg in arguments
     ]
     # As in runc, two conditions on one argument mean "or", so each becomes a separate rule.
-    if len({each.index for each in arguments}) < len(arguments):
+    if len({arg.index for arg in arguments}) < len(arguments):
         for condition in conditions:
             compiled.add_rule(action, number, condition)
     else:
