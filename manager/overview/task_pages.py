@@ -52,7 +52,8 @@ def _listed(tasks: Sequence[Task], request: pb.ListTaskPageRequest) -> list[Task
     if not tasks:
         return []
     slot_of, running = _slot_key(tasks[0]), TaskState.RUNNING
-    ordered = sorted(reversed(tasks), key=slot_of)
+    newest_first = reversed(tasks)  # the sort is stable, so this order holds within each slot
+    ordered = sorted(newest_first, key=slot_of)
     if request.with_history or request.task_id:
         return ordered
     # Among the tasks of one node, a slot's newest may have been replaced on another node.

@@ -72,7 +72,7 @@ class RaftEngine:
 
     @staticmethod
     def has_journal(directory: Path) -> bool:
-        """Whether a member has run there. One whose journal is gone must never run again under its raft id."""
+        """Whether a member has run in `directory`. A member whose journal is gone must never reuse its raft id."""
         return has_journal(directory)
 
     @classmethod
@@ -108,8 +108,8 @@ class RaftEngine:
             JournalDamaged, RaftSnapshotDamaged, SealBroken: the data on disk is corrupt; includes a remedy.
             Unavailable: the port is in use.
         """
-        if off := disabled_rules(settings.rules):
-            raise InvalidArgument(f"a manager cannot run without the rules {', '.join(off)}")
+        if disabled := disabled_rules(settings.rules):
+            raise InvalidArgument(f"a manager cannot run without the rules {', '.join(disabled)}")
         disk = disk_thread()
         try:
             loop = asyncio.get_running_loop()
@@ -147,7 +147,7 @@ class RaftEngine:
         clock: Clock,
         entropy: Entropy,
     ) -> None:
-        """Use `open`."""
+        """Do not call directly: use `open`."""
         self._self = member
         self._state = state
         self._journal = state.journal
@@ -321,8 +321,8 @@ class RaftEngine:
     def run_in_thread(self, work: Callable[[], None]) -> None:
         self._snapshots.read(work)
 
-    def replace_snapshot(self, why: Exception) -> None:
-        self._snapshots.replace(why)
+    def replace_snapshot(self, error: Exception) -> None:
+        self._snapshots.replace(error)
 
     def was_removed(self, raft_id: str) -> bool:
         return self._state.members.was_removed(raft_id)
@@ -330,9 +330,9 @@ class RaftEngine:
     # -- transport.LinkHandler
 
     def admit(self, member: Member) -> str:
-        known = self._state.members.known(member.raft_id)
-        if known is not None and known.node_id != member.node_id:
-            return f"the raft id {member.raft_id} belongs to node {known.node_id}, not {member.node_id}"
+        existing = self._state.members.known(member.raft_id)
+        if existing is not None and existing.node_id != member.node_id:
+            return f"the raft id {member.raft_id} belongs to node {existing.node_id}, not {member.node_id}"
         if self._state.members.was_removed(member.raft_id):
             return f"node {member.node_id} was removed from the managers"
         self._addresses.record_advertised(member)
@@ -346,8 +346,7 @@ class RaftEngine:
             # After a stall, a pre-vote request may be read before the leader's messages.
             is_due = self._guard.receive(member, message, self._step.check_for_stall())
             self._conf_changer.on_contact(member.raft_id)
-            # Flush before the step: a follower acknowledges first, and applies earlier entries while the leader
-            # proceeds.
+            # Flush first, so that a follower acknowledges before it applies earlier entries, and the leader can go on.
             self._step.flush()
             if is_due:
                 self._step.wake()
@@ -407,7 +406,7 @@ class RaftEngine:
         return self._group_view.report(self.applied_index)
 
     def watch_members(self) -> AsyncIterator[tuple[Member, ...]]:
-        """Yield the present voters, sorted by raft id, at once and after each change of them or their addresses."""
+        """Yield the current voters, sorted by raft id, at once and whenever they or their addresses change."""
         return self._addresses.board.watch()
 
     def watch_leadership(self) -> AsyncIterator[Leadership]:
@@ -416,7 +415,7 @@ class RaftEngine:
     # -- port.Consensus: operations
 
     async def propose(self, payload: bytes, *, timeout_seconds: float = 10.0) -> tuple[int, bytes]:
-        """As in the port. Proposals that travel in one entry have the same index; they are applied in order."""
+        """Proposals that share an entry have the same index, and are applied in order."""
         if len(payload) > self._settings.payload_bytes_max:
             raise InvalidArgument(
                 f"a write of {len(payload)} bytes exceeds the limit of {self._settings.payload_bytes_max}",
@@ -433,11 +432,11 @@ class RaftEngine:
         return await self._leader_operations.read_barrier(timeout_seconds)
 
     async def transfer_leadership(self, to: Member | None = None) -> None:
-        """As in the port, or `to` a given member. Raises as `LeaderOperations.hand_over`."""
+        """Transfer leadership to `to`, or to any member. Raises the same errors as `LeaderOperations.hand_over`."""
         await self._leader_operations.hand_over(to)
 
     async def replace_links(self, is_trusted: Callable[[bytes], bool]) -> None:
-        """After a change of certificate or roots: as `TlsTransport.replace_links`."""
+        """Reconnect after a change of the certificate or the roots. See `TlsTransport.replace_links`."""
         await self._transport.replace_links(is_trusted)
 
     def yield_elections(self, should_yield: bool) -> None:

@@ -56,15 +56,15 @@ class GroupView:
         return self._own if self._core.is_leader else self.remote_leader()
 
     def remote_leader(self) -> Member | None:
-        heard = self._guard.heard_leader(self._clock.monotonic())
-        return heard and (self._addresses.find(heard.raft_id) or heard)
+        leader = self._guard.heard_leader(self._clock.monotonic())
+        return leader and (self._addresses.find(leader.raft_id) or leader)
 
     def report(self, applied_index: int) -> MemberReport:
         """Return this member's report for `pyswarm raft status`."""
         now = self._clock.monotonic()
         role = _ROLES[self._core.state] if self.is_voter() else RaftRole.JOINING
         leader = self._own if role is RaftRole.LEADER else self.remote_leader()
-        in_reach = (
+        reachable = (
             self._guard.heard_within(self._election_timeout_seconds, now)
             if role is RaftRole.LEADER
             else self.reachable()
@@ -76,8 +76,8 @@ class GroupView:
             is_voter=self.is_voter(),
             term=self._guard.term,
             leader_raft_id=leader.raft_id if leader is not None else "",
-            in_reach=tuple(sorted(in_reach)),
-            has_quorum=role is RaftRole.LEADER and len(in_reach) >= majority(len(self._state.members.present())),
+            in_reach=tuple(sorted(reachable)),
+            has_quorum=role is RaftRole.LEADER and len(reachable) >= majority(len(self._state.members.present())),
             commit_index=self._guard.committed,
             applied_index=applied_index,
             last_index=self._state.journal.last_index,

@@ -73,7 +73,7 @@ class LeaderOperations:
     # -- reads
 
     async def read_barrier(self, timeout_seconds: float) -> int:
-        """As in the port."""
+        """Implements `Consensus.read_barrier`."""
         self.require_leader()
         reads = self._step.reads
         read = reads.add()
@@ -120,10 +120,10 @@ class LeaderOperations:
                 "there is no other manager to hand leadership to",
                 remedy="Add a manager first: `pyswarm node promote NODE`.",
             )
-        _, high = self._settings.election_seconds
+        _, timeout_max = self._settings.election_seconds
         self._step.is_transferring_leadership = True
         try:
-            async with asyncio.timeout(high * 5):
+            async with asyncio.timeout(timeout_max * 5):
                 while self._core.is_leader:
                     is_all_applied = self._journal.last_index == self._snapshots.applied_index
                     if self._step.proposals.is_idle and is_all_applied:

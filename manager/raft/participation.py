@@ -5,7 +5,7 @@ from pyswarm.proto.errors import NodeRemoved, SwarmError, Unavailable
 
 class Participation:
     def __init__(self, removed_by: str) -> None:
-        """`removed_by`: the node id of the manager that reported this node's removal from the cluster, or ""."""
+        """`removed_by` is the node id of the manager that reported this node's removal from the cluster, or ""."""
         self.removal: NodeRemoved | None = _removal(removed_by) if removed_by else None
         self.fault: BaseException | None = None
         self.is_closed = False

@@ -30,7 +30,7 @@ class StartFirstCapacity:
         self._locations = VolumeLocations(snapshot)
 
     def blocking_tasks(self, slot: Slot) -> tuple[Task, ...]:
-        """Return the outdated task that must stop for the slot's new task to fit, once the scheduler has rejected it."""
+        """Return the outdated task that must stop for the slot's new task to fit, if the scheduler rejected that."""
         if len(slot.live) < 2:
             return ()
         version = self._service.spec_version

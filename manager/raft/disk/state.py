@@ -59,11 +59,11 @@ class Members:
         return self._present
 
     def at(self, index: int) -> dict[str, Member]:
-        """Return the members once the entry at `index` was in the log; not before the snapshot."""
+        """Return the members as of the entry at `index`, which must not precede the snapshot."""
         return membership.after(self._base, self._journal.changes, beyond=self._base_index, up_to=index)
 
     def removed_at(self, index: int) -> tuple[str, ...]:
-        """Return the raft ids that were removed up to the entry at `index`, oldest first; not before the snapshot."""
+        """Return the raft ids removed up to the entry at `index`, oldest first. It must not precede the snapshot."""
         changes = self._journal.changes
         return membership.removed_after(self._base_removed, changes, beyond=self._base_index, up_to=index)
 
@@ -120,7 +120,7 @@ class DiskState:
         self.snapshots = snapshots
         self.members = Members(journal, rules)
         self.header: SnapshotHeader | None = None
-        """The header of the newest snapshot; None until this member was given its first one."""
+        """The header of the newest snapshot; None until this member has received its first one."""
         self.marker = directory / "snapshots" / _MARKER
         self.bytes_at_snapshot = 0
         self._machine = machine
@@ -132,14 +132,14 @@ class DiskState:
         """The node id of the manager that reported this node's removal from the cluster, or ""."""
 
     def rotate_key(self) -> None:
-        """Seal under a new data key from now on. Blocking; in the thread that appends to the journal."""
+        """Encrypt with a new data key from now on. Blocking; call it in the thread that appends to the journal."""
         self._sealer.rotate(self._entropy)
         self.wal.end_segment()
 
     def remove_covered(self, first_index: int) -> None:
         """Delete the segments whose entries all lie below `first_index`, and forget the data keys that no file needs.
 
-        Blocking; in the thread that appends to the journal.
+        Blocking; call it in the thread that appends to the journal.
         """
         self.wal.remove_below(first_index)
         if self._sealer.key_count > 1:

@@ -51,7 +51,7 @@ class DiskThread(Executor):
     def append(self, wal: Wal, content: bytes, mark: int, on_done: DoneCallback, *, may_wait: bool) -> None:  # noqa: ARG002
         """Append a frame to `wal`, then call `on_done` on the running loop with the exception raised, or None.
 
-        `may_wait`: the loop may block briefly for the write.
+        If `may_wait` is set, the loop may block briefly for the write.
         """
         self.post(partial(wal.append, content, mark), on_done, asyncio.get_running_loop().call_soon_threadsafe)
 

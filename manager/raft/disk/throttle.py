@@ -15,7 +15,7 @@ SLICE_SECONDS = 0.0005
 
 
 class Throttle:
-    """Created on the event loop; `pause` is called by the single worker thread."""
+    """Created on the event loop; `rest` is called by the single worker thread."""
 
     def __init__(self, share: float = SHARE) -> None:
         self._pause_factor = 1 / share - 1

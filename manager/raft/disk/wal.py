@@ -44,7 +44,7 @@ _SUFFIX: Final = ".wal"
 _BLOCK_BYTES: Final = 4096
 
 FILL_BYTES: Final = 256 * 1024
-"""How much is filled with zeros at once: 0.5 ms of the disk's time."""
+"""How many bytes are zero-filled at once: about 0.5 ms of disk time."""
 
 FILL_FOR_BYTES: Final = 48 * 1024
 """No zero-fill follows larger frames: writing everything twice would cost more than it saves on each sync."""
@@ -57,7 +57,7 @@ class _Segment:
     mark: int = 0
     """The highest log index in it."""
     size: int = 0
-    """Bytes of a segment that is complete."""
+    """The segment's size in bytes, set once it is complete."""
     salt: bytes = b""
 
 
@@ -243,7 +243,7 @@ class Wal:
         """Delete the oldest segments as long as all their entries lie below `index`; never the one in use."""
         while len(self._segments) > 1 and self._segments[0].mark < index:
             self._disk.unlink(self._segments.pop(0).path)
-            # One by one: a power cut that kept an older one and lost a newer one would look like damage.
+            # Sync after each deletion: if a power cut kept an older segment but not a newer one, it would look corrupt.
             self._disk.sync_directory(self._directory)
 
     @property

@@ -17,7 +17,7 @@ MAGIC: Final = b"PYSWARMJ"
 VERSION: Final = 3
 LINK_BYTES: Final = TAG_BYTES
 NO_LINK: Final = bytes(LINK_BYTES)
-"""Before the first frame of a journal."""
+"""The link of a journal's first frame."""
 
 _HEADER_FIELDS: Final = struct.Struct(f">8sIQQ{LINK_BYTES}s{SALT_BYTES}s")
 _CHECK_BYTES: Final = 4

@@ -1,4 +1,4 @@
-"""How much longer than configured the election timeout currently is (pure).
+"""Election backoff: lengthen the election timeout after lost terms and stalls (pure).
 
 An election adds load: a new leader rebuilds its state, and all agents reconnect. With a fixed timeout, that load
 deposes the next leader too, and an election that takes longer than the timeout never ends. elections.py decides which
@@ -8,7 +8,7 @@ terms count as lost.
 from typing import Final
 
 GROWTH_SECONDS_MAX: Final = 6.0
-"""The most by which the longer election timeout grows."""
+"""The maximum growth of the election timeout's upper bound."""
 
 HALF_LIFE_SECONDS: Final = 30.0
 STALL_FACTOR_MAX: Final = 2.0

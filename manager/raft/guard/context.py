@@ -47,7 +47,7 @@ class Host(Protocol):
     def run_in_thread(self, work: Callable[[], None]) -> None:
         """Run blocking `work` off the loop, after earlier work, then tick the guard."""
 
-    def replace_snapshot(self, why: Exception) -> None:
+    def replace_snapshot(self, error: Exception) -> None:
         """The newest snapshot is unreadable: write a new one from the intact in-memory state."""
 
 
@@ -88,7 +88,7 @@ class GuardContext:
         self.shown: set[str] = set()
         """Peers that the core may send to."""
         self.progress: dict[str, FollowerProgress] = {}
-        """The followers of this leader, learners among them; empty unless it leads."""
+        """This leader's followers, including learners; empty unless this member leads."""
         self.heard_at: dict[str, float] = {}
         """When each other member last sent a message, regardless of who leads."""
         self.may_campaign = False
@@ -119,12 +119,12 @@ class GuardContext:
         return raft_id in self.nodes or raft_id in self.learners
 
     def heard_within(self, seconds: float) -> frozenset[str]:
-        """Return which members this leader heard within the last `seconds`, itself included."""
+        """Return the members that this leader has heard from within the last `seconds`, including itself."""
         heard = (id for id, p in self.voters if self.now - p.heard_at <= seconds)
         return frozenset({self.own_id, *heard})
 
     def peers(self) -> tuple[PeerReport, ...]:
-        """Return what is known here of each other member, by raft id."""
+        """Return a report on each other member, sorted by raft id."""
         reports = []
         for raft_id in sorted(self.nodes):
             heard_at, progress = self.heard_at.get(raft_id), self.progress.get(raft_id)

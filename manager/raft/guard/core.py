@@ -70,8 +70,8 @@ Callback = Callable[[Any, int], None]
 class RaftNode(str, Node):  # type: ignore[misc]
     """A member as the core sees it: it compares by raft id, and carries the member's other fields.
 
-    A string, because the core looks its nodes up dozens of times for each write: `Node` does that in Python. For the
-    same reason `id`, a property there, is a plain attribute here.
+    It subclasses str for speed: the core looks up its nodes dozens of times per write, and `Node` hashes in Python.
+    For the same reason `id`, a property of `Node`, is a plain attribute here.
     """
 
     id: str = ""
@@ -146,7 +146,7 @@ syncobj.monotonicTime = time.monotonic
 
 
 class Core(SyncObj):  # type: ignore[misc]
-    """PySyncObj, which hands over what is committed instead of calling replicated methods."""
+    """A SyncObj that passes committed entries to `apply` instead of calling replicated methods."""
 
     def __init__(
         self,
@@ -169,10 +169,10 @@ class Core(SyncObj):  # type: ignore[misc]
         self._log = configuration.journalFile
         super().__init__(RaftNode(member), others, configuration, transport=transport)
 
-    def _note_state(self, before: int, now: int) -> None:
-        self.state = now
-        self.is_leader = now == LEADER
-        self._state_changed(before, now)
+    def _note_state(self, old: int, new: int) -> None:
+        self.state = new
+        self.is_leader = new == LEADER
+        self._state_changed(old, new)
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> object:
         """Called by the core for each committed entry, which counts as applied afterwards.
@@ -203,14 +203,14 @@ class Core(SyncObj):  # type: ignore[misc]
     def _checkCommandsToApply(self) -> None:
         if not self._may_have_commands:
             return
-        began = syncobj.monotonicTime()
+        started_at = syncobj.monotonicTime()
         last_index = self._log.last_index
         with changing_membership():
             super()._checkCommandsToApply()
         if self._log.last_index > last_index:
             self.send_appends()
         # The core checks the time between commands, and defers the rest to the next tick if they take too long.
-        self._may_have_commands = syncobj.monotonicTime() - began >= self._period_seconds
+        self._may_have_commands = syncobj.monotonicTime() - started_at >= self._period_seconds
 
     def send_appends(self) -> None:
         """Send each follower its missing entries, or just the commit index. Leader only.
@@ -227,7 +227,7 @@ class Core(SyncObj):  # type: ignore[misc]
             answered_at[node] = min(response_time + seconds, now)
 
     def note_contact(self, follower: RaftNode, *, seconds_ago: float) -> None:
-        """Count a sign of life other than a reply for check quorum, and for nothing else. Leader only."""
+        """Record a sign of life other than a reply. It counts only for check quorum. Leader only."""
         answered_at = self._SyncObj__lastResponseTime
         answered_at[follower] = max(answered_at[follower], syncobj.monotonicTime() - seconds_ago)
 
@@ -236,9 +236,7 @@ class Core(SyncObj):  # type: ignore[misc]
         self.conf.leaderFallbackTimeout = self._quorum_lost_seconds + seconds
 
     def promote_learner(self, learner: RaftNode) -> None:
-        """Promote a learner to voter. The core calls learners read-only nodes: it replicates to them, but never counts
-        them.
-        """
+        """Promote a learner to voter. The core calls learners read-only nodes: they get entries but never count."""
         self._SyncObj__readonlyNodes.discard(learner)
 
     @property

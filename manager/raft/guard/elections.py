@@ -53,7 +53,7 @@ class Elections:
         """The leader's last message, or a later TCP acknowledgement from its machine."""
         self._has_leader_resigned = False
         self.suspects_leader = False
-        """The stream to the leader has ended, and nothing was heard of it since."""
+        """Whether the stream to the leader has ended, and the leader has not been heard from since."""
         self.should_yield = False
         """Campaign later than all others, but still campaign: this member may be the only one with a complete log."""
         self._base_timeout = 0.0
@@ -75,7 +75,7 @@ class Elections:
 
     @property
     def growth_seconds(self) -> float:
-        """By how much the longer election timeout exceeds the configured one."""
+        """How far the election timeout's upper bound currently exceeds the configured one."""
         return self._high * (self.backoff.factor - 1)
 
     @property
@@ -112,7 +112,7 @@ class Elections:
         return PROBE_HEARTBEATS * self._heartbeat_seconds <= now - self._leader_heard_at < STALL_GRACE_SECONDS
 
     def leader_acknowledged(self, at: float) -> None:
-        """The silent leader's kernel last acknowledged data at `at`. If that was a probe, restart the timer there."""
+        """Record the silent leader's last TCP acknowledgement. If it was for a probe, restart the timer from `at`."""
         if at >= self._leader_heard_at + PROBE_HEARTBEATS * self._heartbeat_seconds:
             self._leader_alive_at = max(self._leader_alive_at, at)
             self._deadline = max(self._deadline, at + self._timeout)
@@ -159,7 +159,7 @@ class Elections:
         return self._rules.sticky_leader and not self.suspects_leader and now - self._leader_alive_at < low
 
     def knows_leader(self, now: float) -> bool:
-        """Whether a leader was heard within the longer election timeout (twice, to bridge an election)."""
+        """Whether a leader was heard from within twice the maximum election timeout, which bridges an election."""
         return now - self._leader_alive_at < self._high * 2 + self.growth_seconds
 
     def begin_pre_vote(self, term: int, now: float) -> None:
@@ -199,7 +199,7 @@ class Elections:
             self._voters = {self._own_id}
 
     def record_vote(self, voter: str, term: int) -> bool:
-        """Return whether a vote counts: it is for the present candidacy and the voter's first."""
+        """Return whether a vote counts: it must be for the current candidacy, and the first from that voter."""
         if term != self._count_term or (self._rules.count_votes_once and voter in self._voters):
             return False
         self._voters.add(voter)

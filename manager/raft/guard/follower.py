@@ -65,8 +65,8 @@ class FollowerHandler:
             step = match_append(message, context.journal, committed=context.committed, rules=context.rules)
         if isinstance(step, Rewind):
             context.deliver(node, self._empty_append(message.term))
-            refusal = AppendReply(context.term, message.sequence, step.next_index, is_success=False)
-            context.post_when_durable(node.id, refusal)
+            rejection = AppendReply(context.term, message.sequence, step.next_index, is_success=False)
+            context.post_when_durable(node.id, rejection)
             return
         with changing_membership():
             context.deliver(node, self._core_append(message, step))
@@ -77,9 +77,7 @@ class FollowerHandler:
         )
 
     def _core_append(self, message: Append, step: Suffix) -> dict[str, Any]:
-        """Rule `bound_commit` (S1): cap the commit index at the verified prefix, beyond which the local entries may
-        differ from the leader's.
-        """
+        """Rule `bound_commit` (S1): cap the commit index at the verified prefix; later local entries may differ."""
         commit = min(message.commit, step.covered) if self._context.rules.bound_commit else message.commit
         return {
             "type": "append_entries",

@@ -12,7 +12,7 @@ from pyswarm.manager.raft.records.codec import Message
 from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 
 HELD_MAX = 8192
-"""The most messages held back. Beyond that the oldest is dropped, as a network might do."""
+"""The maximum number of held messages. Beyond it, the oldest is dropped, as a network might do."""
 
 Send = Callable[[str, Message], None]
 
@@ -32,7 +32,7 @@ class DurabilityGate:
             self._held.append((needs, raft_id, message))
 
     def open_to(self, durable: int) -> None:
-        """The journal is durable up to here: send what waited for it, in order."""
+        """Send, in order, the messages that waited for the journal to be durable up to `durable`."""
         self._durable = durable
         while self._held and self._held[0][0] <= durable:
             _, raft_id, message = self._held.popleft()

@@ -78,9 +78,7 @@ class Guard(Transport):  # type: ignore[misc]
         self._leader = LeaderHandler(self._context, SnapshotFeed(self._context, snapshots, entropy))
 
     def attach(self, core: Core, *, needs_first_snapshot: bool = False) -> None:
-        """Attach the core. With `needs_first_snapshot`, this member must receive a snapshot before it
-        accepts entries.
-        """
+        """Attach the core. With `needs_first_snapshot`, this member accepts no entries before its first snapshot."""
         self._context.core = core
         self._intake.needs_first_snapshot = needs_first_snapshot
 
@@ -126,7 +124,7 @@ class Guard(Transport):  # type: ignore[misc]
         return self._leader.begin_round()
 
     def heard_leader(self, now: float) -> Member | None:
-        """Return the other member that leads, as long as it is heard. The log here may not know it yet."""
+        """Return the remote leader while it is being heard from. It may not be in the local log yet."""
         leader = self._context.core.known_leader
         if leader is None or self._context.core.is_leader or not self._election_handler.knows_leader(now):
             return None
@@ -146,7 +144,7 @@ class Guard(Transport):  # type: ignore[misc]
         return frozenset(self._context.linked)
 
     def peers(self, now: float) -> tuple[PeerReport, ...]:
-        """Return what is known here of each other member, by raft id."""
+        """Return a report on each other member, sorted by raft id."""
         self._context.now = now
         return self._context.peers()
 
@@ -186,14 +184,14 @@ class Guard(Transport):  # type: ignore[misc]
             self._leader.send_commit_update()
 
     def durable(self, now: float) -> None:
-        """The journal is durable up to `journal.durable_position`."""
+        """Release what waited for the journal to be durable up to `journal.durable_position`."""
         self._context.now = self._context.disk_heard_at = now
         self._context.gate.open_to(self._context.journal.durable_position)
         if self._context.core.is_leader:
             self._leader.report_matches()
 
     def installed(self, header: SnapshotHeader, now: float) -> None:
-        """The snapshot that `Host.install` was given is on the disk and in the state machine."""
+        """Called when the snapshot passed to `Host.install` is on disk and restored in the state machine."""
         self._context.now = now
         self._intake.installed(header)
 

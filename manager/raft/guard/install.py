@@ -43,7 +43,7 @@ class FramePrefetcher:
         self._reader: SnapshotReader | None = None
         """Used only by the reader thread."""
         self.header: SnapshotHeader | None = None
-        """None until the first frame is there."""
+        """None until the first frame has been read."""
         self._frames: deque[bytes] = deque()
         self._is_reading = False
         self._failure: Exception | None = None
@@ -78,7 +78,7 @@ class FramePrefetcher:
     def _open(self) -> None:
         newest = self._store.open_newest()
         if newest is None:
-            raise Internal("a follower needs a snapshot and there is none, although the log begins behind one")
+            raise Internal("a follower needs a snapshot, but there is none although the log was compacted")
         self.header, self._reader = newest
         self._frames.append(encode_header(self.header))
 
@@ -217,9 +217,9 @@ class SnapshotReceiver:
         """Pass the complete snapshot to the caller, to be synced and published."""
         assert self._writer is not None
         assert self.header is not None
-        handed = self.header, self._writer
+        result = self.header, self._writer
         self._writer = None
-        return handed
+        return result
 
     def abort(self) -> None:
         if self._writer is not None:

@@ -62,7 +62,7 @@ class LeaderHandler:
 
     @property
     def confirmed_round(self) -> int:
-        """The last round that a majority has answered: when it was begun, this member was still the leader."""
+        """The last round that a majority has answered. This member was still the leader when that round began."""
         answered = sorted((self._round, *(p.round for _, p in self._context.voters)), reverse=True)
         return answered[majority(len(answered)) - 1]
 
@@ -160,9 +160,7 @@ class LeaderHandler:
     # -- replies
 
     def on_reply(self, node: RaftNode, message: Message) -> bool:
-        """Handle a reply and return whether the core needs a tick; it does not for an entry that is already
-        committed.
-        """
+        """Handle a reply. Return whether the core needs a tick, which it does not for an already committed entry."""
         context = self._context
         progress = context.progress[node.id]
         was_shown = node.id in context.shown
@@ -172,8 +170,7 @@ class LeaderHandler:
             progress.answered_at = context.now
             rewind = progress.answered(message)
             if rewind is not None and message.next_index <= progress.match:
-                # The reply is late, or the follower lost acknowledged entries. A heartbeat makes it stop in the latter
-                # case.
+                # The reply is late, or the follower lost acknowledged entries, in which case a heartbeat stops it.
                 self._send_heartbeat(node.id, progress)
         elif isinstance(message, HeartbeatReply):
             progress.round = max(progress.round, message.round)

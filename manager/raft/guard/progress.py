@@ -33,7 +33,7 @@ NO_APPEND = Append(0, 0, 0, 0, 0)
 @dataclass
 class FollowerProgress:
     heard_at: float
-    """When it last answered, on the monotonic clock."""
+    """When the follower last replied, on the monotonic clock."""
     sequence: int = 0
     rewound_at: int = 0
     """Rejections of appends up to this sequence number are stale: the leader has rewound since."""
@@ -44,18 +44,18 @@ class FollowerProgress:
     reported: int = 0
     """The part of `match` that has been reported to the core."""
     round: int = 0
-    """The last round of heartbeats it answered."""
+    """The last heartbeat round that the follower answered."""
     heartbeat_sent_at: float = 0.0
     rules: Rules = ALL_RULES
     snapshot: SnapshotSender | None = None
     answered_at: float = 0.0
-    """When it last replied to an append, or when the first of the in-flight appends was sent."""
+    """When the follower last replied to an append, or when the first of the in-flight appends was sent."""
     in_flight: deque[tuple[int, int]] = field(default_factory=deque)
     in_flight_bytes: int = 0
     sent_at: float = -1.0
-    """When it was last sent an append."""
+    """When the follower was last sent an append."""
     sent_commit: int = 0
-    """The newest commit index it was sent."""
+    """The newest commit index that the follower was sent."""
 
     @property
     def may_be_sent_to(self) -> bool:

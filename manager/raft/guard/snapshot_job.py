@@ -87,7 +87,7 @@ class SnapshotJob:
     def deserialize(self, _path: str) -> tuple[Any, Any, set[RaftNode]]:
         """Return the core's starting point; the state machine has already been restored to it."""
         header = self.restored
-        assert header is not None, "the core loads what was restored"
+        assert header is not None, "the core loads only a snapshot that was restored"
         return header.last, header.before, {RaftNode(m) for m in self._members_now()}
 
     async def settle(self) -> None:

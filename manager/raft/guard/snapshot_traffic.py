@@ -50,9 +50,7 @@ class SnapshotFeed:
                 self._context.post(raft_id, probe)
 
     def drop_if_obsolete(self, progress: FollowerProgress) -> None:
-        """Abandon a disconnected stream once the log is compacted past its snapshot: another would have to
-        follow it.
-        """
+        """Abandon a disconnected stream once the log is compacted past its snapshot, as a newer one is needed anyway."""
         sender = progress.snapshot
         if sender is None or not sender.is_disconnected:
             return
@@ -98,15 +96,14 @@ class SnapshotIntake:
                 # The corruption is in the message, not on the local disk, so this member need not stop.
                 raise BadMessage(f"{node.id} sent an invalid snapshot: {error.message}") from error
             if header is not None:
-                if self._is_needless(header):
+                if self._is_redundant(header):
                     self._reply_already_held(node, chunk, header, received=1)
                     return
                 receiver.start(chunk, header)
             elif receiver.take(chunk):
                 assert receiver.header is not None
-                if self._is_needless(receiver.header):
-                    # Appends have meanwhile delivered what it covers, and perhaps more, which was acknowledged and must
-                    # stay.
+                if self._is_redundant(receiver.header):
+                    # Appends have meanwhile delivered its entries, and perhaps later ones that must not be discarded.
                     self._reply_already_held(node, chunk, receiver.header, received=receiver.received)
                     receiver.abort()
                     return
@@ -126,11 +123,11 @@ class SnapshotIntake:
     def _reply_already_held(
         self, node: RaftNode, chunk: SnapshotChunk, header: SnapshotHeader, *, received: int
     ) -> None:
-        held = SnapshotReply(self._context.term, chunk.stream, received, installed_index=header.index)
-        self._context.post_when_durable(node.id, held)
+        reply = SnapshotReply(self._context.term, chunk.stream, received, installed_index=header.index)
+        self._context.post_when_durable(node.id, reply)
 
-    def _is_needless(self, header: SnapshotHeader) -> bool:
-        """Whether the log has all the snapshot covers: installing it would throw away what follows."""
+    def _is_redundant(self, header: SnapshotHeader) -> bool:
+        """Whether the log already has everything in the snapshot. Installing it would discard the later entries."""
         if self.needs_first_snapshot:
             return False
         journal = self._context.journal

@@ -33,7 +33,7 @@ def accepts_sender(context: GuardContext, raft_id: str, message: Message) -> boo
 
 
 def is_outdated(context: GuardContext, message: Message) -> bool:
-    """Rule `match_reply_terms` (S4): a message of an older term, of which only the term matters."""
+    """Rule `match_reply_terms` (S4): whether a message is from an older term, in which case its content is ignored."""
     is_exempt = isinstance(message, AppendReply) and not context.rules.match_reply_terms
     return message.term < context.term and not is_exempt
 
@@ -45,7 +45,7 @@ def answer_old_term(context: GuardContext, node: RaftNode, message: Message) -> 
 
 
 def adopt(context: GuardContext, node: RaftNode, term: int) -> None:
-    """Rule `adopt_newer_terms`: make the core enter `term` as a follower, by a candidacy it cannot vote for."""
+    """Rule `adopt_newer_terms`: make the core a follower in `term`, with a vote request that it cannot grant."""
     if context.rules.adopt_newer_terms:
         impossible = {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": -1}
         context.deliver(node, impossible)
