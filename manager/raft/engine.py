@@ -210,8 +210,7 @@ class RaftEngine:
         )  # fmt: skip
         self._conf_changer = ConfChanger(
             self._leader_operations, own_id=member.raft_id, members=state.members, guard=guard, core=core,
-            transport=transport,
-            rules=settings.rules,
+            transport=transport, rules=settings.rules,
         )  # fmt: skip
         guard.attach(core, needs_first_snapshot=state.header is None)
         for node in others:

@@ -5,6 +5,7 @@ including entries not known to be committed, because acknowledged writes may be 
 to contradict them. The manager must not be running.
 """
 
+from contextlib import closing
 from pathlib import Path
 
 from pyswarm.common.atomic_file import sync_directory
@@ -33,10 +34,8 @@ def replay_state(directory: Path, *, sealer: Sealer, machine: StateMachine) -> t
             f"there is no cluster state in {directory}", remedy="Restore a backup: `pyswarm restore FILE`."
         )
     header, reader = newest
-    try:
+    with closing(reader):
         machine.restore(header.index, reader.chunks())
-    finally:
-        reader.close()
     journal = _journal(directory, sealer)
     journal.begin_at_snapshot(header.before, header.last)
     for command, index, _ in journal[:]:

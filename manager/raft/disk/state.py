@@ -9,6 +9,7 @@ always a snapshot plus the changes after it, and a joining member always starts 
 """
 
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 
 from pyswarm.common.entropy import Entropy
@@ -191,10 +192,8 @@ class DiskState:
         temporary_path = writer.sync()
         try:
             _, reader = self.snapshots.open_temporary(temporary_path)
-            try:
+            with closing(reader):
                 self._machine.restore(header.index, reader.chunks())
-            finally:
-                reader.close()
         except BaseException:
             writer.abort()
             raise
@@ -253,12 +252,10 @@ def open_state(
         _await_admission(state, members, is_new=not frames)
     else:
         header, reader = newest
-        try:
+        with closing(reader):
             if not frames and header.index > FIRST_INDEX:
                 raise JournalDamaged(f"{directory} holds a snapshot but no journal: this member's votes are lost")
             machine.restore(header.index, reader.chunks())
-        finally:
-            reader.close()
         journal.begin_at_snapshot(header.before, header.last)
         state.snapshot_taken(header)
         state.marker.touch()

@@ -162,7 +162,6 @@ class ElectionHandler:
         self._context.post_when_durable(node.id, Vote(term))
 
     def _has_working_leader(self) -> bool:
-        """Whether there is a working leader, as far as this member knows."""
         context = self._context
         if not context.rules.sticky_leader:
             return False

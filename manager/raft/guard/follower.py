@@ -72,9 +72,8 @@ class FollowerHandler:
             context.deliver(node, self._core_append(message, step))
         if context.term != message.term or context.journal.last_index < step.covered:
             raise Internal(f"the core did not take the append of entries up to {step.covered}")
-        context.post_when_durable(
-            node.id, AppendReply(context.term, message.sequence, step.covered + 1, is_success=True)
-        )
+        reply = AppendReply(context.term, message.sequence, step.covered + 1, is_success=True)
+        context.post_when_durable(node.id, reply)
 
     def _core_append(self, message: Append, step: Suffix) -> dict[str, Any]:
         """Rule `bound_commit` (S1): cap the commit index at the verified prefix; later local entries may differ."""

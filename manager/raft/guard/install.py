@@ -217,9 +217,8 @@ class SnapshotReceiver:
         """Pass the complete snapshot to the caller, to be synced and published."""
         assert self._writer is not None
         assert self.header is not None
-        result = self.header, self._writer
-        self._writer = None
-        return result
+        writer, self._writer = self._writer, None
+        return self.header, writer
 
     def abort(self) -> None:
         if self._writer is not None:

@@ -52,9 +52,8 @@ class SnapshotJob:
     def serialize(self, _path: str, data: Any) -> None:
         """Begin to write a snapshot of what is applied now."""
         last, before, _cluster = data
-        self._header = header = SnapshotHeader(
-            tuple(before), tuple(last), self._members_at(last[1]), self._removed_at(last[1])
-        )
+        members, removed = self._members_at(last[1]), self._removed_at(last[1])
+        self._header = header = SnapshotHeader(tuple(before), tuple(last), members, removed)
         self._throttle = throttle = self._new_throttle()
         loop = asyncio.get_running_loop()
         self._writing = loop.run_in_executor(self._executor, self._write, header, self._chunks(), throttle)
