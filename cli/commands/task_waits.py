@@ -27,7 +27,7 @@ PLACEMENT_SECONDS = 3.0
 """How long the scheduler may take to place a drained node's replacements after its last task has stopped."""
 
 MOVE_SECONDS_MAX = 600.0
-"""Managers abandon a move after half of this, so it is reached only if they fail to do so."""
+"""The managers abandon a move after half of this time, so this limit is only a safety net."""
 
 
 async def wait_until_drained(client: ControlClient, node_id: str, *, notify: Report) -> None:
@@ -51,17 +51,25 @@ async def wait_until_drained(client: ControlClient, node_id: str, *, notify: Rep
             notify(f"node {name} is {node.status.state.name.lower()}: its tasks have been replaced")
             is_lost = True
             return None
-        listed = await client.tasks(node_ids=[node_id])
-        left = _active_tasks(listed)
-        report(f"{name}: {len(left)} task{'' if len(left) == 1 else 's'} left" if left else f"{name}: no task is left")
-        for line in await _wait_reasons(client, left):
+        listing = await client.tasks(node_ids=[node_id])
+        active = _active_tasks(listing)
+        report(
+            f"{name}: {len(active)} task{'' if len(active) == 1 else 's'} left"
+            if active
+            else f"{name}: no task is left"
+        )
+        for line in await _wait_reasons(client, active):
             report(line)
-        return WorkInProgress() if await moves.check() else _not_stopped(listed, left, node.spec.drain_timeout_seconds)
+        return (
+            WorkInProgress()
+            if await moves.check()
+            else _pending_stops(listing, active, node.spec.drain_timeout_seconds)
+        )
 
     async def remaining_placement() -> RemainingWork | WorkInProgress | None:
         if await moves.check():
             return WorkInProgress()
-        return await _not_placed(client, node_id, report) or _volumes_left(moves, node_id)
+        return await _pending_placements(client, node_id, report) or _volumes_left(moves, node_id)
 
     await wait_until(client, remaining_work, kinds=("task", "node"), should_poll=moves.may_start)
     if not is_lost:  # its tasks were not displaced by the drain
@@ -96,11 +104,11 @@ async def wait_until_moved(client: ControlClient, task_ids: Sequence[str], *, no
                 remedy=f"Run `pyswarm why {moving[0].id[:12]}` for details.",
             )
             return RemainingWork(len(moving), MOVE_SECONDS_MAX, error)
-        stayed = [t for t in tasks if t.is_live]
-        if stayed:
+        unmoved = [t for t in tasks if t.is_live]
+        if unmoved:
             raise FailedPrecondition(
-                f"{len(stayed)} tasks could not be moved in time and stay where they are",
-                remedy=f"Run `pyswarm why {stayed[0].id[:12]}` for details.",
+                f"{len(unmoved)} tasks could not be moved in time and stay where they are",
+                remedy=f"Run `pyswarm why {unmoved[0].id[:12]}` for details.",
             )
         return None
 
@@ -112,11 +120,11 @@ async def wait_until_stopped(client: ControlClient, task_ids: Sequence[str], *, 
     report = _without_repeats(notify)
 
     async def remaining_work() -> RemainingWork | None:
-        listed = await client.tasks(ids=task_ids)
-        left = _active_tasks(listed)
-        for line in _reason_lines(listed, left):
+        listing = await client.tasks(ids=task_ids)
+        active = _active_tasks(listing)
+        for line in _reason_lines(listing, active):
             report(line)
-        return _not_stopped(listed, left, 0.0)
+        return _pending_stops(listing, active, 0.0)
 
     if task_ids:
         await wait_until(client, remaining_work, kinds=("task",))
@@ -133,32 +141,32 @@ def _without_repeats(notify: Report) -> Report:
     return notify_once
 
 
-def _not_stopped(listed: TaskList, left: Sequence[Task], extra_seconds: float) -> RemainingWork | None:
+def _pending_stops(listing: TaskList, active: Sequence[Task], extra_seconds: float) -> RemainingWork | None:
     """Return how long these tasks may take to stop, and the error if none does; None if there are none."""
-    if not left:
+    if not active:
         return None
-    revisions = (listed.revisions.get(task.revision_id) for task in left)
+    revisions = (listing.revisions.get(task.revision_id) for task in active)
     specs = [revision.task_template.container_spec for revision in revisions if revision is not None]
     longest = max((spec.drain_delay_seconds + spec.stop_grace_period_seconds for spec in specs), default=0.0)
-    limit, task = extra_seconds + longest + STOP_SLACK_SECONDS, left[0]
-    others = f" (and {len(left) - 1} more)" if left[1:] else ""
-    node = listed.hostname(task.node_id)
+    limit, task = extra_seconds + longest + STOP_SLACK_SECONDS, active[0]
+    others = f" (and {len(active) - 1} more)" if active[1:] else ""
+    node = listing.hostname(task.node_id)
     reason = task.status.err or wait_reason(task) or "it has not been asked to stop yet"
-    if (holder := listed.nodes.get(task.node_id)) is not None and holder.status.state is not NodeState.READY:
-        reason = f"the node is {holder.status.state.name.lower()}"
+    if (task_node := listing.nodes.get(task.node_id)) is not None and task_node.status.state is not NodeState.READY:
+        reason = f"the node is {task_node.status.state.name.lower()}"
     error = FailedPrecondition(
-        f"task {task_name(task, listed)}{others} has not stopped on node {node} within {limit:g} s: {reason}",
+        f"task {task_name(task, listing)}{others} has not stopped on node {node} within {limit:g} s: {reason}",
         remedy=f"The cluster keeps trying: see `pyswarm why {node}`.",
     )
-    return RemainingWork(len(left), limit, error)
+    return RemainingWork(len(active), limit, error)
 
 
-async def _not_placed(client: ControlClient, node_id: str, report: Report) -> RemainingWork | None:
-    """Return the error for the node's tasks whose replacements have no node; None if there are none."""
+async def _pending_placements(client: ControlClient, node_id: str, report: Report) -> RemainingWork | None:
+    """Return the remaining work for the node's tasks whose replacements are unscheduled, or None if there is none."""
     # The history limit may have removed the stopped tasks, so their services are not known.
-    listed, node = await client.tasks(), await client.node(node_id)
+    listing, node = await client.tasks(), await client.node(node_id)
     name = node.spec.name or node.description.hostname or node.id
-    latest = {(t.service_id, t.slot): t for t in sorted(listed.tasks, key=lambda t: t.created_at) if t.node_id}
+    latest = {(t.service_id, t.slot): t for t in sorted(listing.tasks, key=lambda t: t.created_at) if t.node_id}
 
     def was_on_node(task: Task) -> bool:
         previous = latest.get((task.service_id, task.slot))
@@ -167,20 +175,20 @@ async def _not_placed(client: ControlClient, node_id: str, report: Report) -> Re
         reason = task_reason(task.status)
         return reason.code == ReasonCode.DATA_NODE and reason.args["node"] == name
 
-    waiting = [t for t in listed.tasks if t.is_live and not t.node_id and was_on_node(t)]
+    waiting = [t for t in listing.tasks if t.is_live and not t.node_id and was_on_node(t)]
     if not waiting:
         return None
     stranded = [task for task in waiting if not waits_for_volume_operation(task)]
     if not stranded:
         # Until the operation ends, the node may have the only copy of the data.
-        for line in _reason_lines(listed, waiting):
+        for line in _reason_lines(listing, waiting):
             report(line)
         error = FailedPrecondition(
-            f"the volumes of task {task_name(waiting[0], listed)} have not left node {name} yet",
+            f"the volumes of task {task_name(waiting[0], listing)} have not left node {name} yet",
             remedy="Keep the node running, and repeat this command to wait longer.",
         )
         return RemainingWork(len(waiting), MOVE_SECONDS_MAX, error)
-    volumes = [volume for task in stranded for volume in _local_volumes(task, listed)[:1]]
+    volumes = [volume for task in stranded for volume in _local_volumes(task, listing)[:1]]
     if volumes:
         commands = ", ".join(f"`pyswarm volume move {volume} --to NODE`" for volume in dict.fromkeys(volumes))
         remedy = f"Move the volumes, and their tasks will follow: {commands}. The node stays drained."
@@ -189,50 +197,50 @@ async def _not_placed(client: ControlClient, node_id: str, report: Report) -> Re
     others = f" (and {len(stranded) - 1} more)" if stranded[1:] else ""
     reason = stranded[0].status.err or wait_reason(stranded[0])
     error = FailedPrecondition(
-        f"task {task_name(stranded[0], listed)}{others} of node {name} has nowhere to run: {reason}", remedy=remedy
+        f"task {task_name(stranded[0], listing)}{others} of node {name} has nowhere to run: {reason}", remedy=remedy
     )
     return RemainingWork(len(waiting), PLACEMENT_SECONDS, error)
 
 
 def _volumes_left(moves: VolumeMoves, node_id: str) -> RemainingWork | None:
-    left = [report for report in moves.volumes if report.volume.node_id == node_id]
-    if not left:
+    volumes = [report for report in moves.volumes if report.volume.node_id == node_id]
+    if not volumes:
         return None
     error = FailedPrecondition(
-        f"cluster volumes are still on node {left[0].node}: {', '.join(report.volume.name for report in left)}",
-        remedy=f"`pyswarm volume move {left[0].volume.name}` moves one, or says why it cannot. The node stays drained.",
+        f"cluster volumes are still on node {volumes[0].node}: {', '.join(report.volume.name for report in volumes)}",
+        remedy=f"`pyswarm volume move {volumes[0].volume.name}` moves one, or says why it cannot. The node stays drained.",
     )
-    return RemainingWork(len(left), PLACEMENT_SECONDS, error)
+    return RemainingWork(len(volumes), PLACEMENT_SECONDS, error)
 
 
-def _local_volumes(task: Task, listed: TaskList) -> list[str]:
-    revision = listed.revisions.get(task.revision_id)
+def _local_volumes(task: Task, listing: TaskList) -> list[str]:
+    revision = listing.revisions.get(task.revision_id)
     if revision is None:
         return []
     mounts = filter(is_node_local_volume, mounts_of(revision.task_template))
     return [expand_placeholders(mount.source, slot_values(revision.service_name, task.slot)) for mount in mounts]
 
 
-def _active_tasks(listed: TaskList) -> list[Task]:
-    return [t for t in listed.tasks if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
+def _active_tasks(listing: TaskList) -> list[Task]:
+    return [t for t in listing.tasks if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
 
 
-async def _wait_reasons(client: ControlClient, left: Sequence[Task]) -> list[str]:
+async def _wait_reasons(client: ControlClient, active: Sequence[Task]) -> list[str]:
     """Return what these tasks and their replacements are waiting for."""
-    if not left:
+    if not active:
         return []
     try:
-        listed = await client.tasks(service_ids=sorted({t.service_id for t in left}))
+        listing = await client.tasks(service_ids=sorted({t.service_id for t in active}))
     except NotFound:  # a service was removed, and its tasks are still stopping
-        listed = await client.tasks()
-    slots = {(t.service_id, t.slot) for t in left}
-    return _reason_lines(listed, [t for t in listed.tasks if (t.service_id, t.slot) in slots])
+        listing = await client.tasks()
+    slots = {(t.service_id, t.slot) for t in active}
+    return _reason_lines(listing, [t for t in listing.tasks if (t.service_id, t.slot) in slots])
 
 
-def _reason_lines(listed: TaskList, tasks: Sequence[Task]) -> list[str]:
+def _reason_lines(listing: TaskList, tasks: Sequence[Task]) -> list[str]:
     """Return the errors of tasks that have not ended, and the long waits that their nodes have reported."""
     return [
-        f"{task_name(task, listed)}: {reason}"
+        f"{task_name(task, listing)}: {reason}"
         for task in tasks
         if not task.state.is_terminal and (reason := task.status.err or reported_wait(task))
     ]

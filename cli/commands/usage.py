@@ -23,7 +23,7 @@ from pyswarm.proto.v1 import usage_pb2 as pb
 TOP_TASKS: Final = 20
 
 _CLEAR: Final = "\x1b[H\x1b[2J"
-_LINES_BESIDE_ROWS: Final = 3 + view.NOTES_MAX + 1
+_RESERVED_LINES: Final = 3 + view.NOTES_MAX + 1
 """The header, the count of rows that are left out, the cursor's line, and the notes."""
 
 _TASK_ORDERS: Final = ("name", "cpu", "memory", "network", "pressure")
@@ -101,8 +101,8 @@ def _show(settings: Settings, request: pb.GetUsageRequest, *, no_stream: bool, f
             if not is_live:
                 _echo(request, await get_usage(client.channel, request), format_)
                 return
-            fitting_rows = max(shutil.get_terminal_size().lines - _LINES_BESIDE_ROWS, TOP_TASKS)
-            request.limit = request.limit or fitting_rows
+            max_rows = max(shutil.get_terminal_size().lines - _RESERVED_LINES, TOP_TASKS)
+            request.limit = request.limit or max_rows
             async for response in watch_usage(client.channel, request, on_failure=_echo_outage):
                 write_raw(sys.stdout, _CLEAR)
                 _echo(request, response, format_)

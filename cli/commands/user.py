@@ -96,9 +96,9 @@ def invite(settings: Settings, credentials: bool, quiet: bool, name: str) -> Non
 @quiet_option
 @pass_settings
 def list_users(settings: Settings, filters: Sequence[str], format_: str, quiet: bool) -> None:
-    wanted = parse_filters(filters, view.USER_FILTERS, choices=view.USER_FILTER_CHOICES)
+    criteria = parse_filters(filters, view.USER_FILTERS, choices=view.USER_FILTER_CHOICES)
     users, now = run_query(_with_client(settings, UsersClient.users)), SYSTEM_CLOCK.now()
-    rows = [view.user_row(each, now=now) for each in view.filter_users(users, wanted, now=now)]
+    rows = [view.user_row(u, now=now) for u in view.filter_users(users, criteria, now=now)]
     echo_list(rows, view.USER_COLUMNS, format_=format_, quiet=quiet)
 
 
@@ -111,9 +111,9 @@ def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]
     users, failures = run_query(_with_client(settings, lambda client: run_for_each(names, client.user)))
     now = SYSTEM_CLOCK.now()
     if not pretty:
-        echo_objects([view.user_json(each, now=now) for each in users], format_)
+        echo_objects([view.user_json(u, now=now) for u in users], format_)
     elif users:
-        click.echo("\n\n".join(view.user_pretty(each, now=now) for each in users))
+        click.echo("\n\n".join(view.user_pretty(u, now=now) for u in users))
     echo_each_failure(failures)
 
 
@@ -187,7 +187,7 @@ def remove(settings: Settings, names: Sequence[str]) -> None:
 
 
 def _scope_fields(**flags: Sequence[str]) -> dict[str, Any]:
-    """Return the fields of `UserSpec` for those of the scope's flags that were given."""
+    """Return the `UserSpec` fields for the scope flags that were given."""
     parsers: dict[str, Callable[[Sequence[str]], object]] = {
         "stacks": parse_stacks,
         "networks": parse_list,
@@ -204,23 +204,23 @@ def _enroll(
     credentials: bool,
     quiet: bool,
 ) -> None:
-    """Make the call that grants a key, and print how to use the grant. Only the public key leaves this process."""
+    """Create an invitation or register a new key, and print how to use it. The private key is never sent."""
     if not credentials:
-        invited = run(_with_client(settings, lambda client: call(client, None)))
-        instructions = view.how_to_redeem(invited.user.spec.name, invited.invitation, invited.cluster.manager_addrs)
-        click.echo(invited.invitation if quiet else instructions)
+        response = run(_with_client(settings, lambda client: call(client, None)))
+        instructions = view.how_to_redeem(response.user.spec.name, response.invitation, response.cluster.manager_addrs)
+        click.echo(response.invitation if quiet else instructions)
         return
     from pyswarm.cli.contexts.credentials import Credentials, format_credentials
     from pyswarm.common.pki.csr import make_csr
 
     key_pem, csr_pem = make_csr()
     key = pb.KeyRequest(csr_pem=csr_pem, label="credentials")
-    enrolled = run(_with_client(settings, lambda client: call(client, key)))
-    addresses, roots_pem = tuple(enrolled.cluster.manager_addrs), enrolled.cluster.root_ca_pem
+    enrollment = run(_with_client(settings, lambda client: call(client, key)))
+    addresses, roots_pem = tuple(enrollment.cluster.manager_addrs), enrollment.cluster.root_ca_pem
     line = Credentials(key_pem=key_pem, roots_pem=roots_pem, addresses=addresses)
     click.echo(format_credentials(line))
 
 
-async def _with_client(settings: Settings, use: Callable[[UsersClient], Awaitable[T]]) -> T:
+async def _with_client(settings: Settings, action: Callable[[UsersClient], Awaitable[T]]) -> T:
     async with connect_users(settings) as client:
-        return await use(client)
+        return await action(client)

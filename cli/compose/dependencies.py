@@ -28,7 +28,7 @@ _CONDITIONS: Mapping[str, StartCondition] = {
     "service_completed_successfully": StartCondition.COMPLETED,
 }
 
-_RESTARTED = (
+_RESTART_WARNING = (
     "is restarted whenever it completes, but another service waits for its completion: give it deploy.mode "
     "replicated-job, or restart: on-failure"
 )
@@ -44,7 +44,7 @@ def dependencies_of(
     dependencies = (
         _dependency(entry, name, stack=stack, services=services, warnings=warnings) for name, entry in _entries(service)
     )
-    return tuple(each for each in dependencies if each is not None)
+    return tuple(dep for dep in dependencies if dep is not None)
 
 
 def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: Warnings) -> list[ServiceSpec]:
@@ -53,29 +53,29 @@ def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: Wa
     `specs` are in the order of the entries.
     """
     names = {spec.name: name for name, spec in zip(services.table.entries, specs, strict=True)}
-    of_name = {spec.name: spec for spec in specs}
-    while cycle := _find_cycle(of_name.values()):
+    by_name = {spec.name: spec for spec in specs}
+    while cycle := _find_cycle(by_name.values()):
         first = names[cycle[0]]
         chain = " waits for ".join(names[name] for name in cycle)
         services.section(first).ignore(KEY, f"{chain}, so none of them would ever start", warnings)
         for name in cycle:
-            others = tuple(each for each in of_name[name].depends_on if each.service not in cycle)
-            of_name[name] = replace(of_name[name], depends_on=others)
-    return [of_name[spec.name] for spec in specs]
+            others = tuple(dep for dep in by_name[name].depends_on if dep.service not in cycle)
+            by_name[name] = replace(by_name[name], depends_on=others)
+    return [by_name[spec.name] for spec in specs]
 
 
 def with_awaited_running_once(services: Section, specs: Sequence[ServiceSpec], warnings: Warnings) -> list[ServiceSpec]:
-    """Give the services whose completion is awaited Compose's default, `restart: "no"`, in place of Swarm's.
+    """Default to Compose's `restart: "no"`, instead of Swarm's policy, for services whose completion is awaited.
 
     Warns if the file itself asks to restart such a service. `specs` are in the order of the entries.
     """
-    awaited = {each.service for spec in specs for each in spec.depends_on if each.condition is StartCondition.COMPLETED}
+    awaited = {dep.service for spec in specs for dep in spec.depends_on if dep.condition is StartCondition.COMPLETED}
     result = []
     for key, spec in zip(services.table.entries, specs, strict=True):
         service, task = services.section(key), spec.task_template
         if spec.name in awaited and not spec.mode.is_job and task.restart_policy.condition is RestartCondition.ANY:
             if has_restart_setting(service):
-                warnings.add(service.location, service.path, _RESTARTED)
+                warnings.add(service.location, service.path, _RESTART_WARNING)
             else:
                 task = replace(task, restart_policy=RestartPolicy(condition=RestartCondition.NONE))
         result.append(replace(spec, task_template=task))
@@ -85,9 +85,9 @@ def with_awaited_running_once(services: Section, specs: Sequence[ServiceSpec], w
 def _find_cycle(specs: Iterable[ServiceSpec]) -> list[str]:
     """Return a dependency cycle, with its first service repeated at the end; empty if there is none."""
     try:
-        TopologicalSorter({s.name: [each.service for each in s.depends_on] for s in specs}).prepare()
+        TopologicalSorter({s.name: [dep.service for dep in s.depends_on] for s in specs}).prepare()
     except CycleError as error:
-        # Each of them is followed by one that waits for it.
+        # In graphlib's cycle, each service is followed by one that waits for it.
         return list(reversed(error.args[1]))
     return []
 
@@ -104,8 +104,8 @@ def has_conditions(depends_on: Node) -> bool:
     """Whether anything is lost when `depends_on` becomes a list."""
     if not isinstance(depends_on, Table):
         return False
-    entries = [each.entries if isinstance(each, Table) else {} for each in depends_on.entries.values()]
-    texts = [{key: node.text for key, node in each.items() if isinstance(node, Scalar)} for each in entries]
+    entries = [entry.entries if isinstance(entry, Table) else {} for entry in depends_on.entries.values()]
+    texts = [{key: node.text for key, node in entry.items() if isinstance(node, Scalar)} for entry in entries]
     return any(text not in ({}, {"condition": "service_started"}) for text in texts)
 
 

@@ -44,7 +44,7 @@ def execute_in_all_tasks(settings: Settings, service: str, config: ExecConfig, *
     """Return 125 if a task could not be reached, and otherwise the highest exit status."""
     with TemporaryFile() if config.stdin else nullcontext() as stdin:
         if stdin is not None:
-            # Every task gets all of the input, also those that start after others have finished.
+            # Every task gets all of the input, including those that start after others have finished.
             shutil.copyfileobj(sys.stdin.buffer, stdin)
         outcomes = run(_execute_in_all(settings, service, container, config, stdin))
     failures = [outcome for outcome in outcomes if outcome.status]
@@ -60,7 +60,7 @@ def execute_in_all_tasks(settings: Settings, service: str, config: ExecConfig, *
 
 
 class LineSplitter:
-    """Cuts a stream into whole lines, so that the lines of different tasks do not mix."""
+    """Splits a stream into whole lines, so that the lines of different tasks do not mix."""
 
     def __init__(self) -> None:
         self._partial = b""
@@ -81,21 +81,23 @@ async def _execute_in_all(
     async with connect_relay(settings, container=container) as relay:
         control = ControlClient(relay.channel)
         service = await control.service(service_name)
-        listed = await control.tasks(service_ids=[service.id])
-        tasks = sorted((task for task in listed.tasks if task.is_live), key=lambda task: natural(_label(task, listed)))
+        listing = await control.tasks(service_ids=[service.id])
+        tasks = sorted(
+            (task for task in listing.tasks if task.is_live), key=lambda task: natural(_label(task, listing))
+        )
         if not tasks:
             raise FailedPrecondition(
                 f"service {service.spec.name} has no running task",
                 remedy=f"`pyswarm why {service.spec.name}` shows the reason.",
             )
         if container:
-            templates = (revision.task_template for revision in listed.revisions.values())
+            templates = (revision.task_template for revision in listing.revisions.values())
             check_container_name(container, templates, f"service {service.spec.name}")
         settings.announce_context()
         slots = asyncio.Semaphore(PARALLEL_MAX)
 
         async def execute(task: Task) -> _Outcome:
-            label = _label(task, listed)
+            label = _label(task, listing)
             if task.state < TaskState.STARTING:
                 remedy = f"`pyswarm why {service.spec.name}` shows why tasks are not running."
                 return _Outcome(label, EXIT_BROKEN_STREAM, f"not reached: it is {task.state.name.lower()}", remedy)
@@ -155,7 +157,7 @@ async def _print_output(stream: RelayStream, label: str) -> _Outcome:
     return _Outcome(label, 0)
 
 
-def _label(task: Task, listed: TaskList) -> str:
+def _label(task: Task, listing: TaskList) -> str:
     """Return SERVICE.SLOT@NODE, which other commands accept as the task's name."""
-    name = task_name(task, listed)
-    return f"{name}@{listed.hostname(task.node_id)}" if task.node_id else name
+    name = task_name(task, listing)
+    return f"{name}@{listing.hostname(task.node_id)}" if task.node_id else name

@@ -1,7 +1,7 @@
 """Forward local TCP connections to a task, and follow that task's replacements.
 
 One control stream holds the forward, and fails when the task or the manager goes away. Each connection has a stream of
-its own, so its errors stay with it.
+its own, so its errors do not affect the others.
 """
 
 import asyncio
@@ -37,11 +37,11 @@ REPLACEMENT_SECONDS_MAX: Final = 600.0
 CONNECTION_WAIT_SECONDS_MAX: Final = 30.0
 """How long a new connection waits for that task."""
 
-_RETRY: Final = Backoff(0.1, 2.0)
-_REOPEN: Final = Backoff(0.1, CONNECTION_WAIT_SECONDS_MAX)
+_RETRY_BACKOFF: Final = Backoff(0.1, 2.0)
+_REOPEN_BACKOFF: Final = Backoff(0.1, CONNECTION_WAIT_SECONDS_MAX)
 _SHORT_LIVED_SECONDS: Final = 2.0
 """Streams that keep failing this soon are reopened with backoff, because each one commits an audit record."""
-_TEMPORARY: Final = (Unavailable, FailedPrecondition, ResourceExhausted)
+_TRANSIENT_ERRORS: Final = (Unavailable, FailedPrecondition, ResourceExhausted)
 _RESET_ON_CLOSE: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 """SO_LINGER enabled with a timeout of 0."""
 
@@ -94,17 +94,17 @@ class Forwarder:
             loop, short_lived = asyncio.get_running_loop(), 0
             while True:
                 opened_at = loop.time()
-                await self._hold(control)
+                await self._forward_until_lost(control)
                 await stack.aclose()
                 short_lived = short_lived + 1 if loop.time() - opened_at < _SHORT_LIVED_SECONDS else 0
-                await asyncio.sleep(_REOPEN.delay_seconds(short_lived, 1.0))
+                await asyncio.sleep(_REOPEN_BACKOFF.delay_seconds(short_lived, 1.0))
                 control = await self._reopen(stack, control.task)
 
     async def _open(self, stack: AsyncExitStack) -> RelayStream:
         ports = sorted({mapping.remote for mapping in self._mappings})
         return await stack.enter_async_context(self._relay.forward(self._target, ports))
 
-    async def _hold(self, control: RelayStream) -> None:
+    async def _forward_until_lost(self, control: RelayStream) -> None:
         """Send new connections to this stream's task until the stream ends."""
         task = control.task
         self._control = control
@@ -124,12 +124,14 @@ class Forwarder:
     async def _reopen(self, stack: AsyncExitStack, lost: RelayedTask) -> RelayStream:
         deadline = asyncio.get_running_loop().time() + REPLACEMENT_SECONDS_MAX
 
-        def give_up_when_late(error: SwarmError) -> None:
+        def check_deadline(error: SwarmError) -> None:
             if asyncio.get_running_loop().time() > deadline:
                 raise error
 
         try:
-            return await retry(partial(self._open, stack), on=_TEMPORARY, delay=_RETRY, report=give_up_when_late)
+            return await retry(
+                partial(self._open, stack), on=_TRANSIENT_ERRORS, delay=_RETRY_BACKOFF, report=check_deadline
+            )
         except SwarmError as error:
             raise StreamBroken(lost, error.message, remedy=error.remedy) from error
 

@@ -1,4 +1,4 @@
-"""`pyswarm service port-forward`: its arguments. forwarder.py does the work."""
+"""`pyswarm service port-forward`: parse the arguments. The forwarding is implemented in forwarder.py."""
 
 import re
 from collections.abc import Sequence

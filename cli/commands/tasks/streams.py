@@ -21,7 +21,7 @@ EXIT_BROKEN_STREAM: Final = 125
 
 
 def run_stream(command: Coroutine[Any, Any, int]) -> int:
-    """Like `run`, but a stream that breaks has an exit status of its own."""
+    """Like `run`, but return EXIT_BROKEN_STREAM if the stream breaks."""
     try:
         return run(command)
     except StreamBroken as error:

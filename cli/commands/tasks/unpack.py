@@ -52,16 +52,16 @@ def entry_parts(path: str, name: str, *, is_windows: bool) -> Parts:
     """Split an entry's path, which must be `name` or below it (any path, for `.`). Raises InvalidArgument."""
     parts = tuple(part for part in path.split("/") if part not in ("", "."))
     if path.startswith("/") or ".." in parts or (name != "." and parts[:1] != (name,)):
-        raise _refused(path, "is outside the requested path")
+        raise _unsafe_entry(path, "is outside the requested path")
     if len(parts) > DEPTH_MAX:
-        raise _refused(path, f"is nested more than {DEPTH_MAX} deep")
+        raise _unsafe_entry(path, f"is nested more than {DEPTH_MAX} deep")
     if "\0" in path or (is_windows and any(map(_is_special_on_windows, parts))):
-        raise _refused(path, "is not a valid file name on this system")
+        raise _unsafe_entry(path, "is not a valid file name on this system")
     return parts
 
 
 def _is_special_on_windows(part: str) -> bool:
-    """A separator, a drive or a stream; a name that is trimmed, as `.. ` is; or a device such as NUL."""
+    """Whether the name has a separator, drive or stream, would be trimmed (like `.. `), or is a device such as NUL."""
     return "\\" in part or ":" in part or part.endswith((" ", ".")) or bool(_WINDOWS_DEVICE.match(part))
 
 
@@ -76,14 +76,14 @@ async def _extract_in_thread(archive: AsyncIterator[bytes], extractor: "_Extract
                 pass
 
     with ThreadPoolExecutor(1) as threads:
-        extracting = threads.submit(extract)
+        future = threads.submit(extract)
         try:
             async for chunk in archive:
                 if not _write_to_thread(write_end, chunk):
                     break
         finally:
             os.close(write_end)
-    extracting.result()
+    future.result()
 
 
 def _write_to_thread(descriptor: int, data: bytes) -> bool:
@@ -127,13 +127,13 @@ class _Extractor:
         if not parts and entry.isdir():
             return  # `.` is the target itself, which keeps its attributes
         if not parts or (len(parts) > 1 and parts[:-1] not in self._directories):
-            raise _refused(entry.name, "is not in a directory of the archive")
+            raise _unsafe_entry(entry.name, "is not in a directory of the archive")
         if not 0 <= entry.mtime < 2**33:
             entry.mtime = 0  # not every system can set it
         try:
             self._create(archive, entry, parts)
         except FileExistsError:
-            raise _refused(entry.name, "has the same name as an earlier one") from None
+            raise _unsafe_entry(entry.name, "has the same name as an earlier one") from None
 
     def _create(self, archive: TarReader, entry: tarfile.TarInfo, parts: Parts) -> None:
         path = self._staging.joinpath(*parts)
@@ -149,7 +149,7 @@ class _Extractor:
             self._set_attributes(path, entry)
         elif entry.islnk():
             if (original := self._parts(entry.linkname)) not in self._files:
-                raise _refused(entry.name, "is a hard link to something other than a file of the archive")
+                raise _unsafe_entry(entry.name, "is a hard link to something other than a file of the archive")
             os.link(self._staging.joinpath(*original), path)
         elif entry.issym() and sys.platform != "win32":
             path.symlink_to(entry.linkname)
@@ -189,8 +189,8 @@ def _plan_moves(staging: Path, directory: Path) -> Iterator[tuple[Path, Path]]:
             yield staged, destination
 
 
-def _refused(path: str, why: str) -> InvalidArgument:
+def _unsafe_entry(path: str, reason: str) -> InvalidArgument:
     return InvalidArgument(
-        f'refusing to unpack the task\'s archive: the entry "{path}" {why}',
+        f'refusing to unpack the task\'s archive: the entry "{path}" {reason}',
         remedy="Nothing was copied. With - as the target, `cp` writes the archive itself to standard output.",
     )

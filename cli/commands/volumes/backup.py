@@ -1,4 +1,4 @@
-"""`pyswarm volume backup`, `verify`, `update` and `forget`: making backups, and the policy for scheduled ones."""
+"""`pyswarm volume backup`, `verify`, `update` and `forget`: make backups, and set their schedule and retention."""
 
 from collections.abc import Sequence
 

@@ -55,7 +55,7 @@ def snapshot(settings: Settings, detach: bool, name: str, label: str) -> None:
 @pass_settings
 def failover(settings: Settings, yes: bool, detach: bool, name: str) -> None:
     reports = call(settings, lambda client: client.reports(name))
-    report = next((each for each in reports if each.volume.name == name and each.volume.cluster), None)
+    report = next((item for item in reports if item.volume.name == name and item.volume.cluster), None)
     if report is None or report.cluster_info is None:
         raise no_such_cluster_volume(name)
     confirm(failover_notice(report.cluster_info, is_node_lost=report.is_node_lost), yes=yes)
@@ -67,7 +67,7 @@ def list_cluster_volumes(settings: Settings, filter_texts: Sequence[str], *, for
 
     async def read(client: VolumesClient) -> tuple[list[VolumeReport], dict[str, str]]:
         node_ids = {(await client.control.node(name)).id for name in filters.values("node")}
-        reports = [each for each in await client.reports() if not node_ids or each.volume.node_id in node_ids]
+        reports = [item for item in await client.reports() if not node_ids or item.volume.node_id in node_ids]
         nodes = await client.control.nodes() if any(report.operation for report in reports) else ()
         return reports, {node.id: node_name(node) for node in nodes}
 
@@ -76,9 +76,9 @@ def list_cluster_volumes(settings: Settings, filter_texts: Sequence[str], *, for
     echo_list(rows, CLUSTER_VOLUME_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
     if not (quiet or format_):
         names = {row["Name"] for row in rows}
-        echo_warnings(f"{each.name}: {each.message}" for each in cluster_volume_problems(reports) if each.name in names)
-        listed = (report for report in reports if report.volume.cluster and report.volume.name in names)
-        echo_warnings(old_copy_warnings(listed, now=SYSTEM_CLOCK.now()))
+        echo_warnings(f"{item.name}: {item.message}" for item in cluster_volume_problems(reports) if item.name in names)
+        matching = (report for report in reports if report.volume.cluster and report.volume.name in names)
+        echo_warnings(old_copy_warnings(matching, now=SYSTEM_CLOCK.now()))
 
 
 def list_pools(settings: Settings, filter_texts: Sequence[str], *, format_: str, quiet: bool) -> None:
@@ -90,4 +90,4 @@ def list_pools(settings: Settings, filter_texts: Sequence[str], *, format_: str,
     node_ids, pools, reports = call(settings, read)
     rows = pool_rows([pool for pool in pools if not node_ids or pool.node_id in node_ids], reports)
     echo_list(rows, POOL_COLUMNS, format_=format_, quiet=quiet, id_key="Node")
-    echo_warnings(pool_warnings(pools, [each for each in reports if not node_ids or each.volume.node_id in node_ids]))
+    echo_warnings(pool_warnings(pools, [item for item in reports if not node_ids or item.volume.node_id in node_ids]))

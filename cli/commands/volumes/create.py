@@ -61,13 +61,13 @@ def create(
     if driver == CLUSTER:
         _check_access_mode(scope=flags.pop("scope"), type=flags.pop("type"))
         merged = parse_cluster_options(options, flags)
-        call(settings, lambda client: client.cluster.create(name or "", options=merged, labels=_pairs(labels)))
-    elif given := [flag.replace("_", "-") for flag, value in flags.items() if value is not None]:
-        raise InvalidArgument(f"--{given[0]} is only for cluster volumes", remedy="Add --driver cluster.")
+        call(settings, lambda client: client.cluster.create(name or "", options=merged, labels=_key_values(labels)))
+    elif used_flags := [flag.replace("_", "-") for flag, value in flags.items() if value is not None]:
+        raise InvalidArgument(f"--{used_flags[0]} is only for cluster volumes", remedy="Add --driver cluster.")
     else:
         name = name or SYSTEM_ENTROPY.bytes(32).hex()
-        raise_if_any(f"volume {name}", volume_problems(driver, _pairs(options)))
-        run(_create_on_this_node(settings, name, VolumeSpec(driver, _pairs(options), _pairs(labels))))
+        raise_if_any(f"volume {name}", volume_problems(driver, _key_values(options)))
+        run(_create_on_this_node(settings, name, VolumeSpec(driver, _key_values(options), _key_values(labels))))
     click.echo(name)
 
 
@@ -83,5 +83,5 @@ async def _create_on_this_node(settings: Settings, name: str, spec: VolumeSpec) 
         await runtime.create_volume(name, spec)
 
 
-def _pairs(texts: Sequence[str]) -> dict[str, str]:
+def _key_values(texts: Sequence[str]) -> dict[str, str]:
     return {key: value for key, _, value in (text.partition("=") for text in texts)}

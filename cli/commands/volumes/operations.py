@@ -1,4 +1,4 @@
-"""What the commands for backups and moves share: options, confirmation, and following an operation to its result.
+"""Shared by the backup and move commands: options, confirmation, and following an operation to its result.
 
 Phases and hints go to standard error. Standard output has the result, or with `--detach` the operation's id.
 """

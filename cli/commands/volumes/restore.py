@@ -1,4 +1,4 @@
-"""`pyswarm volume restore`: a volume's set from a backup or a retained copy, or all volumes of lost nodes."""
+"""`pyswarm volume restore`: restore a volume and those mounted with it, or all volumes of lost nodes."""
 
 import asyncio
 from collections import deque
@@ -142,7 +142,7 @@ def _plan_sets(
             continue
         try:
             plans.append(_plan(settings, volume, to_node=to_node, only=only))
-            planned_ids.update(each.id for each in plans[-1].volumes)
+            planned_ids.update(planned.id for planned in plans[-1].volumes)
         except SwarmError as error:
             echo_stderr(error_text(error))
             refused.append(volume.name)

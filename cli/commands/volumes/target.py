@@ -77,7 +77,7 @@ def create(settings: Settings, credentials: str, key_file: str, name: str, url: 
 @pass_settings
 def list_targets(settings: Settings, format_: str, quiet: bool) -> None:
     targets, now = run_query(_with_client(settings, BackupTargetsClient.targets)), SYSTEM_CLOCK.now()
-    rows = [target_row(each, now=now) for each in targets]
+    rows = [target_row(item, now=now) for item in targets]
     echo_list(rows, TARGET_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
 
 
@@ -103,6 +103,6 @@ def resume(settings: Settings, name: str) -> None:
     click.echo(name)
 
 
-async def _with_client(settings: Settings, use: Callable[[BackupTargetsClient], Awaitable[T]]) -> T:
+async def _with_client(settings: Settings, action: Callable[[BackupTargetsClient], Awaitable[T]]) -> T:
     async with connect_backup_targets(settings) as client:
-        return await use(client)
+        return await action(client)

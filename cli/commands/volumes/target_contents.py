@@ -1,6 +1,4 @@
-"""The commands for what a backup target holds: `volume target browse` and `restore`, and `volume protect`, `unprotect`
-and `restore-file`.
-"""
+"""Commands for a backup target's contents: `volume target browse|restore` and `volume protect|unprotect|restore-file`."""
 
 import os
 import sys
@@ -169,7 +167,7 @@ def restore_file(settings: Settings, target: str, force: bool, name: str, id: st
         sys.stdout.buffer.flush()
         return
     file = _destination_file(destination, path)
-    with _creating(file, may_replace=force) as output:
+    with _create_private_file(file, may_replace=force) as output:
         original, size_bytes = download(output)
     echo_stderr(escape_line(f"Restored {path} ({size(size_bytes)}) to {file}."))
     echo_stderr(view.ownership_hint(original))
@@ -189,7 +187,7 @@ def _destination_file(destination: str, path: str) -> Path:
 
 
 @contextmanager
-def _creating(file: Path, *, may_replace: bool) -> Iterator[BinaryIO]:
+def _create_private_file(file: Path, *, may_replace: bool) -> Iterator[BinaryIO]:
     """Yield a file that only its owner can read, and that gets its name once it is complete. Links are not followed."""
 
     def check_destination() -> None:

@@ -136,7 +136,7 @@ def remove(settings: Settings, cluster: bool, force: bool, names: Sequence[str])
 
 
 def _remove_one(settings: Settings, name: str, *, only_cluster: bool, force: bool) -> None:
-    """The question is asked outside the event loop, where Ctrl-C interrupts it."""
+    """Remove a volume. The confirmation prompt runs outside the event loop, so that Ctrl-C can interrupt it."""
     try:
         if notice := run(VolumeLookup(settings, only_cluster=only_cluster).remove(name, is_announced=False)):
             if force or not _is_typed_at_a_prompt():
@@ -186,12 +186,14 @@ def _is_typed_at_a_prompt() -> bool:
 )
 @pass_settings
 def prune(settings: Settings, with_named: bool, force: bool, filters: Sequence[str]) -> None:
-    wanted = parse_filters(filters, VOLUME_FILTERS)
-    wanted = wanted.adding("all", "true") if with_named else wanted
-    unused = unused_volumes(settings, wanted)
+    criteria = parse_filters(filters, VOLUME_FILTERS)
+    criteria = criteria.adding("all", "true") if with_named else criteria
+    unused = unused_volumes(settings, criteria)
     if not unused:
         click.echo(
-            "Nothing to remove." if wanted.flag("all") else "Nothing to remove: named volumes are removed only with -a."
+            "Nothing to remove."
+            if criteria.flag("all")
+            else "Nothing to remove: named volumes are removed only with -a."
         )
         return
     if not force:

@@ -119,12 +119,12 @@ def _step(
         warnings.add(entry.location, step.path, f"{predicate}: write per_replica: true to confirm")
     container = container_of(step, step.section("resources"), context, warnings)
     if step.flag("inherit", default=True):
-        container = _inheriting(container, main, step, warnings)
+        container = _inherit_from_main(container, main, step, warnings)
     container = replace(container, image=container.image or main.image)
     return Companion(entry.name, kind, container, resources_of(step, step, warnings), blocks_start=is_sidecar)
 
 
-def _inheriting(own: ContainerSpec, main: ContainerSpec, step: Section, warnings: Warnings) -> ContainerSpec:
+def _inherit_from_main(own: ContainerSpec, main: ContainerSpec, step: Section, warnings: Warnings) -> ContainerSpec:
     """Return `own` with what it inherits from `main`. Its own variables, mounts and files take precedence."""
     own_values = {entry.partition("=")[0]: entry for entry in own.env}
     own_secrets = {secret.variable for secret in own.secrets}
@@ -144,7 +144,7 @@ def _inheriting(own: ContainerSpec, main: ContainerSpec, step: Section, warnings
             else secret.path not in targets
         )
     )
-    configs = (replace(each, file=_without_signal(each.file)) for each in main.configs if each.path not in targets)
+    configs = (replace(cfg, file=_without_signal(cfg.file)) for cfg in main.configs if cfg.path not in targets)
     return replace(
         own,
         env=tuple(entry for name, entry in values.items() if name not in own_secrets),

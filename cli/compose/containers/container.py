@@ -21,11 +21,11 @@ from pyswarm.proto.model.spec import SWITCHES, ContainerSpec
 
 
 class ContainerContext(Struct, frozen=True):
-    """What a container's keys refer to.
+    """The context needed to resolve a container's keys.
 
-    `environment` supplies the variables that the file lists without a value, and `unread` those of an unread `.env`;
-    `secrets` and `configs` are those that the file lists; `sources` is what it can mount; `read_text` reads the files
-    that it names.
+    `environment` supplies the variables that the file lists without a value, and `unread` has those of a `.env` file
+    that was not loaded. `secrets`, `configs` and `sources` are what the file declares. `read_text` reads the files it
+    names.
     """
 
     stack: str

@@ -19,7 +19,7 @@ CHARACTERS_MAX = 64 * 1024
 """The total expansion per service: a small file could otherwise repeat a long label until memory runs out."""
 
 _IMAGE_LABEL = "com.docker.stack.image"
-"""`docker stack deploy` gives it to every service."""
+"""`docker stack deploy` adds this label to every service."""
 
 _LABEL = re.compile(r'index\s+\.Service\.Labels\s+(?:"([^"\\]*)"|`([^`]*)`)|\.Service\.Labels\.(\w+)')
 _LITERAL_VALUE_REMEDY = "Write the value instead of the placeholder."
@@ -28,11 +28,11 @@ _LITERAL_VALUE_REMEDY = "Write the value instead of the placeholder."
 def with_labels_filled_in(task: TaskSpec, labels: Mapping[str, str], service: Section, warnings: Warnings) -> TaskSpec:
     """Return `task` with `labels` in each container's environment, hostname and mounts. Raises InvalidStackFile."""
     expander = _LabelExpander({**labels, _IMAGE_LABEL: task.container_spec.image}, service)
-    filled = map_containers(task, expander.container)
+    expanded = map_containers(task, expander.container)
     for name in sorted(expander.missing):
         predicate = f"has no label {name} under deploy.labels: its placeholder is left empty"
         warnings.add(service.location, service.path, predicate)
-    return filled
+    return expanded
 
 
 class _LabelExpander:
@@ -64,11 +64,11 @@ class _LabelExpander:
             return text
         names = placeholder_names(text)
         values = {name: self._value(match) for name in names if (match := _LABEL.fullmatch(name))}
-        filled = substitute_placeholders(text, values)
-        if placeholder_names(filled) != [name for name in names if name not in values]:
+        expanded = substitute_placeholders(text, values)
+        if placeholder_names(expanded) != [name for name in names if name not in values]:
             message = f"{self._service.path}: a substituted label contains braces that would be read as a placeholder"
             raise failure(self._service.location, message, _LITERAL_VALUE_REMEDY)
-        return filled
+        return expanded
 
     def _values(self, texts: Mapping[str, str]) -> dict[str, str]:
         return {name: self.text(text) for name, text in texts.items()}

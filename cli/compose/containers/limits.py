@@ -13,21 +13,21 @@ _UNLIMITED = -1
 
 
 def with_container_limits(limits: Resources, container: Section, limits_path: str) -> Resources:
-    """Return the limits at `limits_path` with those of the container; 0 sets none. Raises InvalidStackFile."""
+    """Merge the container's limits into those from `limits_path`; 0 means unset. Raises InvalidStackFile."""
 
-    def agreed(key: str, value: int, other: int) -> int:
+    def merge(key: str, value: int, other: int) -> int:
         if value and other and value != other:
             message = f"{container.name(key)} contradicts {limits_path}"
             raise failure(container.table.keys[key], message, "Remove one of the two.")
         return value or other
 
     pids = container.integer("pids_limit", least=_UNLIMITED)
-    memory_bytes = agreed("mem_limit", container.size("mem_limit"), limits.memory_bytes)
+    memory_bytes = merge("mem_limit", container.size("mem_limit"), limits.memory_bytes)
     return replace(
         limits,
-        nano_cpus=agreed("cpus", container.cpus("cpus"), limits.nano_cpus),
+        nano_cpus=merge("cpus", container.cpus("cpus"), limits.nano_cpus),
         memory_bytes=memory_bytes,
-        pids=agreed("pids_limit", PIDS_MAX if pids == _UNLIMITED else pids, limits.pids),
+        pids=merge("pids_limit", PIDS_MAX if pids == _UNLIMITED else pids, limits.pids),
         swap_bytes=_swap_bytes(container, memory_bytes),
     )
 

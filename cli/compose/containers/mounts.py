@@ -32,11 +32,11 @@ _TYPES = {
     "task": MountType.TASK,
     "npipe": MountType.BIND,
 }
-_ABSOLUTE = "Write SOURCE:/path/in/container."
+_ABSOLUTE_TARGET_REMEDY = "Write SOURCE:/path/in/container."
 _UNSET_REMEDY = "Set the variable, load it with --env-file .env, or give a default value: ${NAME:-/srv}."
 _ABSOLUTE_PATH_REMEDY = "Write an absolute path that exists on every node."
 
-_WITHOUT_EFFECT = frozenset({"z", "Z", "cached", "delegated", "consistent"})
+_IGNORED_OPTIONS = frozenset({"z", "Z", "cached", "delegated", "consistent"})
 """Options for SELinux and Docker Desktop, which Docker's `stack deploy` ignores."""
 
 
@@ -62,24 +62,24 @@ def mounts_of(service: Section, sources: MountSources, warnings: Warnings) -> tu
         ]
     mounts = latest(entries, lambda mount: mount.target)
     # An exact repetition is harmless. Two different mounts at one target are left for validation to refuse.
-    first_at = {mount.target: index for index, mount in reversed(list(enumerate(mounts)))}
+    first_index = {mount.target: index for index, mount in reversed(list(enumerate(mounts)))}
     return tuple(
         mount
         for index, mount in enumerate(mounts)
-        if (first := first_at[mount.target]) == index or mounts[first] != mount
+        if (first := first_index[mount.target]) == index or mounts[first] != mount
     )
 
 
 def _tmpfs(location: FilePosition, path: str, text: str) -> Mount:
-    """Return the mount in `/run` or `/run:size=64m`."""
+    """Parse a tmpfs mount such as `/run` or `/run:size=64m`."""
     target, _, options = text.partition(":")
     if not target.startswith("/"):
         raise failure(location, f'{path}: "{text}" is not absolute', "Write /path/in/container.")
-    wanted = [option for option in options.split(",") if option not in _TMPFS_DEFAULTS]
-    return _argument(location, path, lambda at: tmpfs_mount(at, wanted), target)
+    extra = [option for option in options.split(",") if option not in _TMPFS_DEFAULTS]
+    return _parse_at(location, path, lambda dest: tmpfs_mount(dest, extra), target)
 
 
-def _argument(location: FilePosition, path: str, parse: Callable[[str], T], text: str) -> T:
+def _parse_at(location: FilePosition, path: str, parse: Callable[[str], T], text: str) -> T:
     """Return `parse(text)`. Raises InvalidStackFile with the location."""
     try:
         return parse(text)
@@ -100,7 +100,7 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
     mount_type = mount.choice("type", _TYPES, MountType.BIND)
     source, target, source_node = mount.text("source"), mount.text("target"), mount.get("source")
     if mount.text("type") == "npipe":
-        _argument(mount.location, mount.path, check_named_pipe, source)
+        _parse_at(mount.location, mount.path, check_named_pipe, source)
     if not _is_absolute(target):
         raise failure(mount.location, f"{mount.path} needs an absolute target", "Write target: /path/in/container.")
     tmpfs, options, bind = mount.section("tmpfs"), mount.section("volume"), mount.section("bind")
@@ -126,11 +126,11 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
         _check_source(location, f"{mount.path}.source", source_node, len(source_node.text))
     volume, is_exclusive = None, False
     if mount_type is MountType.BIND:
-        source = _directory(location, mount.path, source, sources)
+        source = _host_path(location, mount.path, source, sources)
     elif mount.text("type") == "cluster":
         source, volume = _cluster_source(location, mount.path, source, sources.volumes)
     elif source and mount_type is MountType.VOLUME:
-        source, volume, is_exclusive = _named(location, mount.path, source, sources.volumes)
+        source, volume, is_exclusive = _declared_volume(location, mount.path, source, sources.volumes)
     mode = mode_of(tmpfs, _TMPFS_MODE)
     parsed = Mount(
         type=mount_type,
@@ -148,10 +148,10 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
         exclusive=(is_exclusive and not mount.flag("read_only"))
         or any(section.flag(EXCLUSIVE_KEY) for section in (mount, options, bind)),
     )
-    parsed = _argument(
+    parsed = _parse_at(
         bind.location, bind.name("recursive"), partial(with_recursion, parsed), bind.text("recursive", "enabled")
     )
-    return _argument(
+    return _parse_at(
         bind.location, bind.name("propagation"), partial(with_service_propagation, parsed), bind.text("propagation")
     )
 
@@ -175,18 +175,18 @@ def _short_mount(service: Section, node: Node, sources: MountSources, warnings: 
     if isinstance(node, Scalar) and len(parts) > 1:
         _check_source(node.location, path, node, len(source))
     if not _is_absolute(target):
-        raise failure(node.location, f'{path}: target "{target}" is not absolute', _ABSOLUTE)
+        raise failure(node.location, f'{path}: target "{target}" is not absolute', _ABSOLUTE_TARGET_REMEDY)
     options = parts[2].split(",") if len(parts) == 3 else []
     for option in options:
-        if option in _WITHOUT_EFFECT:
+        if option in _IGNORED_OPTIONS:
             warnings.add(node.location, f"{path}:", f'option "{option}" is ignored: it has no effect in a cluster')
         elif option not in ("ro", "rw", "nocopy", *PROPAGATIONS):
             raise failure(node.location, f'{path}: option "{option}" is not supported', "Use ro, rw, nocopy or rslave.")
     is_directory, volume, is_exclusive = _is_absolute(source) or source.startswith((".", "~")), None, False
     if is_directory:
-        source = _directory(node.location, path, source, sources)
+        source = _host_path(node.location, path, source, sources)
     elif source:
-        source, volume, is_exclusive = _named(node.location, path, source, sources.volumes)
+        source, volume, is_exclusive = _declared_volume(node.location, path, source, sources.volumes)
     parsed = Mount(
         type=MountType.BIND if is_directory else MountType.VOLUME,
         source=source,
@@ -197,7 +197,7 @@ def _short_mount(service: Section, node: Node, sources: MountSources, warnings: 
         exclusive=is_exclusive and "ro" not in options,
     )
     return with_service_propagation(
-        parsed, max((each for each in options if each in PROPAGATIONS), key=_reach, default="")
+        parsed, max((opt for opt in options if opt in PROPAGATIONS), key=_permissiveness, default="")
     )
 
 
@@ -205,27 +205,27 @@ def _is_absolute(path: str) -> bool:
     return path.startswith("/") or is_windows_path(path)
 
 
-def _reach(propagation: str) -> int:
+def _permissiveness(propagation: str) -> int:
     """Rank a propagation mode. If several are given, the most permissive one wins."""
     return ("private", "slave", "shared").index(propagation.removeprefix("r"))
 
 
-def _check_source(location: FilePosition, path: str, written: Scalar, length: int) -> None:
+def _check_source(location: FilePosition, path: str, scalar: Scalar, length: int) -> None:
     """Refuse a source that an unset variable has emptied or truncated: the data would end up in the wrong place.
 
     A mount without a source is an anonymous volume, which is removed with its task.
     """
-    if any(gap <= length for gap in written.gaps):
-        raise failure(location, f'{path}: a variable in the source of "{written.text}" has no value', _UNSET_REMEDY)
+    if any(gap <= length for gap in scalar.gaps):
+        raise failure(location, f'{path}: a variable in the source of "{scalar.text}" has no value', _UNSET_REMEDY)
     if not length:
         raise failure(
             location,
-            f'{path}: "{written.text}" has an empty source',
+            f'{path}: "{scalar.text}" has an empty source',
             "Put a volume name or a host path before the colon.",
         )
 
 
-def _named(location: FilePosition, path: str, key: str, volumes: Volumes) -> DeclaredVolume:
+def _declared_volume(location: FilePosition, path: str, key: str, volumes: Volumes) -> DeclaredVolume:
     if key not in volumes:
         remedy = did_you_mean(key, volumes) if volumes else f"Declare it at the top level: `volumes: {{{key}: }}`."
         raise failure(location, f'{path}: undefined volume "{key}"', remedy)
@@ -237,21 +237,21 @@ def _cluster_source(location: FilePosition, path: str, key: str, volumes: Volume
     if not key or key.startswith("group:"):
         problem = "volume groups are not supported" if key else "a mount of type cluster needs a source"
         raise failure(location, f"{path}: {problem}", "Name one volume as the source.")
-    name, volume, _ = _named(location, path, key, volumes)
+    name, volume, _ = _declared_volume(location, path, key, volumes)
     if volume is not None and volume.driver != CLUSTER:
         raise failure(location, f'{path}: "{key}" is not a cluster volume', "Give it `driver: cluster`.")
     return name, volume or EXISTING_VOLUME
 
 
-def _directory(location: FilePosition, path: str, source: str, sources: MountSources) -> str:
-    """Return the directory of the node, as an absolute path. Raises InvalidStackFile."""
+def _host_path(location: FilePosition, path: str, source: str, sources: MountSources) -> str:
+    """Return a bind mount's source as an absolute path on the node. Raises InvalidStackFile."""
     if not source:
         raise failure(location, f"{path}: a bind mount needs a source", _ABSOLUTE_PATH_REMEDY)
     if is_windows_path(source):
         return source
-    first, _, below = source.partition("/")
-    is_at_home = first == "~"
-    base = sources.home if is_at_home else sources.folder
+    first, _, rest = source.partition("/")
+    is_in_home = first == "~"
+    base = sources.home if is_in_home else sources.folder
     if not source.startswith("/") and not base.startswith("/"):  # local Windows paths never refer to a node
         raise failure(location, f'{path}: "{source}" is a relative path', _ABSOLUTE_PATH_REMEDY)
-    return source if source.startswith("/") else posixpath.normpath(f"{base}/{below if is_at_home else source}")
+    return source if source.startswith("/") else posixpath.normpath(f"{base}/{rest if is_in_home else source}")

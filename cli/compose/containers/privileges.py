@@ -44,9 +44,9 @@ def with_privileges(
     requested = ContainerSpec(image="any")
     for key, change, is_profile in _lenient_changes(service, read_text):
         try:
-            alone = change(ContainerSpec(image="any"))
-            raise_if_any(key, (*container_problems(alone), *task_problems(TaskSpec(alone))))
-            raise_if_any(key, tuning_problems(alone.tuning or Tuning(), Resources()))
+            changed = change(ContainerSpec(image="any"))
+            raise_if_any(key, (*container_problems(changed), *task_problems(TaskSpec(changed))))
+            raise_if_any(key, tuning_problems(changed.tuning or Tuning(), Resources()))
             requested = change(requested)
         except (SwarmError, OSError) as error:
             if is_profile:
@@ -79,11 +79,11 @@ def _reason(error: SwarmError | OSError, service: Section, key: str) -> str:
 def _lenient_changes(service: Section, read_text: ReadText) -> Iterator[tuple[str, Change, bool]]:
     """Yield each key that is set, its change, and whether that may select a security profile."""
     changes: dict[str, Change] = {
-        "privileged": lambda c: _confined(c, privileged=service.flag("privileged")),
+        "privileged": lambda c: _with_confinement(c, privileged=service.flag("privileged")),
         "devices": partial(_with_devices, service),
-        "shm_size": lambda c: _confined(c, shm_size_bytes=service.size("shm_size")),
-        "ipc": lambda c: _confined(c, ipc_namespace=_namespace(service, "ipc")),
-        "pid": lambda c: _confined(c, pid_namespace=service.text("pid")),
+        "shm_size": lambda c: _with_confinement(c, shm_size_bytes=service.size("shm_size")),
+        "ipc": lambda c: _with_confinement(c, ipc_namespace=_namespace(service, "ipc")),
+        "pid": lambda c: _with_confinement(c, pid_namespace=service.text("pid")),
         "domainname": lambda c: replace(c, domainname=service.text("domainname")),
         "cgroup_parent": lambda c: replace(c, tuning=Tuning(cgroup_parent=service.text("cgroup_parent"))),
     }
@@ -99,7 +99,7 @@ def _namespace(service: Section, key: str) -> str:
     return "" if service.text(key) == "private" else service.text(key)
 
 
-def _confined(container: ContainerSpec, **fields: object) -> ContainerSpec:
+def _with_confinement(container: ContainerSpec, **fields: object) -> ContainerSpec:
     return replace(container, confinement=replace(container.confinement or Confinement(), **fields))
 
 
@@ -112,7 +112,7 @@ def _with_devices(service: Section, container: ContainerSpec) -> ContainerSpec:
         return ":".join(filter(None, map(device.text, ("source", "target", "permissions"))))
 
     devices, requests = parse_devices(map(text_of, service.items("devices")))
-    return _confined(container, devices=devices, device_requests=requests)
+    return _with_confinement(container, devices=devices, device_requests=requests)
 
 
 def _with_option(service: Section, node: Node, read_text: ReadText, container: ContainerSpec) -> ContainerSpec:
@@ -136,15 +136,15 @@ def _requests(section: Section, key: str, warnings: Warnings) -> Iterator[Device
         return
     for entry in _entries(section, key):
         entry.check_keys(DEVICE_REQUEST, warnings)
-        driver, ids, wanted = entry.text("driver"), entry.texts("device_ids"), entry.texts("capabilities")
-        if key != "gpus" and not wanted:
+        driver, ids, caps = entry.text("driver"), entry.texts("device_ids"), entry.texts("capabilities")
+        if key != "gpus" and not caps:
             raise failure(entry.location, f"{entry.path} needs capabilities", "Write capabilities: [gpu].")
         if driver == CDI and not ids:
             raise failure(entry.location, f"{entry.path} has no device IDs", "Write device_ids: [VENDOR/CLASS=NAME].")
         count = _count(entry, "count") if entry.get("count") is not None else 0 if ids else ALL_DEVICES
         options = {name: value or "" for name, value, _ in entry.pairs("options")}
         if count or ids:
-            yield DeviceRequest(driver, count, ids, tuple(dict.fromkeys((*wanted, *[GPU] * (key == "gpus")))), options)
+            yield DeviceRequest(driver, count, ids, tuple(dict.fromkeys((*caps, *[GPU] * (key == "gpus")))), options)
 
 
 def _count(section: Section, key: str) -> int:

@@ -18,7 +18,7 @@ from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.spec import SecretReference
 
 ReadText = Callable[[str], str]
-"""Return the text of a file that the stack file names; relative paths count from its directory. Raises OSError."""
+"""Return the text of a file that the stack file names; relative paths start at its directory. Raises OSError."""
 
 
 class _Variable(NamedTuple):
