@@ -125,8 +125,8 @@ def refusal_of_destination(
 def choose_destination(snapshot: Snapshot, names: Collection[str], source_node_id: str) -> str:
     """Return the id of the best node for the volumes other than the source, or "" if none can take them.
 
-    If other volumes of the same tasks have gone to a node that is up, only that node qualifies: the tasks could not start elsewhere.
-    Otherwise it is the node with the fewest volumes, including those on their way to it, and tasks.
+    If other volumes of the same tasks have gone to a node that is up, the tasks can start only there. Otherwise it is
+    the node with the fewest volumes, including those on their way to it, and tasks.
     """
     if volumes := _cluster_records(snapshot, names):
         nodes = ClusterNodes(snapshot)

@@ -419,7 +419,7 @@ def payload_ids_of(task: TaskSpec) -> list[str]:
 
 
 def reservations_of(task: TaskSpec) -> Resources:
-    """Return what a task reserves on its node: the peak need of its containers for each resource.
+    """Return what a task reserves on its node: its containers' peak need of each resource.
 
     That is the main container with all sidecars, or an init container with the sidecars that start before it.
     """

@@ -122,7 +122,7 @@ class Agent:
             self._network_task = group.create_task(self._context.network.run(), name="network")
 
     async def resumed(self) -> None:
-        """Return once the journal's tasks and containers are loaded. Assignments and status reports must wait for that."""
+        """Return once the journal's tasks and containers are loaded. Assignments and reports must wait for that."""
         await self._resumed.wait()
 
     # -- assignments

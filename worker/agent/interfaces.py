@@ -25,7 +25,7 @@ class DependencyStore(Protocol):
 class SecretFilesPort(DependencyStore, Protocol):
     """Stores the contents of secrets and configs, and writes them as files. See `worker/secrets/files.py`.
 
-    `values` are those of the placeholders. `container` names an init container or sidecar; "" is the main container.
+    `values` are the placeholders' values. `container` names an init container or sidecar; "" is the main container.
     """
 
     async def write(
@@ -48,7 +48,7 @@ class SecretFilesPort(DependencyStore, Protocol):
         """Remove a task's files, if it has any."""
 
     async def remove_everything(self) -> None:
-        """Forget all contents and remove all files: the node leaves its cluster."""
+        """Forget all contents and remove all files, when the node leaves its cluster."""
 
 
 class TaskVolumesPort(Protocol):
@@ -74,10 +74,10 @@ class NoTaskVolumes:
         )
 
     async def remove(self, task_id: str) -> None:
-        """There are none."""
+        """There is nothing to remove."""
 
     async def keep_only(self, task_ids: Collection[str]) -> None:
-        """There are none."""
+        """There is nothing to remove."""
 
 
 class ImagePeersPort(Protocol):

@@ -41,7 +41,7 @@ class LeftBehindCheck:
         error = left_behind_error()
         if self._clock.monotonic() >= self._check_at:
             self._check_at = self._clock.monotonic() + RECHECK_SECONDS
-            verdicts = set(await asyncio.gather(*(_ask(address, own) for address in self._managers())))
+            verdicts = set(await asyncio.gather(*(_check_manager(address, own) for address in self._managers())))
             self._is_left_behind = verdicts - {None} == {True}
             if self._is_left_behind:
                 log.error(error.message, remedy=error.remedy)
@@ -55,8 +55,8 @@ def is_left_behind(own: Certificates, *, manager_certificate: bytes, manager_bun
     return is_same_cluster and not is_mutual
 
 
-async def _ask(api_address: str, own: Certificates) -> bool | None:
-    """Return one manager's verdict, or None if no manager answers there."""
+async def _check_manager(api_address: str, own: Certificates) -> bool | None:
+    """Return `is_left_behind` for one manager, or None if no manager answers at the address."""
     # Imported late: a healthy node never needs it.
     from pyswarm.worker.agent.enroll import download_bundle, presented_certificate, split_address
 

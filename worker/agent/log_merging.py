@@ -1,4 +1,4 @@
-"""Read the logs of a task that has init containers or sidecars: all of them, merged in the order of their times.
+"""Read the logs of all containers of a task with init containers or sidecars, merged by timestamp.
 
 `log_reading.py` reads each one. When following, a container's log is opened for each of its runs, until the task ends.
 """
@@ -39,13 +39,13 @@ class NodeTasks(Protocol):
 
 
 class TaskLogReader:
-    def __init__(self, runtime: RuntimePort, arrivals: ContainerWaiter, tasks: NodeTasks) -> None:
+    def __init__(self, runtime: RuntimePort, waiter: ContainerWaiter, tasks: NodeTasks) -> None:
         self._runtime = runtime
-        self._arrivals = arrivals
+        self._waiter = waiter
         self._tasks = tasks
 
     async def read(self, task_id: str, options: pb.LogOptions, emit: Emit) -> None:
-        """Pass a task's output to `emit`. `options.tail` counts for each container."""
+        """Pass a task's output to `emit`. `options.tail` applies to each container."""
         tasks = self._tasks
         # A subscription may arrive before the task's assignment.
         while options.follow and tasks.task_spec(task_id) is None and tasks.container(task_id) is None:
@@ -55,7 +55,7 @@ class TaskLogReader:
         selected = {name: id for name, id in ids if options.container in ("", name)}
         if not spec.companions:
             if selected:
-                async for message in read_log(self._runtime, self._arrivals, task_id, options):
+                async for message in read_log(self._runtime, self._waiter, task_id, options):
                     await emit(message)
         elif options.follow:
             logs = [self._follow(task_id, name, id, options) for name, id in selected.items()]
@@ -67,16 +67,16 @@ class TaskLogReader:
             await merge_logs(logs, emit, idle_seconds=math.inf)
 
     async def _read(self, task_id: str, name: str, id: str, options: pb.LogOptions) -> AsyncIterator[pb.LogMessage]:
-        async for message in read_log(self._runtime, self._arrivals, task_id, options, container_id=id):
+        async for message in read_log(self._runtime, self._waiter, task_id, options, container_id=id):
             message.container = name
             yield message
 
-    async def _follow(self, task_id: str, name: str, id: str, wanted: pb.LogOptions) -> AsyncIterator[pb.LogMessage]:
-        options = pb.LogOptions(follow=True, tail=wanted.tail, since=wanted.since, until=wanted.until)
+    async def _follow(self, task_id: str, name: str, id: str, requested: pb.LogOptions) -> AsyncIterator[pb.LogMessage]:
+        options = pb.LogOptions(follow=True, tail=requested.tail, since=requested.since, until=requested.until)
         if not self._started_at(id):
             options.tail = -1  # all of its lines are new to the subscriber
-        since, run = max(wanted.since, SYSTEM_CLOCK.now()) if options.tail >= 0 else wanted.since, 0.0
-        while run := await self._next_run(task_id, id, after=run, until=wanted.until):
+        since, run = max(requested.since, SYSTEM_CLOCK.now()) if options.tail >= 0 else requested.since, 0.0
+        while run := await self._next_run(task_id, id, after=run, until=requested.until):
             async for message in self._read(task_id, name, id, options):
                 yield message
                 if message.note:
@@ -115,14 +115,14 @@ async def merge_logs(logs: Sequence[AsyncIterator[pb.LogMessage]], emit: Emit, *
             group.create_task(source.read(log, emit), name="read-container-log")
         while sources := [source for source in sources if not source.has_ended]:
             changed.clear()
-            filled = sorted((source for source in sources if source.chunks), key=lambda each: each.chunks[0].timestamp)
+            ready = sorted((source for source in sources if source.chunks), key=lambda s: s.chunks[0].timestamp)
             due_at = max((source.idle_at for source in sources if not source.chunks), default=0.0)
-            if filled and len(filled) < len(sources):
-                due_at = max(due_at, filled[0].held_until)
-            if filled and due_at <= now():
-                await emit(filled[0].take(until=filled[1].chunks[0].timestamp if len(filled) > 1 else math.inf))
+            if ready and len(ready) < len(sources):
+                due_at = max(due_at, ready[0].held_until)
+            if ready and due_at <= now():
+                await emit(ready[0].take(until=ready[1].chunks[0].timestamp if len(ready) > 1 else math.inf))
                 continue
-            timer = asyncio.get_running_loop().call_at(due_at, changed.set) if filled and due_at < math.inf else None
+            timer = asyncio.get_running_loop().call_at(due_at, changed.set) if ready and due_at < math.inf else None
             await changed.wait()
             if timer is not None:
                 timer.cancel()

@@ -1,6 +1,4 @@
-"""Read one container's log for a subscriber. When following, wait for a container that is about to be created and for
-a restarting runtime; no line is sent twice.
-"""
+"""Read one container's log for a subscriber. Following waits for a new container or a restarting runtime."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -20,43 +18,40 @@ class ContainerWaiter:
     def __init__(self, runtime: RuntimePort) -> None:
         self._runtime = runtime
         self._awaited: dict[str, set[asyncio.Event]] = {}
-        self._is_wanted = asyncio.Event()
+        self._has_waiters = asyncio.Event()
 
     async def wait(self, container_id: str) -> None:
         """Wait until a container exists. It may already be removed again on return."""
-        event, others = asyncio.Event(), self._awaited.setdefault(container_id, set())
-        others.add(event)
-        self._is_wanted.set()
+        event, waiters = asyncio.Event(), self._awaited.setdefault(container_id, set())
+        waiters.add(event)
+        self._has_waiters.set()
         try:
             await event.wait()
         finally:
-            others.discard(event)
-            if not others and self._awaited.get(container_id) is others:
+            waiters.discard(event)
+            if not waiters and self._awaited.get(container_id) is waiters:
                 del self._awaited[container_id]
 
     async def run(self) -> None:
         """Watch until cancelled."""
         while True:
-            await self._is_wanted.wait()
+            await self._has_waiters.wait()
             try:
                 async for container in self._runtime.watch():
                     if not container.removed:
                         for event in self._awaited.pop(container.id, ()):
                             event.set()
                     if not self._awaited:
-                        self._is_wanted.clear()
+                        self._has_waiters.clear()
                         break
             except SwarmError:  # the runtime is being restarted
                 await asyncio.sleep(RETRY_SECONDS)
 
 
 async def read_log(
-    runtime: RuntimePort, arrivals: ContainerWaiter, task_id: str, options: pb.LogOptions, *, container_id: str = ""
+    runtime: RuntimePort, waiter: ContainerWaiter, task_id: str, options: pb.LogOptions, *, container_id: str = ""
 ) -> AsyncIterator[pb.LogMessage]:
-    """Yield the output of a task's main container or a companion, many lines per message.
-
-    An error ends it with a note.
-    """
+    """Yield the output of one of a task's containers, in batches and without duplicates. An error ends it with a note."""
     sent, tail, since = LogDeduplicator(), options.tail, options.since
     while True:
         try:
@@ -66,9 +61,9 @@ async def read_log(
                 # A runtime of an older version sends a line at a time.
                 single_line = [LogLines(timestamp=record.timestamp, stream=record.stream, data=record.data)]
                 message = pb.LogMessage(task_id=task_id, pieces=record.pieces or single_line, details=record.details)
-                fresh = sent.filter_new(message) if options.follow else message
-                if fresh is not None:
-                    yield fresh
+                unsent = sent.filter_new(message) if options.follow else message
+                if unsent is not None:
+                    yield unsent
             return
         except SwarmError as error:
             if not options.follow or not isinstance(error, NotFound | Unavailable):
@@ -77,7 +72,7 @@ async def read_log(
             if isinstance(error, NotFound):
                 if sent.latest or container_id:
                     return  # it was removed meanwhile
-                await arrivals.wait(task_id)
+                await waiter.wait(task_id)
             else:
                 await asyncio.sleep(RETRY_SECONDS)
         if sent.latest:

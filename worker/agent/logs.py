@@ -45,8 +45,8 @@ class LogPublisher:
         """`has_contact` is set while this node has a session; without one it gets no subscriptions."""
         self._pool = pool
         self._has_contact = has_contact
-        self._arrivals = ContainerWaiter(runtime)
-        self._reader = TaskLogReader(runtime, self._arrivals, tasks)
+        self._waiter = ContainerWaiter(runtime)
+        self._reader = TaskLogReader(runtime, self._waiter, tasks)
         self._paths = PathQueryHandler()
         self._relay = relay
 
@@ -66,7 +66,7 @@ class LogPublisher:
         stub = logs_pb2_grpc.LogBrokerStub(self._pool.channel())
         request = pb.ListenSubscriptionsRequest(answers_paths=True, answers_relays=self._relay is not None)
         async with asyncio.TaskGroup() as group:
-            arrivals = group.create_task(self._arrivals.run(), name="log-arrivals")
+            waiter = group.create_task(self._waiter.run(), name="log-arrivals")
             try:
                 async for subscription in stub.ListenSubscriptions(request):
                     if subscription.HasField("relay") and self._relay is not None:
@@ -83,7 +83,7 @@ class LogPublisher:
                     serving.setdefault(subscription.id, set()).add(task)
                     task.add_done_callback(partial(_forget, serving, subscription.id))
             finally:
-                arrivals.cancel()
+                waiter.cancel()
                 for tasks in serving.values():
                     for task in tasks:
                         task.cancel()
@@ -122,7 +122,7 @@ class LogPublisher:
 
 
 def _forget(serving: dict[str, set[asyncio.Task[None]]], subscription_id: str, ended: asyncio.Task[None]) -> None:
-    """Managers close only the subscriptions that a node still publishes for."""
+    """Forget a finished publisher, because managers close only the subscriptions that are still active."""
     tasks = serving.get(subscription_id, set())
     tasks.discard(ended)
     if not tasks:

@@ -33,12 +33,12 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
 def describe_volumes(
     volumes: Iterable[runtime_pb2.Volume], containers: Iterable[runtime_pb2.Container], sizes: Mapping[str, int]
 ) -> Iterator[pb.NodeVolume]:
-    service_of = {each.id: each.config.labels.get(_SERVICE_LABEL, "") for each in containers}
+    service_of = {c.id: c.config.labels.get(_SERVICE_LABEL, "") for c in containers}
     for volume in volumes:
         service_ids = {service_of.get(id, "") for id in volume.containers} - {""}
-        described = pb.NodeVolume(volume=volume, size_bytes=sizes.get(volume.name), service_ids=sorted(service_ids))
-        described.volume.ClearField("options")
-        yield described
+        message = pb.NodeVolume(volume=volume, size_bytes=sizes.get(volume.name), service_ids=sorted(service_ids))
+        message.volume.ClearField("options")
+        yield message
 
 
 def storage_totals(
@@ -49,9 +49,9 @@ def storage_totals(
 ) -> list[pb.StorageTotals]:
     layers_of = {image.id: image.layers for image in usage.images}
     totals = (
-        image_totals(layers_of, usage.layers, (each.image_id for each in containers)),
-        container_totals({each.id: ContainerView(each).state for each in containers}, usage.containers),
+        image_totals(layers_of, usage.layers, (container.image_id for container in containers)),
+        container_totals({c.id: ContainerView(c).state for c in containers}, usage.containers),
         volume_totals({vol.name: vol.containers for vol in volumes}, usage.volumes),
         cache_totals(cache),
     )
-    return [pb.StorageTotals(**each._asdict()) for each in totals]
+    return [pb.StorageTotals(**total._asdict()) for total in totals]

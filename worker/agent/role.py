@@ -33,8 +33,8 @@ class NodeRole:
         """`apply` asks pyswarmd to apply a role, and returns whether it has."""
         self._applied: RoleState | None = state
         """None while a request to pyswarmd is unanswered."""
-        self._wanted = state
-        self._is_wanted = asyncio.Event()
+        self._desired = state
+        self._desired_changed = asyncio.Event()
         self._apply = apply
         self._entropy = entropy
 
@@ -45,23 +45,23 @@ class NodeRole:
 
     def set_desired(self, state: RoleState) -> None:
         """Set the desired role, replacing any that has not been applied yet."""
-        if state != self._wanted:
+        if state != self._desired:
             log.info("desired role changed", role=state.role.name.lower(), promotions=state.promotions)
-            self._wanted = state
-        self._is_wanted.set()
+            self._desired = state
+        self._desired_changed.set()
 
     async def run(self) -> None:
         """Reconcile until cancelled."""
         attempt = 0
         while True:
-            if self._applied == self._wanted:
+            if self._applied == self._desired:
                 attempt = 0
-                self._is_wanted.clear()
-                await self._is_wanted.wait()
+                self._desired_changed.clear()
+                await self._desired_changed.wait()
                 continue
-            wanted, self._applied = self._wanted, None
-            if await self._apply(wanted):
-                self._applied = wanted
+            desired, self._applied = self._desired, None
+            if await self._apply(desired):
+                self._applied = desired
             else:
                 await asyncio.sleep(BACKOFF.delay_seconds(attempt, self._entropy.uniform(0, 1)))
                 attempt += 1

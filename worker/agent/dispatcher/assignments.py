@@ -96,8 +96,8 @@ def read_assignments(message: pb.AssignmentsMessage) -> AssignmentUpdate:
         networks=NetworkUpdate(
             is_complete=is_complete,
             place=from_message(network_updates["place"][-1], LocalNodeInfo) if network_updates["place"] else None,
-            networks=tuple(from_message(each, NetworkViewUpdate) for each in network_updates["network"]),
-            mesh=tuple(from_message(each, MeshViewUpdate) for each in network_updates["mesh"]),
+            networks=tuple(from_message(view, NetworkViewUpdate) for view in network_updates["network"]),
+            mesh=tuple(from_message(view, MeshViewUpdate) for view in network_updates["mesh"]),
             gone_networks=tuple(id for kind, id in withdrawn if kind == "network"),
             is_mesh_gone=any(kind == "mesh" for kind, _ in withdrawn),
         ),

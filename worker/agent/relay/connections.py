@@ -61,7 +61,7 @@ def _namespace_of(container: runtime_pb2.Container) -> Path:
 def _connect_locally(port: int) -> socket.socket:
     """Connect to an address of this thread's network namespace. Raises the error of the first address."""
     failures: list[OSError] = []
-    for address in dict.fromkeys(("127.0.0.1", "::1", *(each.address for each in machine_addresses()))):
+    for address in dict.fromkeys(("127.0.0.1", "::1", *(entry.address for entry in machine_addresses()))):
         try:
             connection = socket.create_connection((address, port), CONNECT_SECONDS)
         except TimeoutError:

@@ -149,7 +149,7 @@ async def _exec_inputs(first: runtime_pb2.ExecInput, inputs: Inputs) -> AsyncIte
 
 
 async def _copy_process_output(call: Any, outbox: Outbox, *, is_detached: bool) -> None:
-    """The exit status is the runtime's last message, after both outputs have ended, and the outbox keeps the order."""
+    """Copy a process's output to the outbox. The exit status comes last, after both output streams have ended."""
     is_complete = False
     try:
         async for output in call:

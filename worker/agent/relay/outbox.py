@@ -16,16 +16,16 @@ class Outbox:
     """Holds about one chunk; beyond that, `put` blocks."""
 
     def __init__(self) -> None:
-        self._waiting: deque[tuple[str, bytes] | pb.RelayOutput] = deque()
+        self._queue: deque[tuple[str, bytes] | pb.RelayOutput] = deque()
         """Data with its field's name, or any other message."""
-        self._waiting_bytes = 0
+        self._queued_bytes = 0
         self._has_messages = asyncio.Event()
         self._has_room = asyncio.Event()
         self._is_closed = False
 
     async def put(self, message: pb.RelayOutput) -> None:
         await self._wait_for_room()
-        self._waiting.append(message)
+        self._queue.append(message)
         self._has_messages.set()
 
     async def put_data(self, field: str, data: bytes) -> None:
@@ -33,43 +33,43 @@ class Outbox:
         for start in range(0, len(data), CHUNK_BYTES):
             await self._wait_for_room()
             chunk = data[start : start + CHUNK_BYTES]
-            self._waiting.append((field, chunk))
-            self._waiting_bytes += len(chunk)
+            self._queue.append((field, chunk))
+            self._queued_bytes += len(chunk)
             self._has_messages.set()
 
     def close(self, *, last: pb.RelayOutput | None = None) -> None:
         """End `messages` after the queued ones and `last`. Never blocks."""
         if last is not None:
-            self._waiting.append(last)
+            self._queue.append(last)
         self._is_closed = True
         self._has_messages.set()
 
     async def messages(self) -> AsyncIterator[pb.RelayOutput]:
-        while self._waiting or not self._is_closed:
-            if self._waiting:
+        while self._queue or not self._is_closed:
+            if self._queue:
                 yield self._take()
             else:
                 self._has_messages.clear()
                 await self._has_messages.wait()
 
     async def _wait_for_room(self) -> None:
-        while self._waiting_bytes >= CHUNK_BYTES or len(self._waiting) >= _MESSAGES_MAX:
+        while self._queued_bytes >= CHUNK_BYTES or len(self._queue) >= _MESSAGES_MAX:
             self._has_room.clear()
             await self._has_room.wait()
 
     def _take(self) -> pb.RelayOutput:
         self._has_room.set()
-        first = self._waiting.popleft()
+        first = self._queue.popleft()
         if not isinstance(first, tuple):
             return first
         field, parts, size = first[0], [first[1]], len(first[1])
-        while self._waiting and isinstance(following := self._waiting[0], tuple):
-            if following[0] != field or size + len(following[1]) > CHUNK_BYTES:
+        while self._queue and isinstance(item := self._queue[0], tuple):
+            if item[0] != field or size + len(item[1]) > CHUNK_BYTES:
                 break
-            self._waiting.popleft()
-            parts.append(following[1])
-            size += len(following[1])
-        self._waiting_bytes -= size
+            self._queue.popleft()
+            parts.append(item[1])
+            size += len(item[1])
+        self._queued_bytes -= size
         return _data_message(field, b"".join(parts))
 
 

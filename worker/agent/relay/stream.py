@@ -21,18 +21,18 @@ async def serve_stream(channel: grpc.aio.Channel, stream_id: str, perform: Perfo
     """Return when the manager ends the stream, which cancels `perform`. Raises SwarmError if the stream breaks."""
     stub, metadata = relay_pb2_grpc.RelayAgentStub(channel), ((STREAM_ID_KEY, stream_id),)
     outbox, failure = Outbox(), None
-    receiving = stub.ReceiveInput(pb.ReceiveRelayInputRequest(), metadata=metadata)
+    input_call = stub.ReceiveInput(pb.ReceiveRelayInputRequest(), metadata=metadata)
     try:
         async with asyncio.TaskGroup() as group:
-            working = group.create_task(_perform(perform, aiter(receiving), outbox), name="relayed-operation")
+            operation = group.create_task(_perform(perform, aiter(input_call), outbox), name="relayed-operation")
             try:
                 await stub.SendOutput(outbox.messages(), metadata=metadata)
             except SwarmError as error:
                 # Raised after the task group, which would wrap it.
                 failure = error
-            working.cancel()
+            operation.cancel()
     finally:
-        receiving.cancel()
+        input_call.cancel()
         outbox.close()
     if failure is not None:
         raise failure

@@ -84,15 +84,15 @@ def _next_in_order(main: pb.Container | None, companions: Sequence[CompanionStat
     for index, companion in enumerate(companions):
         has_successor_started = index < last_started
         if companion.is_sidecar:
-            step = _next_of_sidecar(companion, has_successor_started=has_successor_started)
+            step = _sidecar_step(companion, has_successor_started=has_successor_started)
         else:
-            step = None if has_successor_started else _next_of_init_container(companion.container)
+            step = None if has_successor_started else _init_container_step(companion.container)
         if step is not None:
             return CompanionStep(step, index)
     return None
 
 
-def _next_of_init_container(container: pb.Container | None) -> Step | None:
+def _init_container_step(container: pb.Container | None) -> Step | None:
     # A companion whose container is gone is not recreated, because it may have run.
     if container is None:
         return Step.COMPANION_FAILED
@@ -103,7 +103,7 @@ def _next_of_init_container(container: pb.Container | None) -> Step | None:
     return Step.COMPANION_FAILED if container.exit_code or container.error else None
 
 
-def _next_of_sidecar(sidecar: CompanionState, *, has_successor_started: bool) -> Step | None:
+def _sidecar_step(sidecar: CompanionState, *, has_successor_started: bool) -> Step | None:
     if sidecar.container is None:
         return Step.COMPANION_FAILED
     if sidecar.is_restarting:
@@ -118,7 +118,7 @@ def _next_of_sidecar(sidecar: CompanionState, *, has_successor_started: bool) ->
 
 
 def has_started(container: pb.Container | None) -> bool:
-    """Whether it runs or has run. A sidecar whose restart failed is CREATED again, with the times of its last run."""
+    """Whether a container has started. After a failed restart a sidecar is CREATED again, with its old start time."""
     return container is not None and (container.state > pb.CREATED or bool(container.started_at))
 
 

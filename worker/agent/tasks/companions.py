@@ -49,7 +49,7 @@ class Companions:
             for member in members_of(record.accepted)[:-1]
         ]
         self._sidecars = [companion for companion in self._all if isinstance(companion, Sidecar)]
-        self.containers: Mapping[str, TaskContainer] = {each.member.id: each.container for each in self._all}
+        self.containers: Mapping[str, TaskContainer] = {c.member.id: c.container for c in self._all}
 
     @property
     def is_any_alive(self) -> bool:
@@ -99,8 +99,8 @@ class Companions:
         companion = self._all[index]
         if isinstance(companion, Sidecar):
             return companion.start_status()
-        steps = [each for each in self._all if isinstance(each, InitContainer)]
-        return f"running {companion.member.label}, {steps.index(companion) + 1} of {len(steps)}", ""
+        inits = [c for c in self._all if isinstance(c, InitContainer)]
+        return f"running {companion.member.label}, {inits.index(companion) + 1} of {len(inits)}", ""
 
     def first_unready(self) -> "Sidecar | None":
         return next((sidecar for sidecar in self._sidecars if not sidecar.state().is_ready), None)
@@ -136,7 +136,7 @@ class InitContainer(_Companion):
                 raise
             except SwarmError:
                 # The runtime also refuses if an earlier call, whose response was lost, has run it already.
-                current = next((each for each in await self._runtime.containers() if each.id == self.member.id), None)
+                current = next((c for c in await self._runtime.containers() if c.id == self.member.id), None)
                 if current is None or current.error or not has_started(current):
                     raise
                 self.container.observe_response(current)
@@ -146,7 +146,7 @@ class InitContainer(_Companion):
 
 
 class Sidecar(_Companion):
-    """Its start time identifies each run. The restart delay is in memory only."""
+    """A sidecar, whose runs are identified by their start times. The restart delay is kept in memory only."""
 
     def __init__(
         self,
@@ -227,8 +227,8 @@ class Sidecar(_Companion):
         self._stopping = group.create_task(self._stop_unhealthy(), name=f"stop-{self.member.id}")
 
     async def stop(self, remaining_seconds: float) -> None:
-        least_seconds = min(GRACE_AFTER_HOOK_SECONDS, self.member.spec.stop_grace_period_seconds)
-        await self._stop(self.container, max(remaining_seconds, least_seconds))
+        min_seconds = min(GRACE_AFTER_HOOK_SECONDS, self.member.spec.stop_grace_period_seconds)
+        await self._stop(self.container, max(remaining_seconds, min_seconds))
 
     def end_supervision(self) -> None:
         self._is_supervised = False

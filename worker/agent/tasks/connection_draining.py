@@ -18,7 +18,7 @@ _POLL_SECONDS = 1.0
 async def drain_connections(
     accepted: Accepted, container: TaskContainer, network: NetworkPort, *, may_wait: Callable[[], bool]
 ) -> None:
-    """The deadline here matters only while the managers are unreachable."""
+    """Wait for the task's connections to close. The local deadline matters only while the managers are unreachable."""
     request, now = network_request_of(accepted), asyncio.get_running_loop().time
     if request.on_proxy_network is None or container.latest is None:
         return

@@ -69,15 +69,15 @@ class TaskContainer:
     async def start_new_run(self) -> None:
         """Start a container that may have run before, so its state alone cannot show which report is newer."""
         assert self.latest is not None
-        before = self.latest.started_at
+        previous_start = self.latest.started_at
         response = await self._runtime.start(self.id)
         if self.latest is not None and self.latest.started_at != response.started_at:
             self.observe(response)
-        if response.started_at != before:
-            self._superseded_run = before
+        if response.started_at != previous_start:
+            self._superseded_run = previous_start
 
     async def wait_for_end(self, seconds: float) -> None:
-        """Wait until it has ended by itself, at most `seconds`."""
+        """Wait up to `seconds` for the container to end by itself."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._ended.wait()
@@ -88,28 +88,28 @@ class TaskContainer:
             await self._runtime.kill(self.id, name)
 
     async def end(self, spec: ContainerSpec, *, grace_seconds: float | None = None) -> None:
-        """Stop it within the given grace period, by default the spec's. The hook only runs if it is still running."""
-        clock = asyncio.get_running_loop()
+        """Stop the container within the grace period, by default the spec's. The hook runs only if it has not ended."""
+        loop = asyncio.get_running_loop()
         grace = spec.stop_grace_period_seconds if grace_seconds is None else grace_seconds
-        ends_at = clock.time() + grace
+        ends_at = loop.time() + grace
         if spec.pre_stop and not self._ended.is_set():
             self._report_wait(f"running its pre-stop hook, for up to {round(grace, 1):g} s")
             await self._run_hook(spec.pre_stop, grace)
-            grace = max(min(GRACE_AFTER_HOOK_SECONDS, grace), ends_at - clock.time())
+            grace = max(min(GRACE_AFTER_HOOK_SECONDS, grace), ends_at - loop.time())
         self._report_wait(f"waiting up to {round(grace, 1):g} s for it to exit (stop grace period)")
         await self.stop(grace)
 
     async def stop(self, grace_seconds: float) -> None:
-        """Stop it without running its hook."""
+        """Stop the container without running its pre-stop hook."""
         self.observe(await self._runtime.stop(self.id, grace_seconds=grace_seconds))
 
     async def _run_hook(self, args: Sequence[str], seconds: float) -> None:
         """A failing hook is logged and does not prevent the stop."""
         try:
-            done = await self._runtime.execute(self.id, args, timeout_seconds=seconds)
+            result = await self._runtime.execute(self.id, args, timeout_seconds=seconds)
         except SwarmError as error:
             log.warning("failed to run the pre-stop hook", container=self.id, reason=error.message)
             return
-        if done.exit_code or done.timed_out:
-            how = "timed out" if done.timed_out else f"exit code {done.exit_code}"
-            log.warning("the pre-stop hook failed", container=self.id, reason=how, output=done.output[-200:])
+        if result.exit_code or result.timed_out:
+            reason = "timed out" if result.timed_out else f"exit code {result.exit_code}"
+            log.warning("the pre-stop hook failed", container=self.id, reason=reason, output=result.output[-200:])

@@ -29,10 +29,9 @@ def container_config(
     files: Sequence[Mount] = (),
     member: TaskMember | None = None,
 ) -> pb.ContainerConfig:
-    """Return the runtime's configuration for a container, by default the main one, of a task that has `joined` its
-    networks.
+    """Return the runtime's configuration for one of a task's containers, by default the main one.
 
-    `files` are mounted besides what the spec asks for: its secrets and configs.
+    `joined` describes the task's networks. `files` are the mounts of its secrets and configs.
     """
     task, member = accepted.task, member or members_of(accepted)[-1]
     spec = expand_spec(member.spec, template_values(accepted, node_id, node, joined.address))
@@ -108,9 +107,9 @@ def _docker_labels(accepted: Accepted, node_id: str) -> dict[str, str]:
 
 
 def _extra_hosts(spec: ContainerSpec, hostname: str, joined: Joined) -> list[str]:
-    """A container that cannot reach its node gets no hosts entry for it."""
-    named = (host.partition(":") for host in spec.extra_hosts)
-    hosts = [(name, joined.gateway if address == HOST_GATEWAY else address) for name, _, address in named]
+    """Return the container's hosts entries. `host-gateway` is dropped if the container cannot reach its node."""
+    entries = (host.partition(":") for host in spec.extra_hosts)
+    hosts = [(name, joined.gateway if address == HOST_GATEWAY else address) for name, _, address in entries]
     # Clustered programs advertise to each other the address that their hostname resolves to.
     return [f"{name}:{address}" for name, address in (*hosts, (hostname, joined.address)) if address]
 

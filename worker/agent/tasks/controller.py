@@ -69,7 +69,7 @@ class TaskController:
         self._is_assigned = True
         self._remark = ""
         # Ports that were published before the agent restarted are still published.
-        self._is_open = accepts_connections(accepted)
+        self._are_ports_open = accepts_connections(accepted)
         self._finished = asyncio.Event()
         if self._record.state.is_terminal:
             self._finished.set()
@@ -187,7 +187,7 @@ class TaskController:
             must_release=self._resources.needs_release,
             health=checks.health,
             is_ready=is_ready,
-            is_open=self._is_open,
+            is_open=self._are_ports_open,
         )
 
     async def _step_with_companions(self, companions: Companions, checks: Checks, group: asyncio.TaskGroup) -> bool:
@@ -210,7 +210,7 @@ class TaskController:
                 self._wait_to_start(*unready.start_status())
                 return False
             case Step.SHUT, None if unready is not None:
-                await self._shut(unready.unready_reason())
+                await self._mark_not_ready(unready.unready_reason())
             case Step.START_COMPANION, int(index):
                 return await self._start_companion(companions, index)
             case Step.STOP_SIDECAR, int(index):
@@ -255,7 +255,7 @@ class TaskController:
                 await self._publish_ports()
                 self._record.record_readiness("ready again", is_shut=False, container=self._container.latest)
             case Step.SHUT:
-                await self._shut(checks.failure_output)
+                await self._mark_not_ready(checks.failure_output)
             case Step.UNHEALTHY:
                 await self._stop_unhealthy(checks.failure_output)
             case Step.STOP:
@@ -285,8 +285,7 @@ class TaskController:
             return
         if (pulled := prepared.images.get(self.task_id)) is not None:
             self._health.image = pulled.image
-            remark = pulled.remark or next((each.remark for each in prepared.images.values() if each.remark), "")
-            self._remark = remark
+            self._remark = pulled.remark or next((i.remark for i in prepared.images.values() if i.remark), "")
         self._container.observe_response(prepared.containers[self.task_id])
         if self._companions is not None:
             self._companions.take_prepared(prepared)
@@ -319,18 +318,18 @@ class TaskController:
         return True
 
     async def _start(self, checks: Checks) -> None:
-        is_gated = checks.exist
+        has_checks = checks.exist
         if self._record.state < TaskState.STARTING:
-            self._record_state(TaskState.STARTING, as_wait(checks.start_status()[0]) if is_gated else "starting")
+            self._record_state(TaskState.STARTING, as_wait(checks.start_status()[0]) if has_checks else "starting")
         exposed = self._health.image.exposed_tcp_ports if self._health.image is not None else ()
         routed = self._context.network.routed_ports(self._record.accepted.task.service_id)
-        expected = frozenset() if is_gated else expected_ports(self._record.accepted, exposed, routed=routed)
+        expected = frozenset() if has_checks else expected_ports(self._record.accepted, exposed, routed=routed)
         # Before the start, so that an unavailable port does not waste a container start.
         self._wait.begin("publishing its ports")
         await self._choose_host_ports()
         if expected or self._companions is not None:
             await self._context.network.check(published_ports(self._record.accepted))
-        elif not is_gated:
+        elif not has_checks:
             await self._publish_ports()
         # A task runs only once: the start of its container must be on disk, even after a power failure.
         self._wait.begin("waiting for the node's disk")
@@ -356,13 +355,13 @@ class TaskController:
 
     async def _publish_ports(self) -> None:
         await self._context.network.publish(self.task_id, published_ports(self._record.accepted))
-        self._is_open = True
+        self._are_ports_open = True
 
     async def _unpublish_ports(self) -> None:
         await self._context.network.unpublish(self.task_id)
-        self._is_open = False
+        self._are_ports_open = False
 
-    async def _shut(self, output: str) -> None:
+    async def _mark_not_ready(self, output: str) -> None:
         await self._unpublish_ports()
         self._record.record_readiness(
             ReasonCode.NOT_READY.of(output=output), is_shut=True, container=self._container.latest
@@ -382,8 +381,8 @@ class TaskController:
                 await container.stop(self._main.spec.stop_grace_period_seconds)
 
     async def _stop(self) -> None:
-        # Remove it from the rules first: new connections go elsewhere while existing ones finish.
-        was_open = self._is_open and self._record.state is TaskState.RUNNING
+        # Unpublish its ports first: new connections go elsewhere while existing ones finish.
+        was_open = self._are_ports_open and self._record.state is TaskState.RUNNING
         await self._unpublish_ports()
         self._end_checks()
         delay = drain_delay_seconds(self._record.accepted)
@@ -491,7 +490,7 @@ class TaskController:
         *,
         container: pb.Container | None = None,
     ) -> None:
-        """The status has the exit code of `container`, by default of the main one."""
+        """Record a state, with the exit code of `container` (by default the main container)."""
         self._wait.end()
         container = self._container.latest if container is None else container
         self._record.record_state(state, message, err, container=container, node_condition=node_condition)

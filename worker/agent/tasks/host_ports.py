@@ -20,13 +20,13 @@ async def choose_host_ports(accepted: Accepted, context: TaskContext) -> tuple[i
 
     The journal reserves the numbers against other tasks, so the caller must record them before it awaits anything.
     """
-    wanted = [port for port in accepted.ports if is_chosen_by_node(port)]
+    ports = [port for port in accepted.ports if is_chosen_by_node(port)]
     candidates = _candidates(accepted.task.id)
     while True:
-        taken = _taken(context)
-        chosen = [await _next_free(port.protocol, port.target_port, candidates, taken, context) for port in wanted]
+        taken = _ports_in_use(context)
+        chosen = [await _next_free(port.protocol, port.target_port, candidates, taken, context) for port in ports]
         # Another task may have chosen while this one was probing.
-        if _taken(context).isdisjoint(chosen):
+        if _ports_in_use(context).isdisjoint(chosen):
             return tuple(number for _, number in chosen)
 
 
@@ -36,10 +36,10 @@ def _candidates(task_id: str) -> Iterator[int]:
     return chain(FREE_PORTS[offset:], FREE_PORTS[:offset])
 
 
-def _taken(context: TaskContext) -> set[tuple[str, int]]:
+def _ports_in_use(context: TaskContext) -> set[tuple[str, int]]:
     live = (task for task in context.journal.load() if not task.status.state.is_terminal)
-    of_tasks = (port for task in live for port in published_ports(task))
-    return {(protocol, number) for protocol, number, _ in of_tasks}.union(context.network.mesh_ports())
+    task_ports = (port for task in live for port in published_ports(task))
+    return {(protocol, number) for protocol, number, _ in task_ports}.union(context.network.mesh_ports())
 
 
 async def _next_free(

@@ -65,7 +65,7 @@ class Images:
         return await pulls.outcome()
 
     async def for_task(self, reference: str) -> PulledImage:
-        """Like `fetch`. If a firewall blocks a cluster image, fall back to one loaded locally under its tag."""
+        """Like `fetch`. If a firewall blocks a cluster image, fall back to a local image with the same tag."""
         try:
             return await self._fetch_unless_stalled(reference)
         except SourcesUnreachable as error:
@@ -76,7 +76,7 @@ class Images:
             raise
 
     async def _fetch_unless_stalled(self, reference: str) -> PulledImage:
-        """As `fetch`, but cancel a pull that makes no progress if the node has the image."""
+        """Like `fetch`, but cancel a pull that makes no progress if the node has the image."""
 
         async def outcome() -> PulledImage | SwarmError | OSError:
             try:
@@ -101,7 +101,7 @@ class Images:
 
     async def _fallback(self, reference: str, status: PullStatus) -> PulledImage | None:
         try:
-            local = await self._local(reference)
+            local = await self._local_image(reference)
         except SwarmError as error:
             log.warning("failed to look up a local image", image=reference, reason=error.message)
             return None
@@ -138,7 +138,7 @@ class Images:
             try:
                 return await self._pull_with_each_login(reference, status)
             except SwarmError as error:
-                if (image := await self._local(reference)) is not None:
+                if (image := await self._local_image(reference)) is not None:
                     log.warning("falling back to the local image", image=reference, reason=error.message)
                     return image
                 if had_all_logins or not isinstance(error, NotFound | PermissionDenied):
@@ -147,7 +147,7 @@ class Images:
             await self.logins.is_complete.wait()
 
     async def _pull_with_each_login(self, reference: str, status: PullStatus) -> pb.Image:
-        """Try the next login, also one that has just arrived, while the registry refuses. Raises the first refusal.
+        """Try each login, including newly arrived ones, until the registry accepts one. Raises the first refusal.
 
         Some registries answer 404 to hide a repository from a caller who may not read it.
         """
@@ -164,11 +164,11 @@ class Images:
                 refusals[untried[0]] = error
         raise next(iter(refusals.values()))
 
-    async def _local(self, reference: str) -> pb.Image | None:
+    async def _local_image(self, reference: str) -> pb.Image | None:
         """Return the image that this node has by that name, preferably one that has the tag itself."""
         images = await self._runtime.images()
         matches = [
-            each for each in images if any(_matches_reference(name, reference) for name in (*each.references, each.id))
+            img for img in images if any(_matches_reference(name, reference) for name in (*img.references, img.id))
         ]
         return min(matches, key=lambda image: _lacks_tag(image, reference), default=None)
 

@@ -44,7 +44,7 @@ class Accepted(Struct, frozen=True, omit_defaults=True):
     service_name: str = ""
     status: TaskStatus = TaskStatus()
     is_shut: bool = False
-    """It runs but failed its readiness check: it gets no connections, even after a restart of the agent."""
+    """The task runs but failed its readiness check: it gets no connections, even after a restart of the agent."""
     boot: str = ""
     """For a task with companions: the machine's identity when it was prepared, which changes with each boot."""
 
@@ -79,13 +79,13 @@ class Journal:
 
     def write(self, accepted: Accepted) -> None:
         """Persist a task. Raises OSError if the write fails; the journal then keeps the previous version."""
-        known = self._live.get(accepted.task.id)
-        if known is not None and replace(known, status=accepted.status) == accepted:
+        stored = self._live.get(accepted.task.id)
+        if stored is not None and replace(stored, status=accepted.status) == accepted:
             self._append(_Line(accepted.task.id, status=accepted.status))
         else:
-            begin = self._size
+            offset = self._size
             self._append(_Line(accepted.task.id, accepted=accepted))
-            self._extents.setdefault(accepted.task.id, []).append((begin, self._size - begin))
+            self._extents.setdefault(accepted.task.id, []).append((offset, self._size - offset))
         self._live[accepted.task.id] = accepted
 
     def remove(self, task_id: str) -> None:
@@ -127,8 +127,8 @@ class Journal:
         # Not through the journal's descriptor, which is O_APPEND.
         file = os.open(self._path, os.O_WRONLY | _BINARY)
         try:
-            for begin, length in extents:
-                os.lseek(file, begin, os.SEEK_SET)
+            for offset, length in extents:
+                os.lseek(file, offset, os.SEEK_SET)
                 _write(file, encoded.ljust(length - 1) + b"\n")
         finally:
             os.close(file)
@@ -203,7 +203,7 @@ def _sync_data(file: int) -> None:
 
 def _write(file: int, data: bytes) -> int:
     """Write all of `data`; return its length."""
-    left = memoryview(data)
-    while left:
-        left = left[os.write(file, left) :]
+    remaining = memoryview(data)
+    while remaining:
+        remaining = remaining[os.write(file, remaining) :]
     return len(data)

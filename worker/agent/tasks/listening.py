@@ -24,7 +24,7 @@ WATCH_SECONDS_MAX = 30.0
 
 UNSERVED_WATCH_SECONDS_MIN = 0.05
 UNSERVED_WATCH_SECONDS_MAX = 10.0
-"""The same for a task that does not."""
+"""The same bounds for a task that does not serve all its ports."""
 
 _POLL_FIRST_SECONDS = 0.002
 _POLL_MAX_SECONDS = 0.1
@@ -59,7 +59,7 @@ class ListenerWatch:
         """Start polling, unless it has already started or ended."""
         if self._may_begin and self._container.is_running:
             self._may_begin = False
-            if await self._look() is not None:
+            if await self._poll() is not None:
                 self._watcher = group.create_task(self._watch())
 
     def end(self) -> None:
@@ -81,11 +81,11 @@ class ListenerWatch:
             before = self._record.status.listeners
             serves = before is not None and self._targets().issubset(before.ports)
             await asyncio.sleep(watch_interval_seconds(now() - changed_at, serves=serves))
-            if await self._look() is not None and self._record.status.listeners is not before:
+            if await self._poll() is not None and self._record.status.listeners is not before:
                 changed_at = now()
                 self._changed()
 
-    async def _look(self) -> Listeners | None:
+    async def _poll(self) -> Listeners | None:
         container = self._container.latest
         if container is None:
             return None
@@ -109,7 +109,7 @@ def watch_interval_seconds(unchanged_seconds: float, *, serves: bool) -> float:
 
 
 def differ(reported: Listeners | None, current: Listeners, targets: Collection[int]) -> bool:
-    """Whether a change is worth a write. Ports that come and go, as for FTP's data connections, are not."""
+    """Whether a change is worth reporting. Short-lived ports, such as FTP's data ports, are not."""
     if reported is None:
         return True
     reachable = set(reported.ports).symmetric_difference(current.ports)

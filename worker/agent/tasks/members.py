@@ -68,16 +68,16 @@ def companion_id(task_id: str, name: str) -> str:
     """Return the id of a companion's container.
 
     It is a hash because a name may be as long as the runtime allows an id to be, and because a prefix of the task's id
-    must keep meaning the main container alone.
+    must match only the main container.
     """
     return hashlib.sha256(f"{task_id}/{name}".encode()).hexdigest()[:_ID_LENGTH]
 
 
-def _with_task_settings(own: ContainerSpec, main: ContainerSpec) -> ContainerSpec:
+def _with_task_settings(companion: ContainerSpec, main: ContainerSpec) -> ContainerSpec:
     """Return a companion's spec with the task-wide settings from the main container's spec."""
     return replace(
-        own,
-        labels={**main.labels, **own.labels},
+        companion,
+        labels={**main.labels, **companion.labels},
         hostname=main.hostname,
         domainname=main.domainname,
         dns_servers=main.dns_servers,

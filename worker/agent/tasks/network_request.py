@@ -10,9 +10,7 @@ from pyswarm.worker.agent.tasks.journal import Accepted
 from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
 
 DRAIN_SECONDS_MIN = 0.1
-"""The minimum drain delay of a load-balanced task: its last connections reach the program, and short requests are
-answered, before it gets the stop signal.
-"""
+"""The minimum drain delay of a load-balanced task, so that its last short requests end before the stop signal."""
 
 ROUTED_DRAIN_SECONDS_MIN = 1.0
 """The proxy sends further requests on a connection for a short time after it has opened it."""
@@ -44,8 +42,8 @@ def published_ports(accepted: Accepted, mode: PublishMode | None = None) -> list
     if _built_in(accepted) == HOST:
         return []
     ports = with_host_ports(accepted.ports, accepted.status.host_ports)
-    wanted = (port for port in ports if port.published_port and mode in (None, port.publish_mode))
-    return [(port.protocol, port.published_port, port.target_port) for port in wanted]
+    selected = (port for port in ports if port.published_port and mode in (None, port.publish_mode))
+    return [(port.protocol, port.published_port, port.target_port) for port in selected]
 
 
 def is_load_balanced(accepted: Accepted) -> bool:
@@ -74,7 +72,7 @@ def expected_ports(accepted: Accepted, exposed: Collection[int], *, routed: Coll
     if routed:
         return frozenset(routed)
     published = [port.target_port for port in accepted.ports if port.protocol == "tcp"]
-    mapped = [each.target_port for on in accepted.spec.networks for each in on.port_map if each.protocol != "udp"]
+    mapped = [m.target_port for network in accepted.spec.networks for m in network.port_map if m.protocol != "udp"]
     return frozenset(published + mapped) or frozenset(() if accepted.spec.container_spec.command else exposed)
 
 

@@ -44,7 +44,7 @@ class TaskRecord:
 
     @property
     def unserved_ports(self) -> frozenset[int]:
-        """The ports that an update awaits and on which the task was not listening when it was last looked at."""
+        """The ports that an update waits for, and on which the task was not listening at the last poll."""
         wait, listeners = self.accepted.task.port_wait, self.status.listeners
         return frozenset(wait.ports).difference(listeners.ports) if wait and listeners else frozenset()
 
@@ -109,7 +109,7 @@ class TaskRecord:
         log_at_level("task state changed", task=self.task_id, state=state.name.lower(), **details)
 
     def report_wait_reason(self, reason: StateReason) -> None:
-        """Report what the task is waiting for in its current state. Not journaled: the next agent finds out itself."""
+        """Report what the task is waiting for in its current state. Not journaled: a restarted agent detects it again."""
         status = replace(self.status, message=_message_text(self.state, reason), err="", reason=reason)
         self.accepted = replace(self.accepted, status=status)
         self._report(self.task_id, status)
@@ -161,7 +161,7 @@ def accepts_connections(accepted: Accepted) -> bool:
 
 
 def boot_identity() -> str:
-    """Return what changes when this machine reboots. A node in a container may get its pid namespace's number again."""
+    """Return a value that changes at each boot. A node in a container may get the same pid namespace number again."""
     init = read_stat(1)
     return f"{machine_identity()} {init.start_ticks if init is not None else 0}"
 
@@ -181,14 +181,14 @@ def _with_files(current: TaskSpec, received: TaskSpec) -> TaskSpec | None:
     """Return the spec with the files that the managers sent; None if they are unchanged."""
     if (secrets_of(current), configs_of(current)) == (secrets_of(received), configs_of(received)):
         return None
-    sent = named_containers(received)
+    received_by_name = named_containers(received)
 
     def updated(before: ContainerSpec, after: ContainerSpec) -> ContainerSpec:
         return replace(before, secrets=after.secrets, configs=after.configs)
 
     companions = tuple(
-        replace(each, container_spec=updated(each.container_spec, sent.get(each.name, each.container_spec)))
-        for each in current.companions
+        replace(c, container_spec=updated(c.container_spec, received_by_name.get(c.name, c.container_spec)))
+        for c in current.companions
     )
     main = updated(current.container_spec, received.container_spec)
     return replace(current, container_spec=main, companions=companions)

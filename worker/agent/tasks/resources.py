@@ -90,7 +90,7 @@ class ImageResource:
         try:
             return await self._images.for_task(reference)
         except (NotFound, PermissionDenied) as error:
-            # Scripts look for Docker's words in `service ps`.
+            # Scripts look for Docker's wording in `service ps`.
             message = f"No such image: {reference}: {error.message}"
             raise type(error)(message, remedy=error.remedy, reason=error.reason) from error
 
@@ -298,9 +298,9 @@ class TaskResources:
     ) -> None:
         self._task_id = task_id
         self._companion_ids = companion_ids
-        self._all = kinds
-        self._held = len(kinds) if may_exist else 0
-        """How many of them may exist, counted from the first."""
+        self._kinds = kinds
+        self._prepared_count = len(kinds) if may_exist else 0
+        """How many of the resources may exist, counted from the first."""
         self.needs_release = may_exist
         """Whether any of these must be released when the task ends."""
         self._waiting: asyncio.Timeout | None = None
@@ -308,8 +308,8 @@ class TaskResources:
     async def prepare(self, task: Accepted, report_wait: Callable[[WaitReason], None]) -> Prepared | None:
         """Prepare all resources; return None if that was cancelled."""
         prepared = Prepared(report_wait=report_wait)
-        for number, resource in enumerate(self._all, start=1):
-            self._held = max(self._held, number)
+        for number, resource in enumerate(self._kinds, start=1):
+            self._prepared_count = max(self._prepared_count, number)
             self.needs_release |= not resource.outlives_task
             if not resource.is_cancellable:
                 prepared = await resource.prepare(task, prepared)
@@ -334,14 +334,14 @@ class TaskResources:
 
     async def release_after_exit(self) -> None:
         """Release what an ended task no longer needs."""
-        for resource in reversed(self._all[: self._held]):
+        for resource in reversed(self._kinds[: self._prepared_count]):
             if not resource.outlives_task:
                 await resource.release(self._task_id)
         self.needs_release = False
 
     async def release(self) -> None:
         """Release everything, including what the journal lost in a power failure."""
-        for resource in reversed(self._all):
+        for resource in reversed(self._kinds):
             await resource.release(self._task_id)
             if isinstance(resource, ContainerResource):
                 for container_id in reversed(self._companion_ids):

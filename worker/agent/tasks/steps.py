@@ -51,13 +51,13 @@ def next_step(
     """
     if state.is_terminal:
         return Step.RELEASE if must_release else Step.WAIT
-    runs = is_alive(container)
+    is_running = is_alive(container)
     has_ended = container is not None and container.state == pb.STOPPED
     if desired > TaskState.COMPLETE:
         # A container that exited before it could be stopped is reported with its real exit status.
         if has_ended and state is TaskState.RUNNING:
             return Step.RECORD_EXIT
-        return Step.STOP if runs else Step.CANCEL
+        return Step.STOP if is_running else Step.CANCEL
     if state < TaskState.ACCEPTED:
         return Step.ACCEPT
     if state < TaskState.READY or (state is TaskState.READY and container is None):
@@ -68,7 +68,7 @@ def next_step(
             return Step.RECORD_EXIT
         if desired < TaskState.RUNNING:
             return Step.WAIT
-        return _next_of_starting(health, is_ready=is_ready) if runs and state is TaskState.STARTING else Step.START
+        return _starting_step(health, is_ready=is_ready) if is_running and state is TaskState.STARTING else Step.START
     if container is None:
         return Step.LOST
     if has_ended:
@@ -80,7 +80,7 @@ def next_step(
     return Step.OPEN if is_ready else Step.SHUT
 
 
-def _next_of_starting(health: HealthState, *, is_ready: bool) -> Step:
+def _starting_step(health: HealthState, *, is_ready: bool) -> Step:
     """A running container becomes a RUNNING task only once its probes pass."""
     if health is HealthState.FAILING:
         return Step.UNHEALTHY
