@@ -102,9 +102,7 @@ DUPLICATE_POLL_SECONDS = 1.0
 
 class ManagerDaemon:
     def __init__(self, config: ManagerConfig, unlock_keys: Sequence[bytes] = ()) -> None:
-        """`unlock_keys`: candidate keys for unlocking this manager's state. In a new cluster, the initial
-        autolock key.
-        """
+        """`unlock_keys` are tried to unlock this manager's state. In a new cluster, it is the initial autolock key."""
         self._config = config
         self._unlock_keys = unlock_keys
         self._certificate_source: Source = config.paths.certificates
@@ -442,10 +440,10 @@ class ManagerDaemon:
     async def _lead(self, engine: RaftEngine, writer: Writer, term: int, after_outage: bool) -> None:
         """Run the leader's loops until cancelled."""
         log.info("leading", term=term)
-        parts: dict[str, Any] = {"store": self._store, "writer": writer, "clock": self._clock}
-        dispatcher = self._dispatcher = Dispatcher(entropy=SYSTEM_ENTROPY, after_outage=after_outage, **parts)
+        common: dict[str, Any] = {"store": self._store, "writer": writer, "clock": self._clock}
+        dispatcher = self._dispatcher = Dispatcher(entropy=SYSTEM_ENTROPY, after_outage=after_outage, **common)
         decision_thread = DecisionThread("decisions")
-        self._autoscaler = Autoscaler(usage=dispatcher.usage, offload=decision_thread, **parts)
+        self._autoscaler = Autoscaler(usage=dispatcher.usage, offload=decision_thread, **common)
         extra_loops = [
             dispatcher.run,
             self._autoscaler.run,
@@ -464,7 +462,7 @@ class ManagerDaemon:
                 offload=decision_thread,
                 extra_loops=extra_loops,
                 may_place=dispatcher.nodes.until_states_valid,
-                **parts,
+                **common,
             )
         finally:
             decision_thread.close()

@@ -166,8 +166,8 @@ class AuditLog:
 class AuditLogs:
     """The three logs of one manager.
 
-    They outlive a demotion, unlike the marker file beside the manager's Raft state. Logs without that marker are from an
-    earlier membership, perhaps in another cluster, and their numbers do not apply.
+    They outlive a demotion, unlike the marker file beside the manager's Raft state. Logs without that marker are from
+    an earlier membership, perhaps in another cluster, and their numbers do not apply.
     """
 
     def __init__(self, paths: NodePaths) -> None:

@@ -25,7 +25,7 @@ from pyswarm.manager.ca.root import certificate_time
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 LIFETIME_SLACK_SECONDS: Final = 600.0
-"""By how much a certificate may outlast a strict expiry: cfssl has its own clock, and rounds."""
+"""How much a certificate may outlast a strict expiry, since cfssl has its own clock and rounds times."""
 
 REMAINING_SECONDS_MIN: Final = 600.0
 
@@ -59,7 +59,7 @@ class _Response(Struct):
 
 
 def encode_request(csr_pem: str, profile: Profile) -> bytes:
-    """Return the body of a signing request for a well-formed CSR. Raises InvalidArgument if that contains names."""
+    """Return the body of a signing request for a well-formed CSR. Raises InvalidArgument if the CSR has names."""
     csr = x509.load_pem_x509_csr(csr_pem.encode())
     try:
         has_names = bool(csr.subject) or bool(csr.attributes)
@@ -184,7 +184,7 @@ def _verify_dates(certificate: x509.Certificate, now: float) -> None:
 
 
 def _extension(certificate: x509.Certificate, kind: type[_Extension]) -> _Extension | None:
-    return next((each.value for each in certificate.extensions if isinstance(each.value, kind)), None)
+    return next((ext.value for ext in certificate.extensions if isinstance(ext.value, kind)), None)
 
 
 def _format(time: datetime) -> str:

@@ -15,13 +15,13 @@ EXPIRY_WARNING_SECONDS: Final = 30 * _DAY_SECONDS
 
 
 def with_certificate_until(cluster: Cluster, end: float, *, now: float) -> Cluster:
-    """Return the cluster, with a record of a node certificate that outlasts the configured expiry.
+    """Record the expiry of a node certificate that outlasts the configured expiry, and return the cluster.
 
     A removed node stays on the blacklist only until its certificates have expired, so the cluster must know when.
     """
     if end <= max(now + cluster.spec.node_cert_expiry_seconds, cluster.older_certificates_until):
         return cluster
-    # With a day in reserve, this costs one write a day instead of one for each certificate.
+    # A day's margin means one write a day instead of one for each certificate.
     return replace(cluster, older_certificates_until=end + _DAY_SECONDS)
 
 

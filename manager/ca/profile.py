@@ -16,7 +16,7 @@ class Profile(Struct, frozen=True, kw_only=True):
     """A leaf's subject (O, OU, CN), subject alternative names (`hosts`), extended key usages and lifetime.
 
     An external CA takes usages and lifetime from its own configuration. It may add usages, and change the lifetime.
-    `has_strict_expiry`: the cluster does not look its holder up, so a certificate that lasts longer is refused.
+    With `has_strict_expiry`, a longer lifetime is refused, because the cluster never looks up the certificate's holder.
     """
 
     cluster_id: str
@@ -41,8 +41,8 @@ class Profile(Struct, frozen=True, kw_only=True):
         return [_general_name(host) for host in self.hosts]
 
     def usages(self) -> list[x509.ObjectIdentifier]:
-        wanted = {ExtendedKeyUsageOID.SERVER_AUTH: self.is_server, ExtendedKeyUsageOID.CLIENT_AUTH: self.is_client}
-        return [usage for usage, is_wanted in wanted.items() if is_wanted]
+        enabled = {ExtendedKeyUsageOID.SERVER_AUTH: self.is_server, ExtendedKeyUsageOID.CLIENT_AUTH: self.is_client}
+        return [usage for usage, is_enabled in enabled.items() if is_enabled]
 
 
 def node_profile(identity: NodeIdentity, *, expiry_seconds: float, serves: bool = True) -> Profile:

@@ -37,14 +37,14 @@ def renewal(snapshot: Snapshot, caller: Caller, role: Role, *, now: float) -> Pl
     since = caller.issued_at
     if role is not caller.role:
         since = issued_at if role is Role.MANAGER else 0.0
-    name = "manager_certificate_since" if role is Role.MANAGER else "agent_certificate_since"
-    is_known = snapshot.cluster is not None and can_store(snapshot, f"Node.{name}")
+    field = "manager_certificate_since" if role is Role.MANAGER else "agent_certificate_since"
+    is_storable = snapshot.cluster is not None and can_store(snapshot, f"Node.{field}")
     why = "its certificate is renewed"
     # If clocks were set back, the certificate issued now must still count as current.
     since = min(max(since, valid_since(node, role)), issued_at)
-    if not is_known or since == valid_since(node, role):
+    if not is_storable or since == valid_since(node, role):
         return Plan((Expect("node", node.id, node.version),), why=why)
-    return Plan((Update(replace(node, **{name: since})),), why=why)
+    return Plan((Update(replace(node, **{field: since})),), why=why)
 
 
 def certified_node(snapshot: Snapshot, node_id: str) -> Node:
@@ -55,7 +55,7 @@ def certified_node(snapshot: Snapshot, node_id: str) -> Node:
     return node
 
 
-def certified_role(node: Node, wanted: Role, *, shown: Role) -> Role:
+def certified_role(node: Node, requested: Role, *, shown: Role) -> Role:
     """Return the role for the node's next certificate.
 
     A manager certificate requires the node's stored role, not the desired role in its spec. The role manager changes
@@ -64,13 +64,13 @@ def certified_role(node: Node, wanted: Role, *, shown: Role) -> Role:
     joining the group: afterwards it is readable on the disk of a manager that may be locked.
 
     Args:
-        wanted: the role that the node requests; unset by older nodes, which have a single certificate.
+        requested: the role that the node requests; unset by older nodes, which have a single certificate.
         shown: the role of the certificate that the node presents.
 
     Raises:
         PermissionDenied: a manager certificate is requested, but not allowed for this node or certificate.
     """
-    role = wanted or node.role
+    role = requested or node.role
     if role is not Role.MANAGER:
         return Role.WORKER
     if node.description.runtime:

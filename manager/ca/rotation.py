@@ -52,14 +52,14 @@ def start(snapshot: Snapshot, new_ca: RootCA, *, ticket_key_pem: str, force: boo
                 f"a root rotation is already in progress, in {describe_phase(rotation.phase)}",
                 remedy="`pyswarm ca --watch` shows what it waits for, and `pyswarm ca --abort` cancels it.",
             )
-        return replace(root_ca, rotation=_holding(rotation, new_ca))
+        return replace(root_ca, rotation=_with_ca(rotation, new_ca))
     if _public_key(new_ca) == _public_key(root_ca):
         raise InvalidArgument(
             "the new CA certificate has the same key as the current one, so nodes could not tell the two apart",
             remedy="Create the new CA with a new key.",
         )
     rotation = RootRotation(RotationPhase.TRUST, started_at=now, skipped_node_ids=skipped_ids)
-    return _with_new_digest(replace(root_ca, rotation=_holding(rotation, new_ca)))
+    return _with_new_digest(replace(root_ca, rotation=_with_ca(rotation, new_ca)))
 
 
 def advance(snapshot: Snapshot, *, worker_secret: bytes, manager_secret: bytes) -> Plan:
@@ -164,18 +164,18 @@ def _down_workers(snapshot: Snapshot) -> tuple[str, ...]:
     )
 
 
-def _holding(rotation: RootRotation, ca: RootCA) -> RootRotation:
+def _with_ca(rotation: RootRotation, ca: RootCA) -> RootRotation:
     return replace(rotation, certificate_pem=ca.certificate_pem, key_pem=ca.key_pem, external_cas=ca.external_cas)
 
 
 def _swapped(root_ca: RootCA, rotation: RootRotation) -> RootCA:
-    """Let the CA in `rotation` sign, and put the one that signed in its place."""
+    """Make the CA in `rotation` the signer, and store the previous signer in `rotation`."""
     return replace(
         root_ca,
         certificate_pem=rotation.certificate_pem,
         key_pem=rotation.key_pem,
         external_cas=rotation.external_cas,
-        rotation=_holding(rotation, root_ca),
+        rotation=_with_ca(rotation, root_ca),
     )
 
 

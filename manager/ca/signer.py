@@ -39,7 +39,7 @@ class ExternalCAUnavailable(FailedPrecondition):
 
 
 class Signer:
-    """A manager has one. It holds no CA: each call names the one to use."""
+    """Each manager has one signer. It stores no CA: each call names the CA to use."""
 
     def __init__(
         self,
@@ -48,13 +48,13 @@ class Signer:
         own_certificates: Callable[[], Certificates] | None = None,
         timeout_seconds: float = SIGN_TIMEOUT_SECONDS,
     ) -> None:
-        """`own_certificates`: this manager's, which it presents to an external CA that has no `cert=`."""
+        """`own_certificates` returns this manager's certificates, for an external CA that has no `cert=`."""
         self._clock = clock
         self._own_certificates = own_certificates
         self._timeout_seconds = timeout_seconds
         self._requests = asyncio.Semaphore(REQUESTS_MAX)
         self._bad_responses: dict[str, str] = {}
-        """By URL: what was wrong with the last response to a signing request."""
+        """What was wrong with the last response to a signing request, by URL."""
 
     async def sign(self, root: RootCA, csr_pem: str, profile: Profile) -> x509.Certificate:
         """Return a certificate for the key in `csr_pem`. An external CA chooses its dates: read them from the result.
@@ -77,7 +77,7 @@ class Signer:
             return await self._sign_externally(root, certificate, csr_pem, profile)
 
     async def probe(self, root: RootCA) -> x509.Certificate:
-        """Check that a CA can sign, with a key that is discarded and a name of no cluster. Raises as `sign` does."""
+        """Check that a CA can sign, using a throwaway key and a dummy cluster name. Raises like `sign`."""
         return await self.sign(root, make_csr()[1], _PROBE)
 
     async def check(self, root: RootCA) -> list[str]:

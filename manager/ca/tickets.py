@@ -22,7 +22,7 @@ def older_agents_verify_tickets(root: RootCA) -> bool:
 
 @lru_cache(maxsize=1)
 def public_ticket_key(ticket_key_pem: str) -> bytes:
-    """Return what nodes verify tickets with, or b"" if the cluster has no ticket key."""
+    """Return the public key with which nodes verify tickets, or b"" if the cluster has no ticket key."""
     key = _ecdsa_key(ticket_key_pem)
     if key is None:
         return b""

@@ -27,7 +27,7 @@ def rotate_join_token(root_ca: RootCA, role: Role, secret: bytes) -> RootCA:
 
 
 def role_of_token(root_ca: RootCA, text: str) -> Role:
-    """Return the role a token gives. Raises JoinTokenInvalid: malformed, of another cluster, or rotated."""
+    """Return the role that a token grants. Raises JoinTokenInvalid if it is malformed, foreign or rotated."""
     token = parse_join_token(text)
     if not same_token(token.digest, root_digest(root_ca.bundle_pem)):
         raise JoinTokenInvalid("the join token belongs to another cluster, or is from before a root rotation")

@@ -38,7 +38,7 @@ class Agreement(Struct, frozen=True):
 
 
 class TimeSelector:
-    """One manager's memory between decisions. `now` is monotonic time."""
+    """The state that one manager keeps between decisions. `now` is monotonic time."""
 
     def __init__(self, *, now: float) -> None:
         self.is_established = False
@@ -72,8 +72,8 @@ class TimeSelector:
         return Agreement(candidate, switch_to=candidate)
 
 
-def agree(one: float, other: float) -> bool:
-    return abs(one - other) <= TOLERANCE_SECONDS
+def agree(first: float, second: float) -> bool:
+    return abs(first - second) <= TOLERANCE_SECONDS
 
 
 def _majority(offsets: Sequence[float]) -> float | None:

@@ -1,7 +1,7 @@
 """Compare this manager's clock with those of the other machines, and act on the result.
 
 Sets the cluster time, has the dispatcher mark nodes whose clock is wrong, and keeps a manager with a wrong clock from
-leading: TLS goes by the system clock, so that manager may be unable to accept any new connection.
+leading: TLS uses the system clock, so that manager may be unable to accept any new connection.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ STEP_DOWN_RETRY_SECONDS: Final = 30.0
 
 
 class RaftGroup(Protocol):
-    """What the monitor needs of the Raft engine."""
+    """The part of the Raft engine that the monitor uses."""
 
     @property
     def leadership(self) -> Leadership: ...
@@ -143,5 +143,5 @@ class ClockMonitor:
     def _successor(self, group: RaftGroup) -> Member | None:
         """Return a voter whose clock is right. Without one, this manager remains leader and uses the cluster time."""
         assert self._reference is not None
-        right = {member.raft_id for member, (clock, _) in self._peers.items() if agree(clock.system, self._reference)}
-        return next((member for member in group.members() if member.raft_id in right & group.reachable()), None)
+        in_sync = {member.raft_id for member, (clock, _) in self._peers.items() if agree(clock.system, self._reference)}
+        return next((member for member in group.members() if member.raft_id in in_sync & group.reachable()), None)

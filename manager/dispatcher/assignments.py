@@ -62,7 +62,7 @@ class Dependency(Struct, frozen=True):
 
 
 Dependencies = Mapping[tuple[str, str], Dependency]
-"""By kind and id."""
+"""Keyed by kind and id."""
 
 
 class AssignmentDiff(Struct, frozen=True):
@@ -121,10 +121,10 @@ def assignments_of(
     assigned_tasks = {}
     needs: dict[tuple[str, str], Dependency] = {}
     tasks = snapshot.tasks_of_node(node_id)
-    for task in [_as_if_wanted(task) if task.id in held else task for task in tasks] if held else tasks:
-        known = sent.tasks.get(task.id)
-        if known is not None and known.task is task and not _has_files(known):
-            assigned_tasks[task.id] = known
+    for task in [_without_stop(task) if task.id in held else task for task in tasks] if held else tasks:
+        previous = sent.tasks.get(task.id)
+        if previous is not None and previous.task is task and not _has_files(previous):
+            assigned_tasks[task.id] = previous
             continue
         if not _is_assigned(task):
             continue
@@ -201,7 +201,7 @@ def _placeholder_values(service: Service, slot: str, node: Node) -> dict[str, st
     }
 
 
-def _as_if_wanted(task: Task) -> Task:
+def _without_stop(task: Task) -> Task:
     if task.state is not TaskState.RUNNING:
         return task
     desired_state = TaskState.COMPLETE if task.job_iteration else TaskState.RUNNING
@@ -217,18 +217,18 @@ def _has_files(assigned: AssignedTask) -> bool:
 
 def _replaced_files(template: TaskSpec) -> list[SecretReference | ConfigReference]:
     containers = containers_of(template)
-    return [file for each in containers if each.secrets or each.configs for file in replaced_files(each)]
+    return [file for c in containers if c.secrets or c.configs for file in replaced_files(c)]
 
 
 def _with_files(snapshot: Snapshot, task: Task, revision: Revision) -> AssignedTask:
     """Return the assignment with the versions of files that its service has replaced in place since."""
     if not _replaced_files(revision.task_template):
         return AssignedTask(task, revision)
-    held = effective_template(snapshot.service(revision.service_id), revision)
-    if held is revision.task_template:
+    template = effective_template(snapshot.service(revision.service_id), revision)
+    if template is revision.task_template:
         return AssignedTask(task, revision)
-    ids = tuple(map(payload_id, _replaced_files(held)))
-    return AssignedTask(task, replace(revision, task_template=held), ids)
+    ids = tuple(map(payload_id, _replaced_files(template)))
+    return AssignedTask(task, replace(revision, task_template=template), ids)
 
 
 def replaces_in_place(event: Event) -> bool:
@@ -244,20 +244,20 @@ def _dependencies_of(snapshot: Snapshot, template: TaskSpec) -> dict[tuple[str, 
     payloads: list[Secret | Config | None] = [snapshot.secret(r.secret_id) for r in secrets_of(template)]
     payloads += [snapshot.config(r.config_id) for r in configs_of(template)]
     needed = [Dependency("payload", payload.id, payload) for payload in payloads if payload is not None]
-    return {(each.kind, each.id): each for each in needed}
+    return {(dep.kind, dep.id): dep for dep in needed}
 
 
 def difference(old: Assignments, new: Assignments) -> AssignmentDiff:
     """Return what to send to a node that was last sent `old`."""
-    sent, now = old.tasks, new.tasks
+    sent, current = old.tasks, new.tasks
     changed_ids = [
         id
-        for id, assigned in now.items()
+        for id, assigned in current.items()
         if (before := sent.get(id)) is not assigned and _assignment_changed(before, assigned)
     ]
     return AssignmentDiff(
-        update=tuple([now[id] for id in sorted(changed_ids)]),
-        remove=tuple(sorted(sent.keys() - now.keys())),
+        update=tuple([current[id] for id in sorted(changed_ids)]),
+        remove=tuple(sorted(sent.keys() - current.keys())),
         needs=tuple(
             new.needs[key] for key in sorted(new.needs) if _dependency_changed(old.needs.get(key), new.needs[key])
         ),
@@ -265,16 +265,16 @@ def difference(old: Assignments, new: Assignments) -> AssignmentDiff:
     )
 
 
-def _dependency_changed(sent: Dependency | None, now: Dependency) -> bool:
+def _dependency_changed(sent: Dependency | None, current: Dependency) -> bool:
     return (
         sent is None
-        or sent.version != now.version
-        or (now.kind in ("logins", "volume", "volume_job") and sent.held != now.held)
+        or sent.version != current.version
+        or (current.kind in ("logins", "volume", "volume_job") and sent.held != current.held)
     )
 
 
-def _assignment_changed(sent: AssignedTask | None, now: AssignedTask) -> bool:
-    return sent is None or _decided_fields(sent) != _decided_fields(now)
+def _assignment_changed(sent: AssignedTask | None, current: AssignedTask) -> bool:
+    return sent is None or _decided_fields(sent) != _decided_fields(current)
 
 
 def _decided_fields(assigned: AssignedTask) -> tuple[object, ...]:

@@ -7,16 +7,14 @@ from pyswarm.manager.clock.agreement import TOLERANCE_SECONDS
 from pyswarm.proto.model.conditions import CLOCK_SKEW, NodeCondition
 
 SET_AFTER_SECONDS: Final = 1.5
-"""The condition is set after this long beyond the tolerance, because clocks are never all set at once.
-"""
+"""The condition is set after this long beyond the tolerance, because clocks are never all set at once."""
 
 CLEAR_SECONDS: Final = TOLERANCE_SECONDS / 2
 CLEAR_AFTER_SECONDS: Final = 10.0
-"""It is cleared when the clock has been within half of the tolerance for this long."""
+"""The condition is cleared when the clock has been within half of the tolerance for this long."""
 
 DISRUPTIVE_SECONDS: Final = 1200.0
-"""More skew may fail TLS handshakes: the shortest certificates are renewed about this long before they expire.
-"""
+"""More skew may fail TLS handshakes: the shortest certificates are renewed about this long before they expire."""
 
 CLOCK_REMEDY: Final = (
     "Set that machine's clock and keep it synchronized, for example with chrony or systemd-timesyncd; "
@@ -32,7 +30,7 @@ class SkewTracker:
     def __init__(self, stored: Iterable[str] = ()) -> None:
         """`stored`: the nodes that have the condition from an earlier leader."""
         self.skews: dict[str, float | None] = dict.fromkeys(stored)
-        """By node with the condition: the skew that it names, or None if an earlier leader measured it."""
+        """The skew in each affected node's condition, or None if an earlier leader measured it."""
         self._wrong_since: dict[str, float] = {}
         self._right_since: dict[str, float] = {}
 
@@ -45,8 +43,8 @@ class SkewTracker:
                 self._right_since.pop(node_id, None)
                 if now - self._wrong_since.setdefault(node_id, now) < SET_AFTER_SECONDS:
                     continue
-                named = self.skews.get(node_id)
-                if named is None or abs(skew - named) > max(TOLERANCE_SECONDS, abs(named) / 4):
+                reported = self.skews.get(node_id)
+                if reported is None or abs(skew - reported) > max(TOLERANCE_SECONDS, abs(reported) / 4):
                     self.skews[node_id] = skew
                     message = f"its clock is {describe_skew(skew)} the cluster's"
                     changes[node_id] = NodeCondition(CLOCK_SKEW, message, CLOCK_REMEDY)

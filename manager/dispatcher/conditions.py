@@ -32,7 +32,7 @@ def sanitize_conditions(reported: Iterable[NodeCondition]) -> Conditions:
 def merge_conditions(
     stored: Conditions, *, reported: Conditions | None, observed: Mapping[str, NodeCondition | None], now: float
 ) -> Conditions:
-    """Return the conditions to store, sorted by type. One that is stored already keeps its `since`.
+    """Return the conditions to store, sorted by type. An existing condition keeps its `since`.
 
     Conditions without new information are kept: the agent's while `reported` is None, and those of the leader's
     types that are missing from `observed`.

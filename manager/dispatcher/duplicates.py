@@ -106,7 +106,7 @@ def _continues_session(claim: SessionClaim, holder: SessionHolder) -> bool:
     return is_same_session and claim.previous_requests >= holder.heartbeats + holder.reports
 
 
-def _is_same_machine(one: Machine, other: Machine) -> bool:
+def _is_same_machine(new: Machine, old: Machine) -> bool:
     """Return whether the names and addresses known for both machines match, as they do after a reboot."""
-    pairs = (one.hostname, other.hostname), (one.data_path_address, other.data_path_address), (one.source, other.source)
+    pairs = (new.hostname, old.hostname), (new.data_path_address, old.data_path_address), (new.source, old.source)
     return all(first == second or not first or not second for first, second in pairs)

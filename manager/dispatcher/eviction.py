@@ -32,12 +32,11 @@ session needs several round trips for the next, and begins again if one of them 
 STALLED_SECONDS_MIN: Final = 3.0
 STALL_HOLD_SECONDS_MAX: Final = 10.0
 """If the leader's recent stalls total more than the first limit, it holds evictions that long, up to the second limit.
-Whatever starves it may starve them too, such as a host that their virtual machines share.
+Whatever starves the leader may starve the nodes too, such as a host that their virtual machines share.
 """
 
 MANAGER_HOLD_SECONDS: Final = 15.0
-"""The minimum hold for a manager that is still in Raft contact: its containers run, and only its agent is silent.
-"""
+"""The minimum hold for a manager that is still in Raft contact: its containers run, and only its agent is silent."""
 
 LINGER_SECONDS: Final = 5.0
 """How long a hold outlasts its cause. The first nodes that return end it, and the others may be reconnecting too."""
@@ -97,8 +96,7 @@ class EvictionQueue:
         self._hold_seconds = 0.0
         self._lingers_until = -math.inf
         self._stopped_at = -math.inf
-        """When evictions were last stopped. Holds count from then: earlier heartbeats may not have got through.
-        """
+        """When evictions were last stopped. Holds count from then: earlier heartbeats may not have got through."""
 
     def take(
         self,

@@ -57,8 +57,8 @@ def image_needs(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask])
     for image, presence in presences.items():
         other = needs.get(_key(image))
         if other is None or other.presence < presence:
-            why = FOR_A_TASK if presence > NodeImageState.WAS_PRESENT else other.why if other else ""
-            needs[_key(image)] = ImageNeed(image, why, presence)
+            reason = FOR_A_TASK if presence > NodeImageState.WAS_PRESENT else other.why if other else ""
+            needs[_key(image)] = ImageNeed(image, reason, presence)
     cluster_images = snapshot.found_by(ClusterImage, "node", node_id)
     unconfirmed = {cluster_image.digest for cluster_image in cluster_images if node_id not in cluster_image.holders}
     for cluster_image in cluster_images:

@@ -56,9 +56,7 @@ class SourceTree:
             self._update_availability(member)
 
     def assign_sources(self, node_id: str, *, serves: bool) -> tuple[str, ...]:
-        """Return the peers from which a node should fetch the image, in order. A later call replaces peers that are
-        gone.
-        """
+        """Return the peers to fetch the image from, in order. A later call replaces peers that are gone."""
         member = self._members.get(node_id)
         if member is None or member.has_it:
             self.leave(node_id)
@@ -74,7 +72,7 @@ class SourceTree:
         if holders:
             self._holders.move_to_end(holders[0].node_id)
         candidates = (member.parent, *holders, *member.earlier)
-        return tuple(dict.fromkeys(each.node_id for each in candidates if each and not each.is_gone))[:SOURCES_MAX]
+        return tuple(dict.fromkeys(peer.node_id for peer in candidates if peer and not peer.is_gone))[:SOURCES_MAX]
 
     def leave(self, node_id: str) -> None:
         """Stop using a node as a source."""
@@ -82,12 +80,12 @@ class SourceTree:
         if member is not None:
             member.is_gone, member.earlier = True, ()
             self._attach(member, None)
-            for listed in (self._holders, self._free_holders, self._free_fetchers):
-                listed.pop(node_id, None)
+            for members in (self._holders, self._free_holders, self._free_fetchers):
+                members.pop(node_id, None)
 
     def _attach(self, member: _Member, parent: _Member | None) -> None:
-        before, member.parent = member.parent, parent
-        for source, change in ((before, -1), (parent, 1)):
+        old_parent, member.parent = member.parent, parent
+        for source, change in ((old_parent, -1), (parent, 1)):
             if source is not None:
                 source.readers += change
                 self._update_availability(source)

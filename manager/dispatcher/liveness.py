@@ -69,10 +69,9 @@ class Liveness:
     def __init__(self, period: float) -> None:
         self.set_period(period)
         self.stalled_seconds = 0.0
-        """The total time for which the leader was stalled. It times no node out, but it does make heartbeats late."""
+        """The leader's total stall time. A stall does not time nodes out, but it does make heartbeats late."""
         self._nodes: dict[str, _HeartbeatState] = {}
-        # Each node that has not timed out has one valid entry. Its time may be too early, so a heartbeat need not
-        # update it.
+        # Each node that has not timed out has one valid entry. It may be too early, so heartbeats need not update it.
         self._queue: list[tuple[float, str]] = []
         self._timed_out_at: dict[str, float] = {}
         self._late: deque[tuple[float, str, float]] = deque()
@@ -85,16 +84,16 @@ class Liveness:
         """Set the heartbeat period. It applies to each node from the heartbeat whose response carries it."""
         if period <= 0:
             raise ValueError("a heartbeat period is positive")
-        self._wanted_period = period
+        self._configured_period = period
 
     @property
     def period_seconds(self) -> float:
         """The heartbeat period that nodes should use now."""
-        return period_seconds(self._wanted_period, len(self._nodes), is_slow=self._delay_seconds > 0)
+        return period_seconds(self._configured_period, len(self._nodes), is_slow=self._delay_seconds > 0)
 
     @property
     def timed_out_at(self) -> Mapping[str, float]:
-        """By node that has timed out and has not been heard of since: its deadline."""
+        """The missed deadline of each node that has timed out and has not been heard from since."""
         return self._timed_out_at
 
     def expect(self, node_ids: Collection[str], *, now: float, after_outage: Collection[str] = ()) -> None:
@@ -104,20 +103,20 @@ class Liveness:
         """
         queueing = len(node_ids) / RECONNECTS_PER_SECOND
         opened_by = now + queueing
-        missed = [node_id for node_id in node_ids if node_id not in self._nodes]
-        for node_id in missed:
+        new_ids = [node_id for node_id in node_ids if node_id not in self._nodes]
+        for node_id in new_ids:
             self._nodes[node_id] = _HeartbeatState(
                 "", opened_by + NEW_LEADER_SECONDS, 0.0, self.stalled_seconds, queueing
             )
         for node_id in after_outage:
             self._nodes[node_id].away_until = opened_by + OUTAGE_RECONNECT_SECONDS
-        for node_id in missed:
+        for node_id in new_ids:
             # Only now is their number known, and with it the period that the previous leader sent them.
             self._nodes[node_id].period = self.period_seconds
             self._schedule_check(node_id)
 
     def admit(self, node_id: str, *, now: float) -> None:
-        """The node has just joined the cluster, and is about to start its agent."""
+        """Start tracking a node that has just joined the cluster and is about to start its agent."""
         if node_id not in self._nodes:
             at = now + FIRST_SESSION_SECONDS
             self._nodes[node_id] = _HeartbeatState("", at, self.period_seconds, self.stalled_seconds)
@@ -149,7 +148,7 @@ class Liveness:
 
     def note_delay(self, node_id: str, seconds: float, *, now: float) -> None:
         """Record how late a live node's heartbeat arrived or was answered."""
-        if seconds > late_seconds(period_seconds(self._wanted_period, len(self._nodes))):
+        if seconds > late_seconds(period_seconds(self._configured_period, len(self._nodes))):
             self._late.append((now, node_id, seconds))
 
     def beat(self, node_id: str, session_id: str, *, now: float) -> bool:
@@ -169,7 +168,7 @@ class Liveness:
     def pause(self, node_id: str, *, now: float) -> None:
         """Extend the deadline of a node that has announced a restart, until it opens another session."""
         self.mark_alive(node_id, now=now)
-        self._nodes[node_id].away_until = now + max(RESTART_SECONDS, RESTART_PERIODS * self._wanted_period)
+        self._nodes[node_id].away_until = now + max(RESTART_SECONDS, RESTART_PERIODS * self._configured_period)
 
     def is_current(self, node_id: str, session_id: str) -> bool:
         state = self._nodes.get(node_id)
@@ -195,9 +194,9 @@ class Liveness:
         worst: dict[str, float] = {}
         for _, node_id, seconds in self._late:
             worst[node_id] = max(seconds, worst.get(node_id, 0.0))
-        enough = max(LATE_NODES_MIN, round(LATE_SHARE_MIN * len(self._nodes)))
+        min_nodes = max(LATE_NODES_MIN, round(LATE_SHARE_MIN * len(self._nodes)))
         period_before = self.period_seconds
-        self._delay_seconds = heapq.nlargest(enough, worst.values())[-1] if len(worst) >= enough else 0.0
+        self._delay_seconds = heapq.nlargest(min_nodes, worst.values())[-1] if len(worst) >= min_nodes else 0.0
         if (period := self.period_seconds) > period_before:
             # A response that is being prepared will carry the longer period, to a node that was counted before.
             for state in self._nodes.values():

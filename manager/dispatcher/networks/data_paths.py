@@ -29,7 +29,7 @@ KEY_BYTES: Final = 32
 PROBLEMS_MAX: Final = 16
 TEXT_MAX: Final = 500
 
-_SHOWN_MAX: Final = 60
+_QUOTED_LENGTH_MAX: Final = 60
 
 
 def knows_networks(snapshot: Snapshot) -> bool:
@@ -42,7 +42,7 @@ def sanitize_data_path(reported: DataPath) -> DataPath:
     routed = tuple(dict.fromkeys(filter(None, map(_routed, reported.routed[:ROUTED_MAX]))))
     address, lacks = _address(reported.address), printable_line(reported.lacks)
     if not address:
-        unusable = f"its data path address {reported.address[:_SHOWN_MAX]!r} is not a unicast address"
+        unusable = f"its data path address {reported.address[:_QUOTED_LENGTH_MAX]!r} is not a unicast address"
         return DataPath(routed=routed, lacks=lacks or unusable)
     if reported.mtu < MTU_MIN:
         too_small = f"its data path interface has an MTU of {reported.mtu}, but tunnels need {MTU_MIN}"
@@ -54,8 +54,8 @@ def sanitize_data_path(reported: DataPath) -> DataPath:
 def sanitize_problems(reported: Iterable[NetworkTrouble]) -> tuple[NetworkTrouble, ...]:
     """Return the form in which a node's network problems are stored."""
     return tuple(
-        NetworkTrouble(printable_line(each.what), printable_line(each.remedy))
-        for each in islice(reported, PROBLEMS_MAX)
+        NetworkTrouble(printable_line(problem.what), printable_line(problem.remedy))
+        for problem in islice(reported, PROBLEMS_MAX)
     )
 
 

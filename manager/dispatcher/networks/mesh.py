@@ -1,7 +1,7 @@
 """Routing mesh membership: the nodes that accept connections, and the ports that tasks serve (pure).
 
 A node whose description lacks `has_mesh` is not a member and serves only its own tasks. A node that uses Docker
-Engine is no member either, but the entry nodes forward connections to its address.
+Engine is not a member either, but the entry nodes forward connections to its address.
 """
 
 from collections.abc import Iterable
@@ -25,7 +25,7 @@ _is_remote_host = lru_cache(maxsize=1024)(is_remote_host_address)
 
 def ingress_ports(template: TaskSpec, ports: Iterable[PortConfig]) -> tuple[Port, ...]:
     """Return the ports that the mesh load-balances across the tasks of this template."""
-    if any(on.network_id in (HOST, NONE) for on in template.networks):
+    if any(net.network_id in (HOST, NONE) for net in template.networks):
         return ()
     published = {
         (p.protocol, p.published_port) for p in ports if p.published_port and p.publish_mode is PublishMode.INGRESS
@@ -34,7 +34,7 @@ def ingress_ports(template: TaskSpec, ports: Iterable[PortConfig]) -> tuple[Port
 
 
 def is_published_for_ipv6(snapshot: Snapshot, template: TaskSpec) -> bool:
-    return any(has_ipv6(snapshot.find(Network, on.network_id)) for on in template.networks)
+    return any(has_ipv6(snapshot.find(Network, net.network_id)) for net in template.networks)
 
 
 def has_mesh(node: Node) -> bool:

@@ -69,15 +69,15 @@ class NetworkTable:
 
     def fill(self, snapshot: Snapshot) -> Iterator[StoppingTask | None]:
         """Load the whole snapshot. Yields after each object so that other work can run: its StoppingTask, or None."""
-        before, self.snapshot = self.snapshot, snapshot
+        previous, self.snapshot = self.snapshot, snapshot
         for network in snapshot.all(Network):
             self.topics.open(network.id, settings_of(network))
             yield None
         for node in snapshot.nodes():
-            self._sync_node(before, node.id)
+            self._sync_node(previous, node.id)
             yield None
         for service in snapshot.services():
-            self._sync_service(before, service.id)
+            self._sync_service(previous, service.id)
             yield None
         for revision in snapshot.revisions():
             self._count_revision(revision, 1)
@@ -89,22 +89,22 @@ class NetworkTable:
             for task_id in snapshot.ids_by(Task, "service", service_id):
                 contribution = of_task(snapshot, task_id)
                 self._swap_task(task_id, None, contribution)
-                yield _stop(snapshot.task(task_id), contribution)
+                yield _as_stopping(snapshot.task(task_id), contribution)
 
     def follow(self, events: Iterable[Event], snapshot: Snapshot) -> list[StoppingTask]:
         """Apply the commit that produced `snapshot`. Return the tasks that were serving and that it stops."""
-        before, self.snapshot = self.snapshot, snapshot
+        previous, self.snapshot = self.snapshot, snapshot
         touched = self._touched_by(events)
         for network_id in sorted(touched.networks):
             if (network := snapshot.find(Network, network_id)) is not None:
                 self.topics.open(network_id, settings_of(network))
         for node_id in sorted(touched.nodes):
-            self._sync_node(before, node_id)
+            self._sync_node(previous, node_id)
         for service_id in sorted(touched.services):
-            self._sync_service(before, service_id)
+            self._sync_service(previous, service_id)
         for attachment_id in sorted(touched.attachments):
-            self.topics.swap(of_attachment(before, attachment_id), of_attachment(snapshot, attachment_id))
-        stops = [stop for task_id in sorted(touched.tasks) if (stop := self._sync_task(before, task_id))]
+            self.topics.swap(of_attachment(previous, attachment_id), of_attachment(snapshot, attachment_id))
+        stops = [stop for task_id in sorted(touched.tasks) if (stop := self._sync_task(previous, task_id))]
         for network_id in sorted(touched.networks):
             if snapshot.find(Network, network_id) is None:
                 self.topics.close(network_id)
@@ -128,9 +128,9 @@ class NetworkTable:
             yield from repeat(None, len(events) + EMPTY_COMMIT_COST)
         self.snapshot = snapshot
         for task_id in sorted(stopping):
-            yield _stop(snapshot.task(task_id), of_task(snapshot, task_id))
+            yield _as_stopping(snapshot.task(task_id), of_task(snapshot, task_id))
 
-    # -- what an event concerns
+    # -- the objects that an event affects
 
     def _touched_by(self, events: Iterable[Event]) -> _Touched:
         touched = _Touched()
@@ -191,30 +191,30 @@ class NetworkTable:
             if not self._networked_services[revision.service_id]:
                 del self._networked_services[revision.service_id]
 
-    # -- one object, before and now
+    # -- applying the change of one object
 
-    def _sync_node(self, before: Snapshot, node_id: str) -> None:
+    def _sync_node(self, previous: Snapshot, node_id: str) -> None:
         node = self.snapshot.node(node_id)
         if node is not None and is_lost(node):
             self._lost.add(node_id)
         else:
             self._lost.discard(node_id)
-        old, new = of_entry(before, node_id), of_entry(self.snapshot, node_id)
+        old, new = of_entry(previous, node_id), of_entry(self.snapshot, node_id)
         if old != new:
             self.topics.swap(old, new)
 
-    def _sync_service(self, before: Snapshot, service_id: str) -> None:
-        old, new = before.service(service_id), self.snapshot.service(service_id)
+    def _sync_service(self, previous: Snapshot, service_id: str) -> None:
+        old, new = previous.service(service_id), self.snapshot.service(service_id)
         self.topics.swap_service(services_on(old) if old else {}, services_on(new) if new else {})
         self.topics.count_publishers(_publishes(new) - _publishes(old))
 
-    def _sync_task(self, before: Snapshot, task_id: str) -> StoppingTask | None:
-        old, new = of_task(before, task_id), of_task(self.snapshot, task_id)
+    def _sync_task(self, previous: Snapshot, task_id: str) -> StoppingTask | None:
+        old, new = of_task(previous, task_id), of_task(self.snapshot, task_id)
         if old == new:
             return None
         self._swap_task(task_id, old, new)
-        was = before.task(task_id)
-        return _stop(self.snapshot.task(task_id), new) if was is not None and is_serving(was) else None
+        old_task = previous.task(task_id)
+        return _as_stopping(self.snapshot.task(task_id), new) if old_task is not None and is_serving(old_task) else None
 
     def _swap_task(self, task_id: str, old: Contribution | None, new: Contribution | None) -> None:
         if (old is None or old.slot is None) and (new is None or new.slot is None):
@@ -233,7 +233,7 @@ def changes_data_path_roles(event: Event) -> bool:
     return (old.spec.mesh_nodes, old.spec.data_path_port) != (new.spec.mesh_nodes, new.spec.data_path_port)
 
 
-def _stop(task: Task | None, contribution: Contribution | None) -> StoppingTask | None:
+def _as_stopping(task: Task | None, contribution: Contribution | None) -> StoppingTask | None:
     if task is None or contribution is None or task.is_wanted:
         return None
     if contribution.peer is None and contribution.engine_node is None:

@@ -18,27 +18,29 @@ class NodeNumbers:
     """One leader's node numbers, including those allocated but not yet written. Nothing else allocates meanwhile."""
 
     def __init__(self, snapshot: Snapshot) -> None:
-        self._given = {node.id: node.number for node in snapshot.nodes() if node.number}
-        self._taken = set(self._given.values())
+        self._by_node = {node.id: node.number for node in snapshot.nodes() if node.number}
+        self._taken = set(self._by_node.values())
         removed = len(snapshot.cluster.blacklist) if snapshot.cluster is not None else 0
         self._last = max(max(self._taken, default=0), len(self._taken) + removed)
 
     def number_for(self, snapshot: Snapshot, node_id: str) -> int:
         """Return a node's number, the same on every call; 0 if all numbers are in use."""
-        if node_id not in self._given:
+        if node_id not in self._by_node:
             number = self._next_free() or self._first_free(snapshot)
             if not number:
                 return 0
-            self._given[node_id] = self._last = number
+            self._by_node[node_id] = self._last = number
             self._taken.add(number)
-        return self._given[node_id]
+        return self._by_node[node_id]
 
     def _next_free(self) -> int:
         return next((number for number in range(self._last + 1, NUMBER_MAX + 1) if number not in self._taken), 0)
 
     def _first_free(self, snapshot: Snapshot) -> int:
         """Begin the next round, in which the numbers of nodes that were removed are free."""
-        self._given = {node_id: number for node_id, number in self._given.items() if snapshot.node(node_id) is not None}
-        self._taken = set(self._given.values())
+        self._by_node = {
+            node_id: number for node_id, number in self._by_node.items() if snapshot.node(node_id) is not None
+        }
+        self._taken = set(self._by_node.values())
         self._last = 0
         return self._next_free()

@@ -38,7 +38,7 @@ class Releases:
         self._disconnected: set[str] = set()
         """The nodes whose last session has ended."""
         self._last_number = 0
-        self._unasked: dict[str, int] = {}
+        self._unrequested: dict[str, int] = {}
         """By node: the last hold that waits for it, if no message has requested the receipt yet."""
         self._requests: dict[str, list[tuple[int, int]]] = {}
         """By node: the sequence number of each unanswered request, and the hold up to which its receipt confirms."""
@@ -53,14 +53,13 @@ class Releases:
         return self._held.get(node_id, ())
 
     def connected(self, node_ids: Iterable[str]) -> set[str]:
-        """Return those of the nodes that can send a receipt."""
+        """Return the nodes among `node_ids` that can send a receipt."""
         return set(node_ids) - self._disconnected
 
     def hold(self, tasks: Iterable[tuple[str, str]], subscribers: Iterable[str], *, until: float) -> Hold | None:
-        """Make tasks wait for receipts from `subscribers`, which are about to get the update; None if there are none to
-        wait for.
+        """Hold tasks until `subscribers`, which are about to get the update, have sent receipts.
 
-        A task that is already held keeps its deadline.
+        Returns None if no node can send one. A task that is already held keeps its deadline.
         """
         awaited = self.connected(subscribers)
         if not awaited:
@@ -70,7 +69,7 @@ class Releases:
         hold = Hold(self._last_number, new_tasks, list(awaited))
         for node_id, task_id in hold.tasks:
             self._held.setdefault(node_id, set()).add(task_id)
-        self._unasked |= dict.fromkeys(awaited, hold.number)
+        self._unrequested |= dict.fromkeys(awaited, hold.number)
         self._blocked_by.setdefault(hold.awaited[-1], set()).add(hold)
         heapq.heappush(self._deadlines, (until, hold.number, hold))
         return hold
@@ -82,7 +81,7 @@ class Releases:
         self._sessions[node_id] = session_id
         self._disconnected.discard(node_id)
         if requests := self._requests.pop(node_id, None):
-            self._unasked.setdefault(node_id, requests[-1][1])
+            self._unrequested.setdefault(node_id, requests[-1][1])
 
     def closed(self, node_id: str, session_id: str) -> list[Hold]:
         if self._sessions.get(node_id) != session_id:
@@ -92,20 +91,18 @@ class Releases:
         return ended
 
     def forget(self, node_id: str) -> list[Hold]:
-        """The node was removed from the cluster."""
+        """Forget a node that was removed from the cluster."""
         self._disconnected.discard(node_id)
-        for by_node in (self._sessions, self._unasked, self._requests):
+        for by_node in (self._sessions, self._unrequested, self._requests):
             by_node.pop(node_id, None)
         return self._confirm(node_id, self._last_number)
 
     def request_receipt(self, node_id: str, session_id: str, sequence: int) -> bool:
-        """Return whether the message with this number, which brings the node fully up to date, must request
-        a receipt.
-        """
-        if node_id not in self._unasked or self._sessions.get(node_id) != session_id:
+        """Return whether this message, which brings the node fully up to date, must request a receipt."""
+        if node_id not in self._unrequested or self._sessions.get(node_id) != session_id:
             return False
         requests = self._requests.setdefault(node_id, [])
-        requests.append((sequence, self._unasked.pop(node_id)))
+        requests.append((sequence, self._unrequested.pop(node_id)))
         del requests[:-REQUESTS_KEPT_MAX]
         return True
 
@@ -162,6 +159,6 @@ class Releases:
             if not self._held[node_id]:
                 del self._held[node_id]
         if not self._blocked_by:  # no hold is left
-            for by_node in (self._unasked, self._requests, self._confirmed):
+            for by_node in (self._unrequested, self._requests, self._confirmed):
                 by_node.clear()
         return ended

@@ -72,8 +72,8 @@ class SentNetworks:
         digests: dict[str, int] = {}
         sent, self._sent = self._sent, {}
         for topic in self._topics(table):
-            known, version = sent.pop(topic.id, (None, 0))
-            if known is topic:
+            sent_topic, version = sent.pop(topic.id, (None, 0))
+            if sent_topic is topic:
                 missed = topic.since(version)
             else:
                 missed = topic.since_digest(held.pop(topic.id)) if topic.id in held else topic.full_state()

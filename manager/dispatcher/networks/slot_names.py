@@ -21,8 +21,8 @@ class SlotNames:
         """The tasks in those slots."""
 
     def swap(self, task_id: str, old: Contribution | None, new: Contribution | None) -> list[Swap]:
-        """Record a task's new contribution. Return the old and new effective contributions of it and of its slot."""
-        slots = {each.slot for each in (old, new) if each is not None and each.slot is not None}
+        """Record a task's new contribution. Return the old and new effective contributions in its slot."""
+        slots = {c.slot for c in (old, new) if c is not None and c.slot is not None}
         before = {task_id: old, **self._effective(slots)}
         if old is not None and old.slot is not None:
             self.task_ids.remove(task_id)
@@ -39,8 +39,8 @@ class SlotNames:
         effective: dict[str, Contribution] = {}
         for slot in slots:
             members = self._slots.get(slot, {})
-            is_occupied = any(each.waiting_endpoints is None for each in members.values())
-            for id, each in members.items():
-                waiting = each.waiting_endpoints
-                effective[id] = replace(each, endpoints=waiting) if is_occupied and waiting is not None else each
+            is_occupied = any(member.waiting_endpoints is None for member in members.values())
+            for id, member in members.items():
+                waiting = member.waiting_endpoints
+                effective[id] = replace(member, endpoints=waiting) if is_occupied and waiting is not None else member
         return effective
