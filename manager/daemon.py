@@ -227,10 +227,7 @@ class ManagerDaemon:
         undo_interrupted_replace(directory)
         if not config.is_first and not config.join_remote and not RaftEngine.has_journal(directory):
             raise FailedPrecondition(
-                (
-                    f"this manager's journal is gone from {directory}, including its votes and the entries it "
-                    "acknowledged"
-                ),
+                f"this manager's journal is gone from {directory}, including its votes and the entries it acknowledged",
                 remedy=RESET_STATE_REMEDY,
             )
 

@@ -72,10 +72,8 @@ def _check_between(begin: float, client_time: float, end: float, *, now: float) 
     # This form of the comparison also rejects NaN.
     if not begin <= client_time <= end:
         raise FailedPrecondition(
-            (
-                f"the joining machine's clock reads {_format_time(client_time)}, the cluster's "
-                f"{_format_time(now)}: its certificate would not be valid there"
-            ),
+            f"the joining machine's clock reads {_format_time(client_time)}, the cluster's "
+            f"{_format_time(now)}: its certificate would not be valid there",
             remedy="Correct the clock (for example with chrony or systemd-timesyncd) and join again.",
         )
 

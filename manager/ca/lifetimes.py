@@ -37,8 +37,6 @@ def ca_expiry_warnings(snapshot: Snapshot, *, now: float) -> list[str]:
     if not pem or (end := expiry_of(pem.encode())) > now + EXPIRY_WARNING_SECONDS:
         return []
     return [
-        (
-            f"the cluster's CA certificate is valid until {utc_time(end, with_seconds=False)}, and nodes cannot "
-            "connect after that. Replace it with `pyswarm ca --rotate`."
-        )
+        f"the cluster's CA certificate is valid until {utc_time(end, with_seconds=False)}, and nodes cannot "
+        "connect after that. Replace it with `pyswarm ca --rotate`."
     ]

@@ -106,10 +106,8 @@ def skip_down_workers(snapshot: Snapshot) -> RootCA:
         waiting = [node for node, _ in rotation_waits(root_ca, snapshot.nodes())]
         raise FailedPrecondition(
             f"--force skips workers that are down, but the root rotation waits for {_names(waiting) or 'no node'}",
-            remedy=(
-                "`pyswarm ca --watch` shows why. Demote a manager that does not come back (`pyswarm node demote`), "
-                "and remove a worker that is stuck (`pyswarm node rm --force`)."
-            ),
+            remedy="`pyswarm ca --watch` shows why. Demote a manager that does not come back (`pyswarm node demote`), "
+            "and remove a worker that is stuck (`pyswarm node rm --force`).",
         )
     return replace(root_ca, rotation=replace(rotation, skipped_node_ids=skipped_ids))
 

@@ -238,9 +238,8 @@ def _as_stopping(task: Task | None, contribution: Contribution | None) -> Stoppi
         return None
     if contribution.peer is None and contribution.engine_node is None:
         return None
-    return (
-        StoppingTask(task, contribution.topics) if task.state is TaskState.RUNNING and not task.status.is_shut else None
-    )
+    is_reachable = task.state is TaskState.RUNNING and not task.status.is_shut
+    return StoppingTask(task, contribution.topics) if is_reachable else None
 
 
 def _affects_views(event: Event) -> bool:
