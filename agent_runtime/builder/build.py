@@ -67,9 +67,9 @@ class Builder:
             for warning in planned.warnings:
                 await session.send(warning=warning)
             sources.needed = planned.needed
-            new_environment = partial(BuildEnvironment, request, planned, session, sources)
+            new_env = partial(BuildEnvironment, request, planned, session, sources)
             stages = _Stages(
-                lambda tree: new_environment(tree, scratch, self.directories, self.store.writer, self.parts), bases
+                lambda tree: new_env(tree, scratch, self.directories, self.store.writer, self.parts), bases
             )
             result = await stages.run(hold, self.step_locks)
             if request.exports_files:
@@ -134,11 +134,8 @@ class _Stages:
         if isinstance(origin, str):
             return await self._build.sources.context(origin)
         stack = (await self._result(origin)).stack
-        return Tree(
-            self._build.image_writer.directories(stack),
-            "".join(chain_ids(stack)[-1:]) or "scratch",
-            is_overlay=True,
-        )
+        identity = "".join(chain_ids(stack)[-1:]) or "scratch"
+        return Tree(self._build.image_writer.directories(stack), identity, is_overlay=True)
 
     async def _stage(self, number: int, stage: Stage, executor: StepExecutor) -> None:
         result = ImageState()

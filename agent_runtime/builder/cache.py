@@ -30,7 +30,7 @@ class BuildCache:
         self._collected_at: float | None = None
 
     async def list_records(self) -> pb.BuildCache:
-        return _to_message((await self._records())[0])
+        return _message((await self._records())[0])
 
     async def prune(self, request: pb.PruneBuildCacheRequest) -> pb.BuildCache:
         now = self._clock.now()
@@ -43,9 +43,7 @@ class BuildCache:
                 and (not request.kinds or record.kind in request.kinds)
             )
 
-        return _to_message(
-            await self._remove(lambda records: select_for_prune(records, is_prunable, request.keep_bytes))
-        )
+        return _message(await self._remove(lambda records: select_for_prune(records, is_prunable, request.keep_bytes)))
 
     async def collect(self) -> None:
         """Remove what exceeds the cache's limits, unless a collection ran recently."""
@@ -113,7 +111,7 @@ def _record_id(chain: str) -> str:
     return chain.removeprefix("sha256:")[:ID_LENGTH]
 
 
-def _to_message(records: Sequence[Record]) -> pb.BuildCache:
+def _message(records: Sequence[Record]) -> pb.BuildCache:
     names = ("id", "kind", "description", "size_bytes", "created_at", "used_at", "is_in_use", "is_shared")
     newest_first = sorted(records, key=lambda record: -record.used_at)
     return pb.BuildCache(records=[pb.BuildCacheRecord(**{n: getattr(r, n) for n in names}) for r in newest_first])

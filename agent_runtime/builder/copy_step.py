@@ -64,11 +64,8 @@ def _select(sources: Sequence[ResolvedSource], step: Copy, scratch: Path) -> Ite
 
 def source_digests(sources: Sequence[ResolvedSource], step: Copy, scratch: Path) -> list[str]:
     """Return a digest for each source. Blocks."""
-    with _select(sources, step, scratch) as selections:
-        return [
-            digest_of(selection, remembers=source.tree.remembers)
-            for source, selection in zip(sources, selections, strict=True)
-        ]
+    with _select(sources, step, scratch) as groups:
+        return [digest_of(files, remembers=src.tree.remembers) for src, files in zip(sources, groups, strict=True)]
 
 
 @contextmanager
@@ -88,22 +85,14 @@ def write_directory(step: Directory, layers: Sequence[str], scratch: Path, upper
         make_directories(root, step.path, owner_of(root, step.owner))
 
 
-def write_copy(
-    step: Copy, sources: Sequence[ResolvedSource], layers: Sequence[str], scratch: Path, upper: Path
-) -> None:
+def write_copy(step: Copy, sources: list[ResolvedSource], layers: Sequence[str], scratch: Path, upper: Path) -> None:
     """Copy or unpack the sources of a COPY or ADD step. Blocks."""
-    with (
-        _open_root(layers, scratch, upper) as root,
-        _select(sources, step, scratch) as selections,
-        ExitStack() as stack,
-    ):
+    with _open_root(layers, scratch, upper) as root, _select(sources, step, scratch) as groups, ExitStack() as stack:
         owner, to_copy = owner_of(root, step.owner), []
-        for source, selection in (
-            (source, selection) for source, matches in zip(sources, selections, strict=True) for selection in matches
-        ):
+        for source, selection in ((src, item) for src, group in zip(sources, groups, strict=True) for item in group):
             if not (source.unpacks and selection.is_file and _is_archive(selection)):
                 to_copy.append(selection)
-            elif owner or step.mode or step.excludes or len(sources) > 1 or len(selections[0]) > 1:
+            elif owner or step.mode or step.excludes or len(sources) > 1 or len(groups[0]) > 1:
                 staging = stack.enter_context(closing_descriptor(os.open(mkdtemp(dir=scratch), DIRECTORY)))
                 _unpack(selection, staging, "")
                 to_copy += select_files(staging, "/", excludes=step.excludes)

@@ -80,14 +80,8 @@ class BuildDirectories:
                 used_at = (directory / "about").stat().st_mtime
             except (FileNotFoundError, msgspec.DecodeError):
                 metadata, used_at = _Metadata(), 0.0  # its creator was killed
-            yield Record(
-                directory.name,
-                metadata.kind,
-                metadata.description,
-                tree_bytes(str(directory)),
-                metadata.created_at,
-                used_at,
-            )
+            size = tree_bytes(str(directory))
+            yield Record(directory.name, metadata.kind, metadata.description, size, metadata.created_at, used_at)
 
     def discard(self, name: str, scratch: Path) -> None:
         """Remove a cache directory atomically. Its files are deleted with the scratch directory."""

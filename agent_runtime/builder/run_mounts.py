@@ -46,20 +46,16 @@ class RunMounts:
         self.has_secrets = False
 
     async def prepare(self, step: Run) -> None:
-        origins = {
-            entry.origin: await self._build.tree(entry.origin) for entry in step.mounts if entry.origin is not None
-        }
+        origins = {item.origin: await self._build.tree(item.origin) for item in step.mounts if item.origin is not None}
         # Lock caches in a fixed order, or two steps could deadlock.
-        for entry in sorted(
-            step.mounts, key=lambda entry: _cache_name(entry.mount) if entry.mount.kind == "cache" else ""
-        ):
-            await self._add(entry, None if entry.origin is None else origins[entry.origin])
+        for item in sorted(step.mounts, key=lambda item: _cache_name(item.mount) if item.mount.kind == "cache" else ""):
+            await self._add(item, None if item.origin is None else origins[item.origin])
         if step.script:
             path, text = step.script
             self._add_detached(
                 path, partial(self._memory_file, text.encode("utf-8", "surrogateescape"), RunMount("", "", mode=0o755))
             )
-        if self._build.request.shm_bytes and all(entry.target != "/dev/shm" for entry in self.mounts):
+        if self._build.request.shm_bytes and all(item.target != "/dev/shm" for item in self.mounts):
             self._add_detached("/dev/shm", partial(_tmpfs, self._build.request.shm_bytes), is_writable=True)
 
     async def _add(self, mounted: Mounted, tree: Tree | None) -> None:

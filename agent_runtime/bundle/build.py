@@ -128,10 +128,8 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
         spec = apply_confinement(spec, config.confinement, host.capabilities, host.all_cgroups)
     # The init is mounted in /dev, so mounting the host's /dev would hide it.
     may_have_dev = config.confinement.privileged and not config.init
-    user_mounts = _mounts(
-        container_id, mounts_of(config, image), host, config.task_directory, may_have_dev=may_have_dev
-    )
-    spec = msgspec.structs.replace(spec, mounts=(*spec.mounts, *_init_mount(config, host), *user_mounts))
+    extra = _mounts(container_id, mounts_of(config, image), host, config.task_directory, may_have_dev=may_have_dev)
+    spec = msgspec.structs.replace(spec, mounts=(*spec.mounts, *_init_mount(config, host), *extra))
     return _with_ulimits(spec, (*host.ulimits, *config.ulimits))
 
 
@@ -322,7 +320,7 @@ def _bind_options(mount: types.Mount) -> tuple[str, ...]:
     propagation = mount.propagation or ("rslave" if mount.rslave else "rprivate")
     if propagation not in PROPAGATIONS:
         raise InvalidArgument(f"invalid propagation mode: {propagation}", remedy=f"Use {', '.join(PROPAGATIONS)}.")
-    flags = {
+    opts = {
         "ro": mount.read_only,
         defaults.TOP_ONLY: mount.read_only_non_recursive,
         defaults.MAKE_SOURCE: mount.create_source,
@@ -330,7 +328,7 @@ def _bind_options(mount: types.Mount) -> tuple[str, ...]:
     return (
         "bind" if mount.non_recursive else "rbind",
         propagation,
-        *(name for name, is_set in flags.items() if is_set),
+        *(flag for flag, is_set in opts.items() if is_set),
     )
 
 

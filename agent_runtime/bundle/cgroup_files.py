@@ -147,16 +147,14 @@ def _v1_cpu(cpu: CpuLimit, current_period: int) -> list[Setting]:
     ]
 
 
-def _v2_cpu(cpu: CpuLimit, current: CurrentLimits) -> list[Setting]:
+def _v2_cpu(cpu: CpuLimit, old: CurrentLimits) -> list[Setting]:
     settings = []
     if cpu.idle is not None:
         settings.append(Setting("cpu", "cpu.idle", str(cpu.idle)))
     if cpu.shares:
         settings.append(Setting("cpu", "cpu.weight", str(cpu_weight(cpu.shares))))
     if cpu.quota or cpu.period:
-        settings.append(
-            v2_cpu_max(cpu.quota or current.cpu_quota, period_microseconds=cpu.period or current.cpu_period)
-        )
+        settings.append(v2_cpu_max(cpu.quota or old.cpu_quota, period_microseconds=cpu.period or old.cpu_period))
     if cpu.burst is not None:
         settings.append(Setting("cpu", "cpu.max.burst", str(cpu.burst)))
     if cpu.cpus:

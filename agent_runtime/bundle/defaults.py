@@ -29,9 +29,7 @@ MAKE_SOURCE, TOP_ONLY = "x-make-source", "x-top-only"
 NOFILE_SOFT, NOFILE_HARD = 1024, 524288
 
 INIT_POINT = "/dev/pyswarm-init"
-"""The init's mount point. It is in /dev, which is private and cannot be mounted over, so the writable layer stays
-clean.
-"""
+"""The init is mounted in /dev, which is private and cannot be mounted over, to keep the writable layer clean."""
 
 NODES = (
     ("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0),

@@ -73,11 +73,9 @@ def updated(old: Tuning, update: Tuning) -> Tuning:
     return replace(old, **{name: value for name, value in asdict(update).items() if value})
 
 
-def check_kernel(tuning: Tuning, missing_features: Collection[str], available: Mapping[str, str]) -> None:
+def check_kernel(tuning: Tuning, missing: Collection[str], available: Mapping[str, str]) -> None:
     """Raise InvalidArgument, in Docker's words, for unsupported settings. `available`: this host's cpus and mems."""
-    if (
-        tuning.cpu_realtime_runtime_us or tuning.cpu_realtime_period_us
-    ) and kernel_support.REAL_TIME in missing_features:
+    if (tuning.cpu_realtime_runtime_us or tuning.cpu_realtime_period_us) and kernel_support.REAL_TIME in missing:
         raise InvalidArgument(
             "Your kernel does not support CPU real-time scheduler",
             remedy="Omit the real-time options: cgroup v2 does not support them.",

@@ -143,11 +143,7 @@ class Exchange:
             return downloading
         index, origins = b"", self._catalogue.references.origins
         if digest not in self._catalogue.references.digests():
-            manifests = [
-                candidate
-                for candidate in self._catalogue.references.digests()
-                if digest in origins.of(candidate).indexes
-            ]
+            manifests = [d for d in self._catalogue.references.digests() if digest in origins.of(d).indexes]
             if not manifests or not self._content.is_intact(digest):
                 return None
             index, digest = self._content.read(digest), min(manifests)
@@ -198,10 +194,8 @@ class Exchange:
         if documents is None or first.position not in range(len(documents.diff_ids)):
             raise InvalidArgument("no image transfer in progress has this layer", remedy="Call BeginImage first.")
         stack = documents.diff_ids[: first.position + 1]
-        declared = read_manifest(documents.manifest, first.digest).layers[first.position].size
-        max_bytes = (
-            STREAM_BYTES_MAX if declared < 0 else min(STREAM_BYTES_MAX, _SIZE_FACTOR_MAX * declared + SLACK_BYTES)
-        )
+        size = read_manifest(documents.manifest, first.digest).layers[first.position].size
+        max_bytes = STREAM_BYTES_MAX if size < 0 else min(STREAM_BYTES_MAX, _SIZE_FACTOR_MAX * size + SLACK_BYTES)
         chain, transfers = chain_ids(stack)[-1], self._downloads.transfers
         is_stored = partial(self._layers.has, chain)
         async with self._gc_paused():

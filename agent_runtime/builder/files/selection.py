@@ -118,24 +118,18 @@ def _with_parents(root: int, path: str, strip_count: int, excludes: Sequence[str
 
 def _matches(root: int, pattern: str, *, any_depth: bool) -> Iterator[str]:
     paths = [""]
-    for component in pattern.split("/")[1:]:
+    for part in pattern.split("/")[1:]:
         directories = [path for path in paths if _exists(root, f"{path}/", os.O_DIRECTORY)]
-        if component == "**" and any_depth:
+        if part == "**" and any_depth:
             inner = (
                 f"{directory}/{path}" for directory in directories for path in walk(partial(children, root, directory))
             )
             paths = list(dict.fromkeys((*directories, *inner)))
-        elif has_wildcard(component):
+        elif has_wildcard(part):
             named = ((directory, name) for directory in directories for name, _ in children(root, directory, ""))
-            paths = [
-                f"{directory}/{name}" for directory, name in named if name == component or matches(name, component)
-            ]
+            paths = [f"{directory}/{name}" for directory, name in named if name == part or matches(name, part)]
         else:
-            paths = [
-                f"{parent}/{component}"
-                for parent in directories
-                if _exists(root, f"{parent}/{component}", os.O_NOFOLLOW)
-            ]
+            paths = [f"{parent}/{part}" for parent in directories if _exists(root, f"{parent}/{part}", os.O_NOFOLLOW)]
     yield from filter(None, paths)
 
 
@@ -146,16 +140,16 @@ def digest_of(selections: Sequence[Selection], *, remembers: bool = False) -> st
     for root, items, is_file in selections:
         hasher.update(repr((is_file, len(items))).encode())
         for path, name, status in items:
-            content: object = status.st_rdev
+            data: object = status.st_rdev
             if stat.S_ISLNK(status.st_mode):
-                content = os.readlink(path, dir_fd=root)
+                data = os.readlink(path, dir_fd=root)
             elif stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode):
                 first = first_names.setdefault((status.st_dev, status.st_ino), name) if status.st_nlink > 1 else name
-                content = (
+                data = (
                     _file_fingerprint(root, path, status, remembers),
                     first if stat.S_ISREG(status.st_mode) else "",
                 )
-            hasher.update(ascii((name, status.st_mode, status.st_uid, status.st_gid, content)).encode())
+            hasher.update(ascii((name, status.st_mode, status.st_uid, status.st_gid, data)).encode())
     return hasher.hexdigest()
 
 

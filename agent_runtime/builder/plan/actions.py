@@ -107,11 +107,11 @@ def copy_of(instruction: Instruction, scope: Scope) -> Copy:
     if "$" in origin:
         remedy = "Define a separate stage: `FROM $IMAGE AS name`, with the ARG before the first FROM."
         raise error("variable expansion is not supported for --from", remedy, origin)
-    expanded = {name: settings.expanded(values[0], instruction) for name, values in flags.items()}
-    if expanded.get("chmod") and changed_mode(expanded["chmod"], 0, is_directory=False) is None:
-        raise error(f"invalid chmod parameter: {expanded['chmod']}", "Write 0644, or u+x,go=rX.", "--chmod")
+    opts = {name: settings.expanded(values[0], instruction) for name, values in flags.items()}
+    if opts.get("chmod") and changed_mode(opts["chmod"], 0, is_directory=False) is None:
+        raise error(f"invalid chmod parameter: {opts['chmod']}", "Write 0644, or u+x,go=rX.", "--chmod")
     sources = tuple(_sources(instruction, settings))
-    checksum = expanded.get("checksum", "")
+    checksum = opts.get("checksum", "")
     if checksum:
         syntax = {"web": _SHA256, "git": _COMMIT}.get(sources[0].kind)
         if len(sources) > 1 or syntax is None or not syntax.fullmatch(checksum):
@@ -123,19 +123,15 @@ def copy_of(instruction: Instruction, scope: Scope) -> Copy:
         scope.origin(origin, instruction) if origin else "",
         sources,
         clean_path(destination, settings.directory).rstrip("/") + "/" * is_directory or "/",
-        owner=expanded.get("chown", ""),
-        mode=expanded.get("chmod", ""),
+        owner=opts.get("chown", ""),
+        mode=opts.get("chmod", ""),
         # The parent directories would get the new owner. BuildKit does not link in this case either.
-        is_linked=expanded.get("link") == "true" and not expanded.get("chown"),
-        keeps_parents=expanded.get("parents") == "true",
+        is_linked=opts.get("link") == "true" and not opts.get("chown"),
+        keeps_parents=opts.get("parents") == "true",
         excludes=tuple(settings.expanded(pattern, instruction) for pattern in flags.get("exclude", ())),
-        unpacks=expanded["unpack"] == "true"
-        if "unpack" in expanded
-        else None
-        if instruction.keyword == "ADD"
-        else False,
+        unpacks=opts["unpack"] == "true" if "unpack" in opts else None if instruction.keyword == "ADD" else False,
         checksum=checksum,
-        keeps_git=expanded.get("keep-git-dir") == "true",
+        keeps_git=opts.get("keep-git-dir") == "true",
     )
 
 

@@ -172,9 +172,7 @@ class LineSplitter:
 
     def rest(self) -> list[Line]:
         """Return the unterminated lines, once the output has ended."""
-        remaining = {stream: line for stream, line in self._partial.items() if not line.is_skipped}
-        lines: list[Line] = [
-            Unfinished(line.timestamp, stream, b"".join(line.parts)) for stream, line in remaining.items()
-        ]
+        pending = [(stream, line) for stream, line in self._partial.items() if not line.is_skipped]
+        lines: list[Line] = [Unfinished(line.timestamp, stream, b"".join(line.parts)) for stream, line in pending]
         self._partial.clear()
         return sorted(lines)

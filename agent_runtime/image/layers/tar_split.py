@@ -34,9 +34,9 @@ SKIPPABLE_MAGIC = 0x184D2A50
 CHUNK_BYTES = 1 << 20
 
 
-def damaged(diff_id: str, reason: str) -> WrongDigest:
+def damaged(diff_id: str, cause: str) -> WrongDigest:
     return WrongDigest(
-        f"layer {diff_id} is damaged on this node's disk: {reason}",
+        f"layer {diff_id} is damaged on this node's disk: {cause}",
         remedy="Remove the image, and pull or load it again.",
     )
 
@@ -111,12 +111,8 @@ def records(recipe: IO[bytes]) -> Iterator[tuple[bytes, str, int, int]]:
     source = io.BufferedReader(zstandard.ZstdDecompressor().stream_reader(recipe), CHUNK_BYTES)
     while head := source.read(RECORD.size):
         literal_size, name_size, offset, size = RECORD.unpack(_exactly(head, RECORD.size))
-        yield (
-            _exactly(source.read(literal_size), literal_size),
-            os.fsdecode(_exactly(source.read(name_size), name_size)),
-            offset,
-            size,
-        )
+        literal, name = (_exactly(source.read(count), count) for count in (literal_size, name_size))
+        yield literal, os.fsdecode(name), offset, size
 
 
 def read_extent(layer: int, name: str, offset: int, size: int) -> Iterator[bytes]:

@@ -82,12 +82,8 @@ async def tags(registry: Registry, ref: ImageReference) -> list[str]:
     after = ""
     while True:
         page, has_more = await registry.document(f"{ref.repository}/tags/list{after}", f"the tags of {ref.name}")
-        page_tags = page.get("tags")
-        new = (
-            [tag for tag in page_tags if isinstance(tag, str) and tag not in all_tags]
-            if type(page_tags) is list
-            else []
-        )
+        names = page.get("tags")
+        new = [tag for tag in names if isinstance(tag, str) and tag not in all_tags] if type(names) is list else []
         all_tags |= dict.fromkeys(new)
         if len(all_tags) > TAGS_MAX:
             raise InvalidArgument(

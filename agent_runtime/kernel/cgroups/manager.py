@@ -193,7 +193,7 @@ class Cgroups:
 
     @cached_property
     def _cached_writes(self) -> Callable[[Limits, bool], tuple[_FileWrite, ...]]:
-        """A cache of `_writes_for`, since the containers of a service have the same limits."""
+        """A cache of `_decide_files`, since the containers of a service have the same limits."""
         return lru_cache(maxsize=64)(self._decide_files)
 
     def _decide_files(self, limits: Limits, are_new: bool) -> tuple[_FileWrite, ...]:

@@ -43,10 +43,8 @@ def only_if(argument: int, accepted: Sequence[tuple[int, int]], otherwise: Code)
     code = otherwise
     if values:
         boundaries = sorted({0, *values, *(value + 1 for value in values if value < _ALL_BITS)})
-        code = (
-            load,
-            *_search(_merge_runs(boundaries, lambda number: return_action(ALLOW) if number in values else otherwise)),
-        )
+        runs = _merge_runs(boundaries, lambda number: return_action(ALLOW) if number in values else otherwise)
+        code = (load, *_search(runs))
     for mask, value in accepted:
         if mask != _ALL_BITS:
             code = (load, (_AND, 0, 0, mask), (_JUMP_EQUAL, 0, 1, value), *return_action(ALLOW), *code)
