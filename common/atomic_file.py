@@ -21,10 +21,10 @@ _RETRY_PAUSES_SECONDS = (0.001, 0.004, 0.015, 0.06, 0.2, 0.7)
 
 
 class Sync(Enum):
-    """What a write must survive. Readers never see a partial file at any level while the machine keeps running."""
+    """The durability of a write. At every level, readers never see a partial file while the machine keeps running."""
 
     NONE = auto()
-    """A crash of the process. After a power failure the file may be empty."""
+    """Survives a crash of the process. After a power failure the file may be empty."""
     CONTENT = auto()
     """A power failure leaves the old or the new content (one fsync)."""
     FULL = auto()

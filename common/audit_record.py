@@ -18,7 +18,7 @@ REFUSED: Final = "refused"
 
 
 class Actor(Struct, frozen=True, omit_defaults=True, gc=False):
-    """Who called. `user` is a user's name, "root", "node:NAME", or "" for a caller without a certificate.
+    """The caller. `user` is a user's name, "root", "node:NAME", or "" for a caller without a certificate.
 
     `source` is the caller's IP address, or the name of the manager whose unix socket was used.
     """
@@ -31,7 +31,7 @@ class Actor(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Origin(Actor, frozen=True, omit_defaults=True, gc=False, kw_only=True):
-    """What the records of one call have in common. `manager` made the record; `count` refusals are only counted."""
+    """The fields shared by one call's records. `manager` wrote them; `count` is the number of suppressed refusals."""
 
     time: datetime
     manager: str

@@ -1,4 +1,4 @@
-"""Sign a request by AWS's Signature Version 4 (pure). A test compares it with botocore's signer."""
+"""Sign a request with AWS Signature Version 4 (pure). A test compares it with botocore's signer."""
 
 import hashlib
 import hmac
@@ -48,5 +48,5 @@ def signed(
         ["AWS4-HMAC-SHA256", timestamp, "/".join(scope), hashlib.sha256(request.encode()).hexdigest()]
     )
     signature = hmac.digest(key, string_to_sign.encode(), "sha256").hex()
-    proof = f"Credential={by.key_id}/{'/'.join(scope)}, SignedHeaders={names}, Signature={signature}"
-    return {**canonical_headers, "authorization": f"AWS4-HMAC-SHA256 {proof}"}
+    parameters = f"Credential={by.key_id}/{'/'.join(scope)}, SignedHeaders={names}, Signature={signature}"
+    return {**canonical_headers, "authorization": f"AWS4-HMAC-SHA256 {parameters}"}

@@ -4,18 +4,18 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 
-async def run_in_dedicated_task(do: Callable[[], Awaitable[None]], *, name: str) -> None:
-    """Raise what `do` raises. Cancelling the caller is never lost; a cancellation from inside `do` ends only `do`.
+async def run_in_dedicated_task(function: Callable[[], Awaitable[None]], *, name: str) -> None:
+    """Run `function` and propagate its error. A cancellation from inside `function` does not affect the caller.
 
-    Before Python 3.13, a task group that fails drops a cancellation that arrives at the same time. A loop that catches
-    the error and continues would never end.
+    Before Python 3.13, a task group that fails drops a cancellation that arrives at the same time, so a loop that
+    catches the error and continues would never end. Here, the caller's cancellation is never lost.
     """
     failures: list[Exception] = []
 
     async def work() -> None:
         try:
-            await do()
-        except Exception as failure:  # noqa: BLE001 - it is raised again by who waits
+            await function()
+        except Exception as failure:  # noqa: BLE001 - re-raised in the caller
             failures.append(failure)
 
     async with asyncio.TaskGroup() as group:
@@ -25,13 +25,13 @@ async def run_in_dedicated_task(do: Callable[[], Awaitable[None]], *, name: str)
 
 
 async def run_together(*jobs: Callable[[], Awaitable[None]]) -> None:
-    """Run the jobs concurrently until all have returned. The first error cancels the others and is raised as it is."""
+    """Run the jobs concurrently until all have returned. The first error cancels the others and is raised unwrapped."""
     failures: list[Exception] = []
 
     async def work(job: Callable[[], Awaitable[None]]) -> None:
         try:
             await job()
-        except Exception as failure:  # noqa: BLE001 - it is raised again by who waits
+        except Exception as failure:  # noqa: BLE001 - re-raised in the caller
             failures.append(failure)
             for task in tasks:
                 task.cancel()

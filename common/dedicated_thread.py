@@ -9,16 +9,16 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-async def run_in_dedicated_thread(do: Callable[[], T], *, name: str) -> T:
-    """Return the result of `do`. It neither occupies a shared thread pool nor delays the daemon's exit."""
+async def run_in_dedicated_thread(function: Callable[[], T], *, name: str) -> T:
+    """Return the result of `function`. Its thread is not from a shared pool, and does not delay the daemon's exit."""
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
 
     def work() -> None:
         try:
-            future.set_result(do())
-        except BaseException as raised:  # noqa: BLE001 - it is raised again by who waits
-            future.set_exception(raised)
+            future.set_result(function())
+        except BaseException as error:  # noqa: BLE001 - re-raised in the caller
+            future.set_exception(error)
 
     threading.Thread(target=work, name=name, daemon=True).start()
     return await asyncio.wrap_future(future)

@@ -21,8 +21,8 @@ def run_with_deferred_loop(coroutine: Coroutine[Any, Any, T], run_on_loop: Calla
     token = _IS_DEFERRED.set(True)
     try:
         request = coroutine.send(None)
-    except StopIteration as end:
-        result: T = end.value
+    except StopIteration as stop:
+        result: T = stop.value
         return result
     finally:
         _IS_DEFERRED.reset(token)
@@ -37,7 +37,7 @@ def is_loop_deferred() -> bool:
 
 
 async def ensure_event_loop() -> None:
-    """Return on an event loop. Does nothing if the caller already runs on one."""
+    """Move the calling coroutine to an event loop. Does nothing if it already runs on one."""
     if is_loop_deferred():
         await _request_loop()
 

@@ -47,7 +47,7 @@ class Usage(Struct, frozen=True):
     containers: Sequence[StoredContainer]
     volumes: Sequence[StoredVolume]
     layers_of: Mapping[str, Sequence[str]]
-    """By the image's id."""
+    """The layers of each image, by image id."""
     layer_bytes: Mapping[str, int]
     container_bytes: Mapping[str, int]
     volume_bytes: Mapping[str, int]
@@ -63,7 +63,7 @@ def kind_rows(usage: Usage) -> list[Row]:
         container_totals({container.id: container.state for container in usage.containers}, usage.container_bytes),
         volume_totals({volume.name: volume.containers for volume in usage.volumes}, usage.volume_bytes),
     )
-    return [totals_row(each) for each in totals]
+    return [totals_row(total) for total in totals]
 
 
 def totals_row(totals: Totals) -> Row:
@@ -86,13 +86,13 @@ def image_usage_rows(usage: Usage, *, now: float) -> list[Row]:
     for row in image_rows(usage.images, now=now, no_trunc=True):
         layers = set(usage.layers_of.get(row["ID"], ()))
         shared = usage.bytes_of(layer for layer in layers if owners[layer] > 1)
-        whole = usage.bytes_of(layers)
+        total = usage.bytes_of(layers)
         rows.append({
             **row,
             "ID": row["ID"].removeprefix("sha256:")[:12],
-            "Size": size(whole, _DIGITS),
+            "Size": size(total, _DIGITS),
             "SharedSize": size(shared, _DIGITS),
-            "UniqueSize": size(whole - shared, _DIGITS),
+            "UniqueSize": size(total - shared, _DIGITS),
             "Containers": str(containers[row["ID"]]),
         })  # fmt: skip
     return rows

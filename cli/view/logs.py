@@ -39,16 +39,16 @@ def origin_of(task_id: str, listed: TaskList, style: LogStyle, container: str = 
 
 
 def log_lines(chunk: LogLines, details: str, origin: str, style: LogStyle) -> bytes:
-    """Return `[time ]origin[details ]data` and a newline for each line; the data as it is."""
+    """Return `[time ]origin[details ]data` and a newline for each line. The data is not escaped."""
     timestamp = f"{rfc3339_micros(chunk.timestamp)} " if style.timestamps else ""
-    head = escape_line(f"{timestamp}{origin}{f'{details} ' if style.details else ''}").encode()
+    prefix = escape_line(f"{timestamp}{origin}{f'{details} ' if style.details else ''}").encode()
     # No per-line Python code: there may be millions of lines.
-    return head + (chunk.data.replace(b"\n", b"\n" + head) if head else chunk.data) + b"\n"
+    return prefix + (chunk.data.replace(b"\n", b"\n" + prefix) if prefix else chunk.data) + b"\n"
 
 
 def write_chunks(chunks: Iterable[tuple[str, bytes]]) -> None:
     """Write each chunk to stdout or stderr, preserving the order even when both are the same terminal."""
-    for stream, written in groupby(chunks, key=itemgetter(0)):
+    for stream, group in groupby(chunks, key=itemgetter(0)):
         out = sys.stderr.buffer if stream == "stderr" else sys.stdout.buffer
-        out.writelines(data for _, data in written)
+        out.writelines(data for _, data in group)
         out.flush()

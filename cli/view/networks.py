@@ -24,7 +24,7 @@ TEMPLATE_COLUMNS: tuple[Column, ...] = (column("IPV4", "IPv4"), column("IPV6", "
 
 
 def filter_networks(networks: Iterable[Network], filters: Filters, *, used: Collection[str]) -> list[Network]:
-    """Return those that match, in the order of names. A name or id matches by any part of it, as in Docker."""
+    """Return the matching networks, sorted by name. Names and ids match by substring, as in Docker."""
     return sorted(matching_networks(networks, filters, used=used), key=lambda network: natural(network.spec.name))
 
 
@@ -53,7 +53,7 @@ def memberships_json(networks: Iterable[Network], addresses: Collection[str]) ->
 
 def membership_json(network: Network, address: str) -> Json:
     """Return an entry of a container's `NetworkSettings.Networks`."""
-    (_, _, length), (ipv6, _, length6) = (each.partition("/") for each in (*with_prefix(address, network), "")[:2])
+    (_, _, length), (ipv6, _, length6) = (cidr.partition("/") for cidr in (*with_prefix(address, network), "")[:2])
     gateway, gateway6 = (*(subnet.gateway for subnet in network.subnets), "", "")[:2]
     return {
         "NetworkID": network.id,

@@ -15,8 +15,8 @@ def render_fields(fields: Sequence[Field]) -> str:
         if isinstance(value, str):
             lines += [_line(name, value)] if value else []
         elif isinstance(value, Mapping):
-            given = {key: text for key, text in value.items() if text}
-            lines += [f"{name}:", *(_line(f" {key}", text) for key, text in given.items())] if given else []
+            entries = {key: text for key, text in value.items() if text}
+            lines += [f"{name}:", *(_line(f" {key}", text) for key, text in entries.items())] if entries else []
         elif value:
             lines += [f"{name}:", *(f" {text}" for text in value)]
     return "\n".join(map(escape_line, lines))

@@ -1,4 +1,4 @@
-"""Rows → the text of a list: a table, JSON lines, a template, or ids alone."""
+"""Render rows as a table, as JSON lines, with a template, or as ids only."""
 
 import json
 import re
@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from pyswarm.common.printable import escape_line
 
 Row = Mapping[str, Any]
-"""One object by Docker's field names."""
+"""One object's values, keyed by Docker's field names."""
 
 SHORT_ID = 12
 
@@ -20,7 +20,7 @@ _LINE_BREAKS = re.compile(r"[\t\n\r]+")
 
 
 class Column(NamedTuple):
-    """`key` is the field that a template names to have this column."""
+    """`key` is the field name that selects this column in a template."""
 
     header: str
     cell: Callable[[Row], str]
@@ -48,7 +48,7 @@ def render_list(
     """Return the list as text without a final newline; "" when there is nothing to print.
 
     `format_` is "" or `table` for a table, `json`, a template, or `table` followed by a template.
-    Control characters in values are escaped; with `exact_values`, not those that a plain template prints.
+    Control characters in values are escaped; `exact_values` turns that off for templates without `table`.
     """
     if quiet and format_ in ("", "table"):
         return "\n".join(escape_line(str(row[id_key])) for row in rows)
@@ -75,7 +75,7 @@ def _render_template(rows: Sequence[Row], columns: Sequence[Column], format_: st
 def render_table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     """Align columns as Docker does: as wide as their widest cell, at least ten wide, and three spaces apart.
 
-    A row is one line: line breaks and tabs in a cell become a blank, and other control characters are escaped.
+    A row is one line: line breaks and tabs in a cell become a space, and other control characters are escaped.
     """
     lines = [[escape_line(_LINE_BREAKS.sub(" ", cell)) for cell in row] for row in (headers, *rows)]
     count = max(len(line) for line in lines)

@@ -1,4 +1,4 @@
-"""`service stats`, `node stats` and `top`: usage figures as rows (pure). An unknown figure is `--`, never zero."""
+"""Rows for `service stats`, `node stats` and `top` (pure). An unknown value is shown as `--`, never as zero."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
@@ -74,7 +74,7 @@ def node_rows(response: pb.GetUsageResponse) -> list[Row]:
 
 
 def notes(response: pb.GetUsageResponse) -> list[str]:
-    """Return what the table cannot show: why figures are missing, and OOM kills."""
+    """Return what the table cannot show: why values are missing, and OOM kills."""
     lines = list(_all_notes(response))
     return lines if len(lines) <= NOTES_MAX else [*lines[:NOTES_MAX], "Further notes are left out."]
 
@@ -86,11 +86,11 @@ def _all_notes(response: pb.GetUsageResponse) -> Iterator[str]:
     for node in response.nodes:
         if not node.HasField("usage"):
             yield f"No recent sample: {_explain(node.missing_reason, node.hostname or node.node_id)}."
-    listed: Iterable[pb.ServiceUsage | pb.TaskUsage] = (*response.services, *response.tasks)
-    for each in listed:
-        if kills := each.usage.oom_kills:
+    entries: Iterable[pb.ServiceUsage | pb.TaskUsage] = (*response.services, *response.tasks)
+    for entry in entries:
+        if kills := entry.usage.oom_kills:
             processes = "1 process was" if kills == 1 else f"{kills} processes were"
-            yield f"{each.name}: {processes} killed for lack of memory."
+            yield f"{entry.name}: {processes} killed for lack of memory."
 
 
 def _explain(reason: pb.MissingReason.ValueType, node: str) -> str:
@@ -101,7 +101,7 @@ def _usage_fields(usage: pb.ResourceUsage | None) -> Row:
     """The text of the columns, and then the plain numbers for scripts, which are None if unknown."""
     if usage is None:
         numbers = ("CPUCores", "MemBytes", "NetRxBytesPerSecond", "NetTxBytesPerSecond", "OOMKills")
-        return {each.key: UNKNOWN for each in _USAGE_COLUMNS} | dict.fromkeys(numbers)
+        return {col.key: UNKNOWN for col in _USAGE_COLUMNS} | dict.fromkeys(numbers)
     has_network = usage.HasField("network")
     received, sent = round(usage.network.received_bytes_per_second), round(usage.network.sent_bytes_per_second)
     return {

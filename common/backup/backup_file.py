@@ -50,13 +50,13 @@ def new_key(entropy: Entropy = SYSTEM_ENTROPY) -> str:
 
 def parse_key(text: str) -> bytes:
     """Return the bytes of a key. Raises InvalidArgument."""
-    word = text.strip()
-    encoded = word.removeprefix(KEY_PREFIX).upper()
+    stripped = text.strip()
+    encoded = stripped.removeprefix(KEY_PREFIX).upper()
     try:
         key = base64.b32decode(encoded + "=" * (-len(encoded) % 8))
     except ValueError:
         key = b""
-    if not word.startswith(KEY_PREFIX) or len(key) != KEY_BYTES:
+    if not stripped.startswith(KEY_PREFIX) or len(key) != KEY_BYTES:
         raise InvalidArgument("invalid backup key", remedy=f"A key begins with {KEY_PREFIX}.")
     return key
 
@@ -76,15 +76,15 @@ class BackupWriter:
         descriptor = os.open(self._temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         self._file: BinaryIO = os.fdopen(descriptor, "wb")
         self._file.write(self._preamble)
-        self._add(_METADATA + msgspec.msgpack.encode(metadata))
+        self._write_frame(_METADATA + msgspec.msgpack.encode(metadata))
 
     def add(self, chunk: bytes) -> None:
         """Write a chunk of the store. Raises OSError."""
-        self._add(_CHUNK + chunk)
+        self._write_frame(_CHUNK + chunk)
 
     def finish(self) -> int:
         """Sync the backup and rename it into place; return its size in bytes. Raises OSError."""
-        self._add(_END + self._number.to_bytes(8, "big"))
+        self._write_frame(_END + self._number.to_bytes(8, "big"))
         self._file.flush()
         os.fsync(self._file.fileno())
         size = self._file.tell()
@@ -98,7 +98,7 @@ class BackupWriter:
             self._file.close()
         self._temporary.unlink(missing_ok=True)
 
-    def _add(self, frame: bytes) -> None:
+    def _write_frame(self, frame: bytes) -> None:
         assert len(frame) <= FRAME_BYTES_MAX, "the frame exceeds FRAME_BYTES_MAX"
         sealed = self._aead.encrypt(self._number.to_bytes(_NONCE_BYTES, "big"), frame, self._preamble)
         self._file.write(len(sealed).to_bytes(_LENGTH_BYTES, "big") + sealed)
@@ -106,7 +106,7 @@ class BackupWriter:
 
 
 class BackupReader:
-    """Reads one backup; use it in a `with`."""
+    """Reads one backup. Use it as a context manager."""
 
     def __init__(self, path: Path, key: bytes) -> None:
         """Raises OSError, and BackupUnreadable if the file is not a backup or the key is wrong."""
@@ -128,7 +128,7 @@ class BackupReader:
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the store's chunks. Raises BackupUnreadable at the first bad one, or if the end frame is missing."""
-        while not (frame := self._next()).startswith(_END):
+        while not (frame := self._read_frame()).startswith(_END):
             yield frame[1:]
         if frame[1:] != (self._number - 1).to_bytes(8, "big"):
             raise BackupUnreadable(f"{self._path}: its end frame has the wrong chunk count")
@@ -141,11 +141,11 @@ class BackupReader:
 
     def _read_metadata(self) -> BackupMetadata:
         try:
-            return msgspec.msgpack.decode(self._next()[1:], type=BackupMetadata)
+            return msgspec.msgpack.decode(self._read_frame()[1:], type=BackupMetadata)
         except (BackupUnreadable, msgspec.DecodeError) as error:
             raise BackupUnreadable(f"{self._path} was encrypted with another key, or is damaged") from error
 
-    def _next(self) -> bytes:
+    def _read_frame(self) -> bytes:
         length = int.from_bytes(self._file.read(_LENGTH_BYTES), "big")
         if not 0 < length <= 2 * FRAME_BYTES_MAX:
             raise BackupUnreadable(f"{self._path} is truncated")

@@ -68,7 +68,7 @@ class ClusterRepository:
         try:
             source, content = await self._files_of(backup)
         except SwarmError as error:
-            if older := [each.short_id for each in backups[: backups.index(backup)]]:
+            if older := [item.short_id for item in backups[: backups.index(backup)]]:
                 error.remedy = f"{error.remedy} Or add `--snapshot ID` for an older backup: {', '.join(older[:-4:-1])}."
             raise
         await asyncio.to_thread(path.write_bytes, content)

@@ -1,4 +1,4 @@
-"""A restic snapshot as nodes report it to the managers, and as managers list it for clients."""
+"""Convert a restic snapshot to the `Backup` record that nodes report and managers list."""
 
 from pyswarm.common.restic.output import ResticSnapshot
 from pyswarm.proto.v1.volumes_pb2 import Backup

@@ -11,7 +11,7 @@ TIMEOUT_SECONDS: Final = 5.0
 
 
 async def external_ca_warnings(channel: Any) -> list[str]:
-    """Return a warning for each external CA that fails. `channel` leads to a manager."""
+    """Return a warning for each external CA that fails. `channel` is a channel to a manager."""
     try:
         statuses = await external_ca_statuses(channel)
     except SwarmError as error:
@@ -25,7 +25,7 @@ async def external_ca_statuses(channel: Any) -> Sequence[pb.ExternalCAStatus]:
 
 
 def warnings_of(statuses: Sequence[pb.ExternalCAStatus]) -> list[str]:
-    warnings = [f"the external CA {each.url} {each.problem}" for each in statuses if each.problem]
+    warnings = [f"the external CA {ca.url} {ca.problem}" for ca in statuses if ca.problem]
     if warnings and len(warnings) == len(statuses):
         warnings.append(
             "no certificate can be issued: nodes cannot join, be promoted or renew, and services keep running. "

@@ -24,12 +24,12 @@ class ClusterVolumesClient:
 
     async def find(self, name: str) -> ClusterVolumeInfo | None:
         """Return the volume with this name or full id."""
-        if name and (named := await self._list(name)):
-            return named[0]
+        if name and (matches := await self._list(name)):
+            return matches[0]
         return next((info for info in await self._list() if info.volume.id == name), None) if name.isalnum() else None
 
     async def list_or_warn(self) -> tuple[list[ClusterVolumeInfo], list[str]]:
-        """Return all volumes, or else a warning: a node's own volumes must be listed also without a leader."""
+        """Return all volumes, or else a warning: a node's own volumes must be listed even without a leader."""
         try:
             return await self._list(timeout_seconds=_OPTIONAL_CALL_SECONDS), []
         except SwarmError as error:

@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 MANAGER_TIMEOUT_SECONDS: Final = 2.0
 """Local containers must stay usable without a quorum."""
 _ID: Final = re.compile(r"/?(?:[0-9a-z]{12,25}|[0-9a-f]{12,64})")
-"""At least as much of an id as tables print."""
+"""Matches an id, or a prefix that is at least as long as the short ids in tables."""
 
 FindId = Callable[[str], Awaitable[str]]
 FindTask = Callable[[str], Awaitable["TaskMatch | None"]]
 
 
 class TaskNotHere(NotFound):
-    """The reference means a task that has no container on this node."""
+    """The reference names a task that has no container on this node."""
 
     def __init__(self, reference: str, match: "TaskMatch") -> None:
         state = match.task.state.name.lower()

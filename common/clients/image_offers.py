@@ -44,7 +44,7 @@ class ImageOffers:
         return await stub.GetOffer(pb.GetOfferRequest(reference=name))
 
     async def _push(self, name: str, offer: pb.ImageOffer, *, only_for_all: bool) -> pb.ClusterImageStatus:
-        _check(offer)
+        _check_pushable(offer)
         request = pb.PushClusterImageRequest(name=name, offer=offer, node_id=self._node_id, only_for_all=only_for_all)
         return await self._cluster.PushClusterImage(request)
 
@@ -53,8 +53,8 @@ class ImageOffers:
         cluster_image = offer = None
         # Older daemons lack these RPCs. Any other failure will also fail the calls that follow.
         with suppress(SwarmError):
-            listed = await self._cluster.ListClusterImages(pb.ListClusterImagesRequest(name=name))
-            cluster_image = next((image for image in listed.images if not image.is_former), None)
+            response = await self._cluster.ListClusterImages(pb.ListClusterImagesRequest(name=name))
+            cluster_image = next((image for image in response.images if not image.is_former), None)
         with suppress(SwarmError):
             offer = None if self._runtime is None else await self._offer(name)
         return cluster_image, offer if offer is not None and offer.is_own else None
@@ -62,8 +62,8 @@ class ImageOffers:
     async def stored_architecture(self, image: str) -> str | None:
         """Return the architecture of a reference with a digest, as in `ResolvedImage`; None for no cluster image."""
         with suppress(SwarmError):  # as in `lookup`
-            listed = await self._cluster.ListClusterImages(pb.ListClusterImagesRequest(name=image))
-            return next((each.architecture for each in listed.images), None)
+            response = await self._cluster.ListClusterImages(pb.ListClusterImagesRequest(name=image))
+            return next((entry.architecture for entry in response.images), None)
         return None
 
     async def resolve(
@@ -93,7 +93,7 @@ class ImageOffers:
             reason = f"This node has {name}, and no registry provides it"
         try:
             if dry_run:
-                _check(offer)
+                _check_pushable(offer)
                 note = f"{reason}: it would be pushed to the cluster."
                 return ResolvedImage(pinned(name, offer.digest), note, offer.architecture)
             pushed = await self._push(name, offer, only_for_all=True)
@@ -106,6 +106,6 @@ class ImageOffers:
         return ResolvedImage(pushed.reference, note, offer.architecture)
 
 
-def _check(offer: pb.ImageOffer) -> None:
+def _check_pushable(offer: pb.ImageOffer) -> None:
     if offer.hindrance:
         raise FailedPrecondition(offer.hindrance, remedy=offer.remedy)

@@ -43,7 +43,7 @@ NEVER: Final = "never"
 RELOADED: Final = "reloaded"
 """For `service update --force`, which users run to roll out an image that was reloaded or rebuilt under its tag."""
 LOCAL: Final = "local"
-"""Only names that the cluster or this node has: Docker's clients query the registry themselves, or were told not to."""
+"""Pin only images that the cluster or this node has: Docker's clients query registries themselves, if at all."""
 
 
 class PinnedSpecs(NamedTuple):
@@ -90,15 +90,15 @@ class ImagePinner:
 
         Raises InvalidReference, and InvalidArgument if a service's images have no platform in common.
         """
-        images, before = images_by_container(specs), images_by_container(deployed)
+        images, previous = images_by_container(specs), images_by_container(deployed)
         if when == RELOADED:
-            before = images
+            previous = images
             tags = {name: tag for name, image in images.items() if (tag := await self._reloadable_tag(image))}
         else:
             tags = {name: image for name, image in images.items() if not parse_reference(image).digest}
         if when == LOCAL:
             tags = {name: tag for name, tag in tags.items() if await self._lookup(tag) != (None, None)}
-        current = {name: old for name, tag in tags.items() if (old := before.get(name)) and is_pinned_from(old, tag)}
+        current = {name: old for name, tag in tags.items() if (old := previous.get(name)) and is_pinned_from(old, tag)}
         services: dict[str, list[str]] = {}
         for name, tag in tags.items():
             if when != NEVER and not (when == CHANGED and name in current):
@@ -117,19 +117,19 @@ class ImagePinner:
         when: str,
         adds_missing: bool,
     ) -> PinnedSpecs:
-        kept = {
+        retained = {
             spec.name: kept_platforms(spec, deployed.get(spec.name), adds_missing=adds_missing) for spec in result.specs
         }
         by_image = {
-            each.image: _linux_platforms(each.architecture)
-            for each in resolved.values()
-            if isinstance(each.image, str) and each.architecture is not None
+            item.image: _linux_platforms(item.architecture)
+            for item in resolved.values()
+            if isinstance(item.image, str) and item.architecture is not None
         }
         # A registry that has just failed is not asked again.
-        failed = {tag for tag, each in resolved.items() if not isinstance(each.image, str)}
+        failed = {tag for tag, item in resolved.items() if not isinstance(item.image, str)}
         services: dict[str, list[str]] = {}
         for spec in result.specs:
-            for image in images_of(spec.task_template) if kept[spec.name] is None and when != NEVER else ():
+            for image in images_of(spec.task_template) if retained[spec.name] is None and when != NEVER else ():
                 if "@" in image and image not in by_image and without_digest(image) not in failed:
                     services.setdefault(image, []).append(spec.name)
         warnings, asks_registry = list(result.warnings), when in (ALWAYS, CHANGED)
@@ -137,14 +137,14 @@ class ImagePinner:
         for (image, names), platforms in zip(services.items(), await asyncio.gather(*lookups), strict=True):
             if not isinstance(platforms, SwarmError):
                 by_image[image] = platforms
-            elif platforms.reason != Reason.UNKNOWN_METHOD:  # the first release cannot tell
+            elif platforms.reason != Reason.UNKNOWN_METHOD:  # the first release does not support this call
                 warnings.append(
                     f"failed to look up the platforms of {without_digest(image)}, so {', '.join(names)} may be placed "
                     f"on nodes that cannot run it: {escape_message(platforms.message)}"
                 )
         specs = []
         for spec in result.specs:
-            if (recorded := kept[spec.name]) is None:
+            if (recorded := retained[spec.name]) is None:
                 recorded = common_platforms(spec, by_image)
             if when != LOCAL or recorded:
                 spec = with_platforms(spec, recorded)
@@ -166,14 +166,16 @@ class ImagePinner:
                     remote = await leader.describe_on_leader(image, self._logins.get(registry), services=services)
                 else:
                     describe = runtime_pb2_grpc.RuntimeStub(runtime).DescribeRemoteImage
-                    remote = await leader.describe(image, partial(self._ask, describe, image), services=services)
+                    remote = await leader.describe(
+                        image, partial(self._query_registry, describe, image), services=services
+                    )
         except TimeoutError:
             return _no_response(registry)
         except SwarmError as error:
             return error
         return parse_platforms(remote.platforms)
 
-    async def _ask(self, method: Callable[..., Awaitable[T]], reference: str) -> T:
+    async def _query_registry(self, method: Callable[..., Awaitable[T]], reference: str) -> T:
         """Have the runtime query a registry: with the caller's login, and then with the node's own."""
         login, timeout = self._logins.get(parse_reference(reference).registry), 2 * RESOLVE_TIMEOUT_SECONDS
         if login is not None and login.ByteSize():
@@ -182,9 +184,9 @@ class ImagePinner:
         return await method(runtime_pb2.ResolveImageRequest(reference=reference), timeout=timeout)
 
     async def _reloadable_tag(self, image: str) -> str:
-        """Return the tag if `image` is the cluster's current one and this node has its own of that name, else "".
+        """Return the tag if `image` is the cluster's current image and this node has a local image with that tag.
 
-        So a forced update queries no registry, and a rollback stays in effect.
+        Otherwise return "", so that a forced update queries no registry and a rollback stays in effect.
         """
         tag = without_digest(image)
         if tag == image:
@@ -219,7 +221,7 @@ class ImagePinner:
 
         async def resolve_locally() -> str:
             stub: runtime_pb2_grpc.RuntimeAsyncStub = runtime_pb2_grpc.RuntimeStub(runtime)
-            return (await self._ask(stub.ResolveImage, tag)).digest
+            return (await self._query_registry(stub.ResolveImage, tag)).digest
 
         try:
             # This timeout expires first, so that the error blames the registry and not the runtime that waits for it.
@@ -243,7 +245,7 @@ def images_by_container(specs: Iterable[ServiceSpec]) -> dict[str, str]:
     images = {}
     for spec in specs:
         images[spec.name] = spec.task_template.container_spec.image
-        images |= {f"{spec.name}/{each.name}": each.container_spec.image for each in spec.task_template.companions}
+        images |= {f"{spec.name}/{item.name}": item.container_spec.image for item in spec.task_template.companions}
     return images
 
 
@@ -285,8 +287,8 @@ def _with_images(spec: ServiceSpec, images: Mapping[str, str]) -> ServiceSpec:
 
     template = spec.task_template
     companions = tuple(
-        replace(each, container_spec=with_image(each.container_spec, f"{spec.name}/{each.name}"))
-        for each in template.companions
+        replace(item, container_spec=with_image(item.container_spec, f"{spec.name}/{item.name}"))
+        for item in template.companions
     )
     main = with_image(template.container_spec, spec.name)
     return replace(spec, task_template=replace(template, container_spec=main, companions=companions))

@@ -1,4 +1,4 @@
-"""Keep a node from leaving with cluster volumes. Its own runtime is asked, so this works without managers."""
+"""Prevent a node from leaving while it has cluster volumes. This asks the local runtime, so it needs no manager."""
 
 from collections.abc import Sequence
 from typing import Final

@@ -10,7 +10,7 @@ from pyswarm.proto.v1 import root_rotation_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
 ROTATE_TIMEOUT_SECONDS: Final = 45.0
-"""The leader first has a test certificate signed, for which it may try five external CAs for 5 s each."""
+"""The leader first requests a test certificate, for which it may try five external CAs for 5 s each."""
 
 
 def rotate_request(
@@ -27,8 +27,8 @@ def rotate_request(
         certificate_pem=certificate_pem,
         key_pem=key_pem,
         external_cas=[
-            pb.NewExternalCA(external_ca=to_message(each, types_pb2.ExternalCA), key_pem=each.key_pem)
-            for each in external_cas
+            pb.NewExternalCA(external_ca=to_message(ca, types_pb2.ExternalCA), key_pem=ca.key_pem)
+            for ca in external_cas
         ],
         spec=None if spec is None else to_message(spec, types_pb2.ClusterSpec),
         version=version,

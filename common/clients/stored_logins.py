@@ -11,7 +11,7 @@ LOGIN_NOT_STORED: Final = (
     "the registry login was not stored, because not all managers are upgraded: upgrade them and repeat the command, "
     "or run `pyswarm login` on each node"
 )
-"""A warning, not an error: releases accepted `--with-registry-auth`, and deployments must go on during an upgrade."""
+"""Only a warning: earlier releases accepted `--with-registry-auth`, and deploys must work during an upgrade."""
 
 _TIMEOUT_SECONDS: Final = 30.0
 
@@ -25,18 +25,19 @@ class StoredLogins:
     async def can_store(self) -> bool:
         """Return whether all managers support logins. Raises SwarmError."""
         try:
-            listed = await self._control.ListRegistryLogins(pb.ListRegistryLoginsRequest(), timeout=_TIMEOUT_SECONDS)
+            response = await self._control.ListRegistryLogins(pb.ListRegistryLoginsRequest(), timeout=_TIMEOUT_SECONDS)
         except PermissionDenied as error:
             if error.reason != Reason.UNKNOWN_METHOD:
                 raise
             return False
-        return listed.can_store
+        return response.can_store
 
     async def resolve_digest(
         self, reference: str, resolve_locally: Callable[[], Awaitable[str]], *, services: Sequence[str] = ()
     ) -> str:
-        """Return the digest from `resolve_locally`. If the registry refuses that, have the leader try the logins of
-        the named services and of the cluster. Raises SwarmError.
+        """Return the digest from `resolve_locally`. Raises SwarmError.
+
+        If the registry refuses access, the leader tries the logins of the named services and of the cluster.
         """
         try:
             return await resolve_locally()
@@ -79,7 +80,7 @@ class StoredLogins:
         try:
             response = await self._control.GetRemoteImage(request, timeout=_TIMEOUT_SECONDS)
         except (FailedPrecondition, Unreachable):
-            raise refusal from None  # no manager serves here
+            raise refusal from None  # no manager is available
         except PermissionDenied as error:
             if error.reason != Reason.UNKNOWN_METHOD:
                 raise

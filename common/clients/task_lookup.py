@@ -26,17 +26,17 @@ class TaskMatch(NamedTuple):
 async def find_task(
     reference: str, list_tasks: ListTasks, list_nodes: ListNodes, *, docker_slots: bool = False
 ) -> TaskMatch | None:
-    """Return the task that `reference` means, or None. Raises InvalidArgument if it is ambiguous."""
-    listed = await _possible_tasks(reference, list_tasks)
-    if not listed.tasks:
+    """Return the task that `reference` names, or None. Raises InvalidArgument if it is ambiguous."""
+    response = await _possible_tasks(reference, list_tasks)
+    if not response.tasks:
         return None
     # The lists for workers come without nodes.
-    node_messages = listed.nodes or (await list_nodes(pb.ListNodesRequest())).nodes
-    tasks = {message.id: from_message(message, Task) for message in listed.tasks}
+    node_messages = response.nodes or (await list_nodes(pb.ListNodesRequest())).nodes
+    tasks = {message.id: from_message(message, Task) for message in response.tasks}
     node_ids = {task.node_id for task in tasks.values()}
     nodes = {message.id: from_message(message, Node) for message in node_messages if message.id in node_ids}
-    services = {message.id: from_message(message, Service) for message in listed.services}
-    former_names = {message.service_id: message.service_name for message in listed.revisions}
+    services = {message.id: from_message(message, Service) for message in response.services}
+    former_names = {message.service_id: message.service_name for message in response.revisions}
     candidates = [
         task_candidate(
             task,

@@ -1,3 +1,1 @@
-"""What pyswarmd and the daemons it supervises share: socket handover, liveness heartbeat, one-shot commands and the
-supervisor client.
-"""
+"""Code shared by pyswarmd and its daemons: socket handover, heartbeats, one-shot commands and the socket client."""

@@ -13,15 +13,18 @@ from typing import Any
 def read_arguments(
     program: str, description: str, options: Mapping[str, Mapping[str, Any]] = MappingProxyType({})
 ) -> Any:
-    """Return a namespace with `root` and `options`, which are argparse's keywords by flag. Absent ones are None."""
-    words = sys.argv[1:]
-    if not words or (len(words) == 2 and words[0] == "--root" and not words[1].startswith("-")):
-        absent = dict.fromkeys(flag.removeprefix("--").replace("-", "_") for flag in options)
-        return SimpleNamespace(root=words[1] if words else None, **absent)
+    """Return a namespace with `root` and each flag in `options`, which maps flags to argparse keywords.
+
+    Flags that were not given are None.
+    """
+    argv = sys.argv[1:]
+    if not argv or (len(argv) == 2 and argv[0] == "--root" and not argv[1].startswith("-")):
+        defaults = dict.fromkeys(flag.removeprefix("--").replace("-", "_") for flag in options)
+        return SimpleNamespace(root=argv[1] if argv else None, **defaults)
     import argparse
 
     parser = argparse.ArgumentParser(prog=program, description=description)
     parser.add_argument("--root", help="root directory of state and sockets (default: $PYSWARM_ROOT or /)")
     for flag, keywords in options.items():
         parser.add_argument(flag, default=None, **keywords)
-    return parser.parse_args(words)
+    return parser.parse_args(argv)

@@ -50,26 +50,26 @@ class EngineSettings:
     @classmethod
     def of(cls, received: Mapping[str, object]) -> "EngineSettings":
         """Build the settings, ignoring keys that only another release knows."""
-        return cls(**{each.name: received[each.name] for each in fields(cls) if each.name in received})  # type: ignore[arg-type]
+        return cls(**{field.name: received[field.name] for field in fields(cls) if field.name in received})  # type: ignore[arg-type]
 
 
 def hand_over(receiver: socket.socket, sockets: Sockets, settings: EngineSettings) -> None:
     message = json.dumps({"names": list(sockets), "settings": asdict(settings)})
-    socket.send_fds(receiver, [message.encode()], [each.fileno() for each in sockets.values()])
+    socket.send_fds(receiver, [message.encode()], [sock.fileno() for sock in sockets.values()])
 
 
 def take_over(sender: socket.socket) -> tuple[dict[str, socket.socket], EngineSettings]:
     """Return what `hand_over` has sent. Raises OSError."""
     message, descriptors, _, _ = socket.recv_fds(sender, _MESSAGE_BYTES_MAX, 3)
     sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
-    for each in sockets:
-        each.set_inheritable(False)
+    for sock in sockets:
+        sock.set_inheritable(False)
     try:
         received = json.loads(message)
         return dict(zip(received["names"], sockets, strict=True)), EngineSettings.of(received["settings"])
     except ValueError as error:
-        for each in sockets:
-            each.close()
+        for sock in sockets:
+            sock.close()
         raise ConnectionError("the engine has not handed over its sockets") from error
 
 
@@ -78,7 +78,7 @@ def is_mounted(file: Path) -> bool:
     full_path = str(file.resolve())
     checked_namespaces = set()
     for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # it has ended meanwhile
+        with suppress(OSError):  # the process has exited
             namespace = os.readlink(process / "ns/mnt")
             if namespace not in checked_namespaces:
                 for mount in read_mountinfo(process.name):

@@ -12,7 +12,7 @@ from collections.abc import Callable
 CHECK_SECONDS = 2.0
 
 WORK_SECONDS = 0.02
-"""CPU time. Less than this between two checks is idle; this much since the last trim may have left free memory."""
+"""A process is idle if it used less CPU time than this between checks, and is trimmed after using this much."""
 
 
 def trim_heap() -> None:

@@ -18,7 +18,7 @@ def short(digest: str) -> str:
 
 
 class ClassicLines:
-    """For a build that runs one step at a time."""
+    """Converts progress updates to the classic builder's messages, for a build that runs one step at a time."""
 
     def __init__(self) -> None:
         self._instruction = 0
@@ -68,7 +68,7 @@ class ClassicLines:
 def committed_config(standalone: local_pb2.StandaloneSpec) -> dict[str, Any]:
     """Return the parts of an image's config that come from a standalone container's spec, which only the worker has."""
     spec, health = standalone.container_spec, standalone.container_spec.healthcheck
-    ports = [*standalone.exposed_ports, *(f"{each.target_port}/{each.protocol or 'tcp'}" for each in standalone.ports)]
+    ports = [*standalone.exposed_ports, *(f"{item.target_port}/{item.protocol or 'tcp'}" for item in standalone.ports)]
     times = {
         "Interval": health.interval_seconds,
         "Timeout": health.timeout_seconds,
@@ -76,11 +76,11 @@ def committed_config(standalone: local_pb2.StandaloneSpec) -> dict[str, Any]:
         "StartInterval": health.start_interval_seconds,
     }
     check = {"Test": list(health.test), "Retries": health.retries} | {k: round(v * 1e9) for k, v in times.items()}
-    sent = JsonObject(parse_json(standalone.as_sent) if standalone.as_sent else None)
+    body = JsonObject(parse_json(standalone.as_sent) if standalone.as_sent else None)
     return {
-        "Shell": sent.value("Shell"),
-        "OnBuild": sent.value("OnBuild"),
+        "Shell": body.value("Shell"),
+        "OnBuild": body.value("OnBuild"),
         "ExposedPorts": {port: {} for port in ports},
-        "Volumes": {each.target: {} for each in spec.mounts if each.type == types_pb2.VOLUME and not each.source},
+        "Volumes": {item.target: {} for item in spec.mounts if item.type == types_pb2.VOLUME and not item.source},
         "Healthcheck": {name: value for name, value in check.items() if value} if health.test else None,
     }

@@ -102,7 +102,7 @@ def _status_json(info: ClusterVolumeInfo) -> Json:
         "RetainedCopies": [_copy_json(copy) for copy in info.volume.copies if copy.state is not CopyState.DISCARDING],
         "Services": list(status.services),
         "Set": list(status.set),
-        "Problems": [{"Kind": each.kind, "Message": each.message, "Remedy": each.remedy} for each in status.problems],
+        "Problems": [{"Kind": item.kind, "Message": item.message, "Remedy": item.remedy} for item in status.problems],
     }
 
 

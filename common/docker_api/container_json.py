@@ -42,7 +42,7 @@ _FLAT: Final = {
 def inspect_json(
     record: ContainerView, image: Mapping[str, Any], *, version: tuple[int, int] = (1, 44), exec_ids: Sequence[str] = ()
 ) -> Json:
-    """`image` is the field `config` of the image's config."""
+    """Return the response of container inspect. `image` is the `config` field of the image's configuration."""
     container, spec = record.container, spec_of(record)
     sent = JsonObject(parse_json(spec.as_sent)) if spec.as_sent else None
     host = None if sent is None else sent.inner("HostConfig")
@@ -77,7 +77,7 @@ def spec_of(record: ContainerView) -> StandaloneSpec:
         spec = from_message(record.standalone.spec, StandaloneSpec)
         # The runtime's log driver includes the node's defaults.
         return replace(spec, log_driver=from_message(config.log_driver, LogDriver)) if config.log_driver.name else spec
-    inner = ContainerSpec(
+    container_spec = ContainerSpec(
         image=config.image,
         command=tuple(config.entrypoint),
         args=tuple(config.args),
@@ -86,7 +86,7 @@ def spec_of(record: ContainerView) -> StandaloneSpec:
         user=config.user,
         domainname=config.domainname,
         labels=dict(config.labels),
-        mounts=tuple(from_message(each, Mount) for each in config.mounts),
+        mounts=tuple(from_message(item, Mount) for item in config.mounts),
         stop_signal=config.stop_signal,
         stop_grace_period_seconds=config.stop_grace_period_seconds,
         capability_add=tuple(config.capability_add),
@@ -100,7 +100,7 @@ def spec_of(record: ContainerView) -> StandaloneSpec:
         dns_options=tuple(config.dns_options),
         extra_hosts=tuple(config.extra_hosts),
         sysctls=dict(config.sysctls),
-        ulimits=tuple(from_message(each, Ulimit) for each in config.ulimits),
+        ulimits=tuple(from_message(item, Ulimit) for item in config.ulimits),
         groups=tuple(config.groups),
         oom_score_adj=config.oom_score_adj,
         new_privileges=config.new_privileges,
@@ -109,7 +109,7 @@ def spec_of(record: ContainerView) -> StandaloneSpec:
     )
     return StandaloneSpec(
         name=record.name,
-        container_spec=inner,
+        container_spec=container_spec,
         limits=from_message(record.container.limits, Resources),
         log_driver=from_message(config.log_driver, LogDriver),
         no_entrypoint=config.no_entrypoint,
@@ -124,24 +124,24 @@ def _mounts(container: pb.Container, host: JsonObject | None) -> list[Json]:
         return result
     binds = (text.split(":") for text in host.texts("Binds"))
     modes = {clean_path(parts[1]): parts[2] for parts in binds if len(parts) == 3}
-    named = {each.mount.source for each in container.mounts if not each.anonymous}
+    named_volumes = {item.mount.source for item in container.mounts if not item.anonymous}
 
     def default_mode(mount: Json) -> str:
-        return "z" if mount["Type"] == "volume" and mount["Name"] in named else ""
+        return "z" if mount["Type"] == "volume" and mount["Name"] in named_volumes else ""
 
     in_memory = [
         {
             "Type": "tmpfs",
             "Source": "",
-            "Destination": each.text("Target"),
+            "Destination": item.text("Target"),
             "Mode": "",
-            "RW": not each.flag("ReadOnly"),
+            "RW": not item.flag("ReadOnly"),
             "Propagation": "",
         }
-        for each in host.each("Mounts")
-        if each.text("Type") == "tmpfs"
+        for item in host.each("Mounts")
+        if item.text("Type") == "tmpfs"
     ]
-    return [*({**each, "Mode": modes.get(each["Destination"], default_mode(each))} for each in result), *in_memory]
+    return [*({**item, "Mode": modes.get(item["Destination"], default_mode(item))} for item in result), *in_memory]
 
 
 def _state(container: pb.Container, state: str) -> Json:
@@ -162,12 +162,12 @@ def _state(container: pb.Container, state: str) -> Json:
         health = container.health
         probes = [
             {
-                "Start": rfc3339(each.started_at),
-                "End": rfc3339(each.finished_at),
-                "ExitCode": each.exit_code,
-                "Output": each.output,
+                "Start": rfc3339(item.started_at),
+                "End": rfc3339(item.finished_at),
+                "ExitCode": item.exit_code,
+                "Output": item.output,
             }
-            for each in health.probes
+            for item in health.probes
         ]
         log = probes or ([{"Output": health.output}] if health.output else [])
         result["Health"] = {"Status": health.status, "FailingStreak": health.failing_streak, "Log": log}
@@ -176,44 +176,44 @@ def _state(container: pb.Container, state: str) -> Json:
 
 def _config(record: ContainerView, spec: StandaloneSpec, sent: JsonObject | None, image: Mapping[str, Any]) -> Json:
     """The requested values, with the image's as defaults."""
-    inner, echoed = spec.container_spec, sent or JsonObject(None)
-    named = {text.partition("=")[0] for text in inner.env}
-    inherited = [text for text in image.get("Env") or () if text.partition("=")[0] not in named]
-    unnamed = [each.target for each in inner.mounts if each.type is MountType.VOLUME and not each.source]
+    template, echoed = spec.container_spec, sent or JsonObject(None)
+    env_names = {text.partition("=")[0] for text in template.env}
+    inherited = [text for text in image.get("Env") or () if text.partition("=")[0] not in env_names]
+    unnamed = [item.target for item in template.mounts if item.type is MountType.VOLUME and not item.source]
     volumes = [*(unnamed if sent is None else sent.by_key("Volumes")), *(image.get("Volumes") or ())]
     result: Json = {
-        "Hostname": record.container.config.hostname or inner.hostname,
-        "Domainname": inner.domainname,
-        "User": inner.user or image.get("User") or "",
+        "Hostname": record.container.config.hostname or template.hostname,
+        "Domainname": template.domainname,
+        "User": template.user or image.get("User") or "",
         **{member: sent is not None and sent.flag(member) for member in ATTACHED},
-        "Tty": inner.tty,
-        "OpenStdin": inner.open_stdin,
+        "Tty": template.tty,
+        "OpenStdin": template.open_stdin,
         "StdinOnce": spec.stdin_once,
-        "Env": [*inner.env, *inherited] or None,
-        "Cmd": list(inner.args) or (None if inner.command else image.get("Cmd") or None),
-        "Image": inner.image,
+        "Env": [*template.env, *inherited] or None,
+        "Cmd": list(template.args) or (None if template.command else image.get("Cmd") or None),
+        "Image": template.image,
         "Volumes": {path: {} for path in volumes} or None,
-        "WorkingDir": inner.dir or image.get("WorkingDir") or "",
-        "Entrypoint": [] if spec.no_entrypoint else list(inner.command) or image.get("Entrypoint") or None,
+        "WorkingDir": template.dir or image.get("WorkingDir") or "",
+        "Entrypoint": [] if spec.no_entrypoint else list(template.command) or image.get("Entrypoint") or None,
         "OnBuild": echoed.value("OnBuild") or None,
-        "Labels": {**(image.get("Labels") or {}), **inner.labels},
+        "Labels": {**(image.get("Labels") or {}), **template.labels},
     }
     optional: Json = {
         "ExposedPorts": {port: {} for port in all_exposed_ports(record, image.get("ExposedPorts") or ())},
-        "Healthcheck": _healthcheck(inner.healthcheck, echoed.inner("Healthcheck"), image.get("Healthcheck")),
+        "Healthcheck": _healthcheck(template.healthcheck, echoed.inner("Healthcheck"), image.get("Healthcheck")),
         "Shell": echoed.value("Shell"),
         "ArgsEscaped": echoed.value("ArgsEscaped"),
-        "StopSignal": inner.stop_signal or image.get("StopSignal"),
+        "StopSignal": template.stop_signal or image.get("StopSignal"),
         "MacAddress": spec.endpoints[0].hardware_address if spec.endpoints else "",
         "NetworkDisabled": sent is not None and sent.flag("NetworkDisabled"),
     }
-    grace = inner.stop_grace_period_seconds
+    grace = template.stop_grace_period_seconds
     if grace != DEFAULT_GRACE_SECONDS or (sent is not None and "StopTimeout" in sent):
         result["StopTimeout"] = round(grace)
     return result | {name: value for name, value in optional.items() if value}
 
 
-def _healthcheck(check: HealthConfig, sent: JsonObject, of_image: object) -> Json:
+def _healthcheck(check: HealthConfig, sent: JsonObject, image_check: object) -> Json:
     configured = {
         # The spec has the request's `Shell` in the place of CMD-SHELL.
         "Test": list(sent.texts("Test") or check.test),
@@ -224,7 +224,7 @@ def _healthcheck(check: HealthConfig, sent: JsonObject, of_image: object) -> Jso
         "Retries": check.retries,
     }
     return {
-        **(of_image if isinstance(of_image, dict) else {}),
+        **(image_check if isinstance(image_check, dict) else {}),
         **{name: value for name, value in configured.items() if value},
     }
 

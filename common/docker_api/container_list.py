@@ -27,7 +27,7 @@ from pyswarm.proto.v1 import types_pb2
 
 Json = dict[str, Any]
 Images = Mapping[str, pb.Image]
-"""By id, with their details."""
+"""Images by id, including their details."""
 
 FILTERS: Final = (
     "ancestor", "before", "exited", "expose", "health", "id", "isolation", "is-task", "label", "name", "network",
@@ -49,7 +49,7 @@ def filter_containers(
     """
     tests = [_TESTS[key](filters, containers, images) for key in filters.given if key in _TESTS]
     include_all = include_all or "status" in filters
-    return [each for each in containers if (include_all or each.state in UP) and all(test(each) for test in tests)]
+    return [item for item in containers if (include_all or item.state in UP) and all(test(item) for test in tests)]
 
 
 def list_json(
@@ -60,7 +60,7 @@ def list_json(
     version: tuple[int, int],
     written: Mapping[str, int] | None = None,
 ) -> list[Json]:
-    """`written`: bytes in the writable layers, by the runtime's ids, where sizes are asked for."""
+    """Return the list's rows. If sizes were requested, `written` has the writable layers' bytes by runtime id."""
     rows = []
     is_named: dict[tuple[str, str], bool] = {}
     for record in containers:
@@ -120,7 +120,7 @@ def _status(filters: Filters, *_: object) -> _Test:
     for value in filters.values("status"):
         if value not in STATES:
             raise InvalidArgument(f"Invalid filter 'status={value}'", remedy=f"Valid values: {', '.join(STATES)}.")
-    return lambda each: filters.exact("status", each.state)
+    return lambda record: filters.exact("status", record.state)
 
 
 def _health(filters: Filters, *_: object) -> _Test:
@@ -129,63 +129,63 @@ def _health(filters: Filters, *_: object) -> _Test:
             raise InvalidArgument(
                 f"Unrecognised filter value for health: {value}", remedy=f"Use {', '.join(_HEALTHS)}."
             )
-    return lambda each: filters.exact("health", each.container.health.status or "none")
+    return lambda record: filters.exact("health", record.container.health.status or "none")
 
 
 def _exited(filters: Filters, *_: object) -> _Test:
     codes = {whole_number(value, most=2**31) for value in filters.values("exited")}
     if None in codes:
         raise InvalidArgument(f"Invalid filter 'exited={','.join(filters.values('exited'))}'", remedy="Give a number.")
-    return lambda each: each.state == "exited" and each.container.exit_code in codes
+    return lambda record: record.state == "exited" and record.container.exit_code in codes
 
 
 def _is_task(filters: Filters, *_: object) -> _Test:
-    wanted = filters.flag("is-task")
-    return lambda each: (TASK_LABEL in each.container.config.labels) == wanted
+    expected = filters.flag("is-task")
+    return lambda record: (TASK_LABEL in record.container.config.labels) == expected
 
 
 def _ancestor(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Test:
     """An image's descendants are those that begin with all its layers."""
-    named = [find_image(value, images.values()) for value in filters.values("ancestor")]
-    tops = {chain for image in named for chain in image.details.chains[-1:]}
-    ids = {image.id for image in named} | {id for id, each in images.items() if tops & {*each.details.chains[:-1]}}
+    ancestors = [find_image(value, images.values()) for value in filters.values("ancestor")]
+    tops = {chain for image in ancestors for chain in image.details.chains[-1:]}
+    ids = {image.id for image in ancestors} | {id for id, item in images.items() if tops & {*item.details.chains[:-1]}}
     # An image that a task pulled as TAG@DIGEST is not stored under the tag.
-    unknown = {value for value, image in zip(filters.values("ancestor"), named, strict=True) if not image.id}
-    return lambda each: each.container.image_id in ids or without_digest(each.container.config.image) in unknown
+    unknown = {value for value, image in zip(filters.values("ancestor"), ancestors, strict=True) if not image.id}
+    return lambda item: item.container.image_id in ids or without_digest(item.container.config.image) in unknown
 
 
 def _created_filter(key: str, sign: int) -> Callable[[Filters, Sequence[ContainerView], Images], _Test]:
     def test(filters: Filters, containers: Sequence[ContainerView], _: Images) -> _Test:
         bound = max(sign * _find_container(containers, name).container.created_at for name in filters.values(key))
-        return lambda each: sign * each.container.created_at > bound
+        return lambda record: sign * record.container.created_at > bound
 
     return test
 
 
 def _find_container(containers: Sequence[ContainerView], name: str) -> ContainerView:
-    match = resolve(name, [container_candidate(each.container)._replace(name=each.name) for each in containers])
+    match = resolve(name, [container_candidate(item.container)._replace(name=item.name) for item in containers])
     if match is None:
         raise NotFound(f"No such container: {name}", remedy="Give its name, or a unique prefix of its ID.")
-    return next(each for each in containers if each.container.id == match.id)
+    return next(item for item in containers if item.container.id == match.id)
 
 
 def _id(filters: Filters, *_: object) -> _Test:
     prefixes = tuple(value.removeprefix("^") for value in filters.values("id"))
-    return lambda each: each.container.id.startswith(prefixes) or each.id.startswith(prefixes)
+    return lambda record: record.container.id.startswith(prefixes) or record.id.startswith(prefixes)
 
 
 def _name(filters: Filters, *_: object) -> _Test:
     references = [value for value in filters.values("name") if service_in(value)]
-    return lambda each: (
-        filters.pattern("name", each.name, f"/{each.name}")
-        or any_refers_to(references, container_candidate(each.container))
+    return lambda record: (
+        filters.pattern("name", record.name, f"/{record.name}")
+        or any_refers_to(references, container_candidate(record.container))
     )
 
 
 def _volume(filters: Filters, *_: object) -> _Test:
-    def test(seen: ContainerView) -> bool:
+    def test(record: ContainerView) -> bool:
         # A runtime of the first release reports only the configured mounts.
-        effective = [each.mount for each in seen.container.mounts] or seen.container.config.mounts
+        effective = [entry.mount for entry in record.container.mounts] or record.container.config.mounts
         mounts = (mount for mount in effective if mount.type != types_pb2.TMPFS)
         return filters.exact("volume", *(text for mount in mounts for text in (mount.source, mount.target)))
 
@@ -193,26 +193,26 @@ def _volume(filters: Filters, *_: object) -> _Test:
 
 
 def _network(filters: Filters, *_: object) -> _Test:
-    return lambda each: any(
+    return lambda record: any(
         filters.exact("network", link.network_name) or filters.begins("network", link.network_id)
-        for link in each.standalone.links
+        for link in record.standalone.links
     )
 
 
 def _expose(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Test:
-    is_wanted = _port_test("expose", filters.values("expose"))
+    matches = _port_test("expose", filters.values("expose"))
 
-    def test(seen: ContainerView) -> bool:
-        keys = all_exposed_ports(seen, images.get(seen.container.image_id, _NO_IMAGE).details.exposed_ports)
+    def test(record: ContainerView) -> bool:
+        keys = all_exposed_ports(record, images.get(record.container.image_id, _NO_IMAGE).details.exposed_ports)
         ports = (key.partition("/") for key in keys)
-        return seen.state in UP and any(is_wanted(whole_number(n, most=65535) or 0, kind) for n, _, kind in ports)
+        return record.state in UP and any(matches(whole_number(n, most=65535) or 0, kind) for n, _, kind in ports)
 
     return test
 
 
 def _publish(filters: Filters, *_: object) -> _Test:
-    is_wanted = _port_test("publish", filters.values("publish"))
-    return lambda each: any(is_wanted(port.host_port, port.protocol or "tcp") for port in each.standalone.ports)
+    matches = _port_test("publish", filters.values("publish"))
+    return lambda record: any(matches(port.host_port, port.protocol or "tcp") for port in record.standalone.ports)
 
 
 def _port_test(key: str, values: Collection[str]) -> Callable[[int, str], bool]:
@@ -241,6 +241,6 @@ _TESTS: Final[Mapping[str, Callable[[Filters, Sequence[ContainerView], Images], 
     "volume": _volume,
     "id": _id,
     "name": _name,
-    "label": lambda filters, _, images: lambda each: filters.labels(labels_of(each, images)),
+    "label": lambda filters, _, images: lambda record: filters.labels(labels_of(record, images)),
 }
 """The predicate factory for each filter. `isolation` has only one value on Linux, so it matches everything."""

@@ -37,7 +37,7 @@ DEPLOYMENT_STRATEGY = Fields(
 ROLLING_UPDATE = Fields(
     "RollingUpdateDeployment",
     {
-        "maxSurge": "start-first, so many at once",
+        "maxSurge": "start-first, this many at once",
         "maxUnavailable": "stop-first, this many at once, without a surge or with a writable claim or a host port",
     },
 )

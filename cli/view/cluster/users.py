@@ -56,7 +56,7 @@ def user_row(user: User, *, now: float) -> Row:
         "Stacks": ",".join(user.spec.stacks) or "*",
         "Status": user_status(user, now=now),
         "Keys": len(user.keys),
-        "Expires": _minute(user.spec.expires_at)[:10],
+        "Expires": _format_time(user.spec.expires_at)[:10],
         "CreatedAt": ago(user.created_at, now),
         "UpdatedAt": ago(user.updated_at, now),
     }
@@ -87,7 +87,7 @@ def user_json(user: User, *, now: float) -> dict[str, Any]:
 
 def user_pretty(user: User, *, now: float) -> str:
     spec, invited_until = user.spec, _invited_until(user, now)
-    keys = [f"{key.id[:SHORT_ID]}  added {_minute(key.added_at)}  {key.label}".rstrip() for key in user.keys]
+    keys = [f"{key.id[:SHORT_ID]}  added {_format_time(key.added_at)}  {key.label}".rstrip() for key in user.keys]
     return render_fields(
         [
             ("ID", user.id),
@@ -98,8 +98,8 @@ def user_pretty(user: User, *, now: float) -> str:
             ("Ports", ", ".join(_ports(user))),
             ("Domains", ", ".join(spec.domains)),
             ("Status", user_status(user, now=now)),
-            ("Expires", _minute(spec.expires_at)),
-            ("Invitation", f"open until {_minute(invited_until)}" if invited_until else ""),
+            ("Expires", _format_time(spec.expires_at)),
+            ("Invitation", f"open until {_format_time(invited_until)}" if invited_until else ""),
             ("Keys", keys),
         ]
     )
@@ -121,5 +121,5 @@ def _invited_until(user: User, now: float) -> float:
     return user.invitation.expires_at if user.invitation is not None and user.invitation.expires_at > now else 0.0
 
 
-def _minute(timestamp: float) -> str:
+def _format_time(timestamp: float) -> str:
     return utc_time(timestamp, with_seconds=False) if timestamp else "never"

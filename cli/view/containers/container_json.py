@@ -80,5 +80,5 @@ def _mount(mount: types_pb2.Mount, volume: StoredVolume | None) -> Json:
 
 def own_address(config: pb.ContainerConfig) -> str:
     """Return the address that the container's hostname resolves to; a task gets it with its network."""
-    named = (host.partition(":") for host in config.extra_hosts)
-    return next((address for name, _, address in reversed([*named]) if name == config.hostname), "")
+    hosts = (host.partition(":") for host in config.extra_hosts)
+    return next((address for name, _, address in reversed([*hosts]) if name == config.hostname), "")

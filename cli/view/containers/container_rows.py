@@ -44,7 +44,7 @@ class StoredContainer(Struct, frozen=True):
     health: str = ""
     image_id: str = ""
     mounts: tuple[tuple[str, str], ...] = ()
-    """(Source, target): the source is a path of the node or a volume's name."""
+    """(source, target) pairs. A source is a host path or a volume name."""
     is_standalone: bool = False
     ports: tuple[tuple[str, str], ...] = ()
     """For a standalone container, in the format of `published_ports`."""

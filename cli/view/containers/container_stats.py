@@ -42,15 +42,13 @@ def stats_rows(
     *,
     no_trunc: bool = False,
 ) -> list[Row]:
-    """Return a row for each container in `after`, in order. One that is not in `before` has no rate yet. `names` maps
-    container ids to names.
-    """
-    earlier = {one.id: one for one in before}
-    return [_stats_row(earlier.get(one.id), one, names.get(one.id, one.id), no_trunc) for one in after]
+    """Return a row for each container in `after`, with 0% CPU if it is not in `before`. `names` is keyed by id."""
+    earlier = {stats.id: stats for stats in before}
+    return [_stats_row(earlier.get(stats.id), stats, names.get(stats.id, stats.id), no_trunc) for stats in after]
 
 
 def cpu_percent(before: pb.ContainerStats | None, after: pb.ContainerStats) -> float:
-    """Return the share of one processor, in per cent; 250 for two and a half processors."""
+    """Return the CPU usage as a percentage of one CPU: 250 for two and a half CPUs."""
     if before is None or after.read_at <= before.read_at or after.cpu_ns < before.cpu_ns:
         return 0.0
     return 100.0 * (after.cpu_ns - before.cpu_ns) / 1e9 / (after.read_at - before.read_at)
@@ -83,19 +81,19 @@ def _pressure(stats: pb.ContainerStats, field: str) -> str:
 
 
 def top_rows(processes: Sequence[pb.ProcessRow], names: Mapping[int, str], *, now: float) -> list[Row]:
-    """Return what `ps -ef` would show. `names` are those of this machine's users."""
+    """Return the rows of `ps -ef`. `names` maps this machine's user ids to names."""
     return [
         {
-            "UID": names.get(one.uid, str(one.uid)),
-            "PID": one.pid,
-            "PPID": one.parent_pid,
-            "C": int(100 * one.cpu_seconds / max(1.0, now - one.started_at)),
-            "STime": time.strftime("%H:%M" if now - one.started_at < _DAY else "%b%d", time.localtime(one.started_at)),
-            "TTY": one.terminal,
-            "Time": _clock_time(int(one.cpu_seconds)),
-            "Command": one.command,
+            "UID": names.get(row.uid, str(row.uid)),
+            "PID": row.pid,
+            "PPID": row.parent_pid,
+            "C": int(100 * row.cpu_seconds / max(1.0, now - row.started_at)),
+            "STime": time.strftime("%H:%M" if now - row.started_at < _DAY else "%b%d", time.localtime(row.started_at)),
+            "TTY": row.terminal,
+            "Time": _clock_time(int(row.cpu_seconds)),
+            "Command": row.command,
         }
-        for one in processes
+        for row in processes
     ]
 
 

@@ -20,14 +20,14 @@ CACHE_COLUMNS = (
 def cache_rows(records: Iterable[pb.BuildCacheRecord], *, now: float, no_trunc: bool = False) -> list[Row]:
     return [
         {
-            "ID": each.id if no_trunc else each.id[:12],
-            "CacheType": each.kind,
-            "Size": size(each.size_bytes),
-            "CreatedSince": ago(each.created_at, now),
-            "LastUsedSince": ago(each.used_at, now),
-            "InUse": str(each.is_in_use).lower(),
-            "Shared": str(each.is_shared).lower(),
-            "Description": each.description if no_trunc else " ".join(each.description.split())[:60],
+            "ID": record.id if no_trunc else record.id[:12],
+            "CacheType": record.kind,
+            "Size": size(record.size_bytes),
+            "CreatedSince": ago(record.created_at, now),
+            "LastUsedSince": ago(record.used_at, now),
+            "InUse": str(record.is_in_use).lower(),
+            "Shared": str(record.is_shared).lower(),
+            "Description": record.description if no_trunc else " ".join(record.description.split())[:60],
         }
-        for each in records
+        for record in records
     ]

@@ -20,7 +20,7 @@ _WIDTH = 45
 def history_rows(
     image_id: str, config: Mapping[str, Any], sizes: Sequence[int], *, now: float, no_trunc: bool, human: bool
 ) -> list[Row]:
-    """Return a row for each step. Only the newest has an image id. `sizes` are the layers', lowest first.
+    """Return a row for each step. Only the newest has an image id. `sizes` are the layer sizes, lowest first.
 
     An image whose builder kept no history has a row for each layer.
     """
@@ -28,19 +28,19 @@ def history_rows(
     layers = iter(sizes)
     rows: list[Row] = []
     for step in steps:
-        count = 0 if step.get("empty_layer") else next(layers, 0)
+        size_bytes = 0 if step.get("empty_layer") else next(layers, 0)
         created, timestamp = _parse_created(step.get("created"))
-        words = str(step.get("created_by") or "").replace("\t", " ")
-        if not no_trunc and len(words) > _WIDTH:
-            words = f"{words[: _WIDTH - 1]}…"
+        command = str(step.get("created_by") or "").replace("\t", " ")
+        if not no_trunc and len(command) > _WIDTH:
+            command = f"{command[: _WIDTH - 1]}…"
         since = (ago(timestamp, now) if timestamp > 0 else "N/A") if human else created
         rows.append(
             {
                 "ID": "<missing>",
                 "CreatedSince": since,
                 "CreatedAt": created,
-                "CreatedBy": words,
-                "Size": size(count) if human else str(count),
+                "CreatedBy": command,
+                "Size": size(size_bytes) if human else str(size_bytes),
                 "Comment": str(step.get("comment") or ""),
             }
         )

@@ -28,15 +28,15 @@ def gc_note(plan: GcPlan) -> str:
     state = f"The disk is {-(-100 * plan.used_bytes // total)}% full."
     if not plan.mark_percent:
         return f"{state} Image garbage collection is disabled ({_SETTING})."
-    left = total * plan.mark_percent // 100 - plan.used_bytes
-    when = f"after another {size(left)}" if left > 0 else "which is exceeded"
-    which = (
+    headroom = total * plan.mark_percent // 100 - plan.used_bytes
+    when = f"after another {size(headroom)}" if headroom > 0 else "which is exceeded"
+    removable = (
         f"{len(plan.freed_bytes)} can be removed, freeing {size(sum(plan.freed_bytes.values()))}"
         if plan.freed_bytes
         else "none can be removed now"
     )
     return (
-        f"{state} Old images are removed at {plan.mark_percent}% ({_SETTING}), {when}: {which}. Run `pyswarm "
+        f"{state} Old images are removed at {plan.mark_percent}% ({_SETTING}), {when}: {removable}. Run `pyswarm "
         "system df -v` for details."
     )
 
@@ -49,7 +49,7 @@ def gc_rows(plan: GcPlan, images: Sequence[StoredImage], *, now: float) -> list[
     def gc_status(image: str) -> str:
         if not plan.mark_percent or image not in ranks:
             return f"stays: {plan.keep_reasons.get(image, 'nothing is removed here')}"
-        return f"leaves as number {ranks[image]}, frees {size(plan.freed_bytes[image])}"
+        return f"removal order {ranks[image]}, frees {size(plan.freed_bytes[image])}"
 
     return [
         {

@@ -87,7 +87,7 @@ def find_image(images: Sequence[StoredImage], name: str) -> StoredImage:
 
 
 def image_json(image: StoredImage, config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the image as `GET /images/NAME/json` gives it. `config` is what it was pushed with."""
+    """Return the image in the format of `GET /images/NAME/json`. `config` is the image's OCI configuration."""
     tags = [parse_reference(reference).familiar for reference in image.references if "@" not in reference]
     repositories = dict.fromkeys(split_reference(parse_reference(name).familiar)[0] for name in image.references)
     return {

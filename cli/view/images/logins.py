@@ -27,17 +27,17 @@ def node_login_rows(logins: LoginsFile) -> list[Row]:
         if entry.login != ANONYMOUS
     }
     sources |= {host: ("", f"docker-credential-{name}") for host, name in (logins.cred_helpers or {}).items()}
-    sources |= {host: (each.client_id, "machine identity") for host, each in (logins.machine_identity or {}).items()}
+    sources |= {host: (item.client_id, "machine identity") for host, item in (logins.machine_identity or {}).items()}
     return [{"Registry": host, "Username": name, "Source": source} for host, (name, source) in sorted(sources.items())]
 
 
 def cluster_login_rows(logins: Iterable[pb.RegistryLoginSummary], *, now: float) -> list[Row]:
     return [
         {
-            "Registry": each.registry,
-            "Username": each.username,
-            "Service": each.service or "(all)",
-            "StoredAt": ago(each.stored_at, now),
+            "Registry": login.registry,
+            "Username": login.username,
+            "Service": login.service or "(all)",
+            "StoredAt": ago(login.stored_at, now),
         }
-        for each in sorted(logins, key=lambda each: (each.registry, each.service))
+        for login in sorted(logins, key=lambda login: (login.registry, login.service))
     ]

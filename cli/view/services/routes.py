@@ -20,7 +20,7 @@ CERTIFICATE_STATES: Final[tuple[str, ...]] = get_args(CertificateState)
 PROBLEM_STATES: Final = ("expiring", "failed", "expired")
 
 EXPIRING_DAYS: Final = 14
-"""When to warn of a certificate from a secret, which the managers cannot renew."""
+"""How many days before expiry to warn about a certificate from a secret, which the managers cannot renew."""
 
 ROUTE_COLUMNS: Final = (
     Column("HOST", lambda row: row["Host"] + row["Path"] + (" (exact)" if row["ExactPath"] else ""), "Host"),
@@ -63,8 +63,8 @@ def certificate_summary(report: RouteReport, now: float) -> str:
     """Return the CERTIFICATE column of `route ls`."""
     if (certificate := report.certificate) is None:
         return "none (plain HTTP)"
-    failure, is_own = certificate_failure(certificate, now), certificate.source == "secret"
-    if failure and is_own:
+    failure, is_from_secret = certificate_failure(certificate, now), certificate.source == "secret"
+    if failure and is_from_secret:
         return failure
     if not certificate.expires_at:
         return f"waiting: {failure}" if failure else "being issued"
@@ -110,7 +110,7 @@ def remedy_lines(reports: Iterable[RouteReport], now: float) -> list[str]:
 def port_warnings(reports: Iterable[RouteReport]) -> list[str]:
     """Return one warning for each service and target port that is not served."""
     return list(
-        dict.fromkeys(f"service {each.service_name}: {each.port_problem}" for each in reports if each.port_problem)
+        dict.fromkeys(f"service {item.service_name}: {item.port_problem}" for item in reports if item.port_problem)
     )
 
 

@@ -34,7 +34,7 @@ def payload_row(payload: Payload, *, now: float) -> Row:
 
 
 def filter_payloads(payloads: Sequence[Payload], filters: Filters) -> list[Payload]:
-    """Return those that match every filter (the start of an id or a name, a label), in the order of names."""
+    """Return the secrets or configs that match every filter (id prefix, name prefix, label), sorted by name."""
     matching = [payload for payload in payloads if payload_matches(payload, filters)]
     return sorted(matching, key=lambda payload: natural(payload.spec.name))
 

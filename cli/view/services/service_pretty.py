@@ -33,7 +33,7 @@ def service_fields(service: Service, *, now: float, replicas: int | None = None)
     """`replicas` is the current count, which differs from the spec's if the service is autoscaled."""
     spec, template = service.spec, service.spec.task_template
     container, placement = template.container_spec, template.placement
-    addresses = {each.network_id: each.address for each in service.virtual_addresses}
+    addresses = {item.network_id: item.address for item in service.virtual_addresses}
     if replicas is None and spec.mode.replicated is not None:
         replicas = spec.mode.replicated.replicas
     return [
@@ -71,7 +71,7 @@ def service_fields(service: Service, *, now: float, replicas: int | None = None)
             },
         ),
         ("Volume Policy", "" if spec.volume_policy is VolumePolicy.UNSET else spec.volume_policy.name.lower()),
-        ("Depends On", [f"{each.service} ({each.condition.name.lower()})" for each in spec.depends_on]),
+        ("Depends On", [f"{item.service} ({item.condition.name.lower()})" for item in spec.depends_on]),
         ("Stable Slots", spec.stable_slots.name.lower() if spec.stable_slots else ""),
         ("FS Group", template.fs_group),
         ("Main Container", container_names(template)[0] if template.companions else ""),
@@ -157,22 +157,22 @@ def _resource_fields(resources: ResourceRequirements) -> dict[str, str]:
 
 def _privilege_fields(container: ContainerSpec) -> dict[str, str]:
     """Return the values by heading; unset ones are empty."""
-    wanted, tuning = container.confinement or Confinement(), container.tuning or Tuning()
-    requests = [(request.driver == CDI, request_text(request)) for request in wanted.device_requests]
-    modes = asdict(wanted).items()
+    spec, tuning = container.confinement or Confinement(), container.tuning or Tuning()
+    requests = [(request.driver == CDI, request_text(request)) for request in spec.device_requests]
+    modes = asdict(spec).items()
     settings = [(name, value) for name, value in asdict(tuning).items() if name != "device_limits"]
     settings += [
-        (f"{each.path}:{n}", v) for each in tuning.device_limits for n, v in asdict(each).items() if n != "path"
+        (f"{limit.path}:{n}", v) for limit in tuning.device_limits for n, v in asdict(limit).items() if n != "path"
     ]
     return {
         "Domainname": container.domainname,
-        "Privileged": "true" if wanted.privileged else "",
-        "Devices": " ".join((*map(device_text, wanted.devices), *(text for is_cdi, text in requests if is_cdi))),
-        "Device Rules": ", ".join(wanted.device_rules),
+        "Privileged": "true" if spec.privileged else "",
+        "Devices": " ".join((*map(device_text, spec.devices), *(text for is_cdi, text in requests if is_cdi))),
+        "Device Rules": ", ".join(spec.device_rules),
         "GPUs": " ".join(text for is_cdi, text in requests if not is_cdi),
-        "Shm Size": format_bytes(wanted.shm_size_bytes) if wanted.shm_size_bytes else "",
+        "Shm Size": format_bytes(spec.shm_size_bytes) if spec.shm_size_bytes else "",
         "Namespaces": " ".join(f"{n.partition('_')[0]}={v}" for n, v in modes if n.endswith("_namespace") and v),
-        "Security": " ".join("seccomp=(a profile)" if "{" in text else text for text in security_texts(wanted)),
+        "Security": " ".join("seccomp=(a profile)" if "{" in text else text for text in security_texts(spec)),
         "Tuning": " ".join(
             f"{name.replace('_', '-')}={str(value).lower() if value is True else value}"
             for name, value in settings
@@ -216,7 +216,7 @@ def _schedule(service: Service, now: float) -> dict[str, str]:
         "Missed Run Window": format_duration(schedule.missed_run_window_seconds),
         "Suspended": "yes" if schedule.suspended else "",
         "Next Run": "" if schedule.suspended else rfc3339_micros(next_run_time(schedule, now)),
-        "Last Moment": f"{rfc3339_micros(status.last_at)} {status.message}".rstrip() if status.last_at else "",
+        "Last Scheduled": f"{rfc3339_micros(status.last_at)} {status.message}".rstrip() if status.last_at else "",
     }
 
 

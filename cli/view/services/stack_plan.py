@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.v1 import control_pb2 as pb
 
-_WORDS = {
+_ACTION_TEXTS = {
     "created": "create",
     "updated": "update",
     "converted": "convert from a local volume; its task is stopped for the copy",
@@ -24,21 +24,25 @@ def plan_text(plan: pb.StackPlan) -> str:
     unplaced = sum(bool(task.why_not) for task in starts)
     stopped = sum(service.stopped for service in plan.services)
     if plan.services:
-        nowhere = f", {unplaced} of them without a node" if unplaced else ""
-        lines.append(f"\n{len(starts)} tasks would start{nowhere}; {stopped} would stop. Nothing has been done.")
+        unplaced_note = f", {unplaced} of them without a node" if unplaced else ""
+        lines.append(f"\n{len(starts)} tasks would start{unplaced_note}; {stopped} would stop. Nothing has been done.")
     elif all(change.action in ("unchanged", "kept") for change in plan.others):
         lines.append("\nNothing would change.")
     return "\n".join(lines)
 
 
 def _action(change: pb.StackChange) -> str:
-    return "keep its stored content" if (change.kind, change.action) == ("secret", "kept") else _WORDS[change.action]
+    return (
+        "keep its stored content"
+        if (change.kind, change.action) == ("secret", "kept")
+        else _ACTION_TEXTS[change.action]
+    )
 
 
 def _service(service: pb.PlannedService) -> Iterator[str]:
     change = service.change
-    kept = f" ({service.kept} tasks stay as they are)" if service.kept else ""
-    yield f"Service {change.name}: {_WORDS[change.action]}{kept}"
+    kept_note = f" ({service.kept} tasks stay as they are)" if service.kept else ""
+    yield f"Service {change.name}: {_ACTION_TEXTS[change.action]}{kept_note}"
     if service.starts_after:
         yield f"    starts once {service.starts_after}"
     yield from (f"    {line}" for line in service.differences)

@@ -1,4 +1,4 @@
-"""`service ps`, `node ps`, `stack ps`: tasks under their slot, the newest first, its history below it."""
+"""Rows for `service ps`, `node ps` and `stack ps`: each slot's newest task, followed by its history."""
 
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.ports import ports_text
@@ -48,8 +48,8 @@ def task_name(task: Task, listed: TaskList, *, no_resolve: bool = False) -> str:
     """Return `<service>.<slot>`, or `<service>.<node id>` for a task of a global service."""
     service = listed.services.get(task.service_id)
     revision = listed.revisions.get(task.revision_id)
-    known = service.spec.name if service else revision.service_name if revision else ""
-    return f"{task.service_id if no_resolve else known or task.service_id}.{task.slot or task.node_id}"
+    name = service.spec.name if service else revision.service_name if revision else ""
+    return f"{task.service_id if no_resolve else name or task.service_id}.{task.slot or task.node_id}"
 
 
 def state_name(state: TaskState) -> str:

@@ -11,8 +11,8 @@ NODES_SHOWN = 4
 
 
 def explanation_text(explanation: pb.Explanation, *, now: float) -> str:
-    head = f"{explanation.kind.title()} {explanation.name} ({explanation.id[:12]}): {explanation.state}"
-    parts = ["\n".join([escape_line(head), *(f"  {escape_line(fact)}" for fact in explanation.facts)])]
+    header = f"{explanation.kind.title()} {explanation.name} ({explanation.id[:12]}): {explanation.state}"
+    parts = ["\n".join([escape_line(header), *(f"  {escape_line(fact)}" for fact in explanation.facts)])]
     if explanation.groups:
         parts.append(_groups(explanation.groups))
     if explanation.steps:
@@ -28,13 +28,13 @@ def explanation_text(explanation: pb.Explanation, *, now: float) -> str:
 def _groups(groups: Sequence[pb.NodeGroup]) -> str:
     """Render one line per group of nodes. Filters that reject no node are omitted."""
     refusing = {verdict.filter for group in groups for verdict in group.verdicts if verdict.refusal}
-    shown = [verdict.filter for verdict in groups[0].verdicts if verdict.filter in refusing]
+    filters = [verdict.filter for verdict in groups[0].verdicts if verdict.filter in refusing]
     rows = []
     for group in groups:
         results = {v.filter: v.refusal or "ok" for v in group.verdicts}
         is_fit = all(not v.refusal for v in group.verdicts)
-        rows.append([group_nodes_text(group.nodes), "yes" if is_fit else "no", *(results[name] for name in shown)])
-    return render_table(["NODES", "TASK FITS", *(name.upper() for name in shown)], rows)
+        rows.append([group_nodes_text(group.nodes), "yes" if is_fit else "no", *(results[name] for name in filters)])
+    return render_table(["NODES", "TASK FITS", *(name.upper() for name in filters)], rows)
 
 
 def group_nodes_text(nodes: Sequence[str]) -> str:

@@ -1,4 +1,4 @@
-"""What is wrong with the backups and the cluster volumes, for `doctor` and the dashboard (pure)."""
+"""List the problems with backups and cluster volumes, for `doctor` and the dashboard (pure)."""
 
 from collections.abc import Iterable, Iterator
 from typing import Literal, NamedTuple

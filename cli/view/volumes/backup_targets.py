@@ -1,4 +1,4 @@
-"""Rows for `pyswarm volume target ls`, and what `pyswarm restore` says about targets and volumes."""
+"""Rows for `pyswarm volume target ls`, and the next steps that `pyswarm restore` prints."""
 
 from collections.abc import Sequence
 from typing import Final

@@ -1,4 +1,4 @@
-"""Rows for the lists of cluster volumes and pools, and what `volume failover` says before it asks (pure)."""
+"""Rows for the lists of cluster volumes and pools, and the confirmation notice of `volume failover` (pure)."""
 
 import math
 from collections import Counter
@@ -80,7 +80,7 @@ def pool_rows(pools: Sequence[PoolStatus], reports: Sequence[VolumeReport]) -> l
         {
             "Node": pool.node_name,
             "NodeID": pool.node_id,
-            **_pool_figures(pool),
+            **_pool_fields(pool),
             "Volumes": volumes[pool.node_id],
             "Standbys": standbys[pool.node_id],
             "Copies": copies[pool.node_id],
@@ -89,7 +89,7 @@ def pool_rows(pools: Sequence[PoolStatus], reports: Sequence[VolumeReport]) -> l
     ]
 
 
-def _pool_figures(pool: PoolStatus) -> Row:
+def _pool_fields(pool: PoolStatus) -> Row:
     usage = PoolUsage(pool.capacity_bytes, pool.used_bytes, pool.available_bytes)
     status = "node down" if pool.is_node_lost else "failed" if pool.is_failed else "low" if pool.is_low else "ok"
     texts = {
@@ -107,7 +107,7 @@ def _pool_figures(pool: PoolStatus) -> Row:
 
 
 def pool_warnings(pools: Sequence[PoolStatus], reports: Sequence[VolumeReport]) -> list[str]:
-    """Name the nodes whose pools are missing from the list, although they have volumes."""
+    """Warn about nodes that have volumes but whose pools are missing from the list."""
     listed_ids = {pool.node_id for pool in pools}
     infos = (info for report in reports if (info := report.cluster_info) and info.cluster.epoch)
     missing = sorted({info.volume.node_name for info in infos if info.volume.node_id not in listed_ids}, key=natural)
@@ -130,7 +130,7 @@ def usage_summary(info: ClusterVolumeInfo) -> str:
 
 
 def standby_summary(info: ClusterVolumeInfo) -> str:
-    """Return `w2, 41s old`, `OVERDUE, w2, 12m old`, and so on; "" if the volume is to have no standby."""
+    """Return `w2, 41s old`, `OVERDUE, w2, 12m old`, and so on; "" if no standby is configured."""
     node, age = info.status.standby_node_name, info.standby_age_seconds
     is_overdue = any(problem.kind == "standby" for problem in info.status.problems)
     if not node:
@@ -139,7 +139,7 @@ def standby_summary(info: ClusterVolumeInfo) -> str:
 
 
 def failover_notice(info: ClusterVolumeInfo, *, is_node_lost: bool = True) -> str:
-    """State what a failover loses. Raises FailedPrecondition if it is clear that the managers would refuse it."""
+    """Describe the data that a failover loses. Raises FailedPrecondition if the managers would clearly refuse it."""
     name, status = info.volume.name, info.status
     node, standby = info.volume.node_name or info.volume.node_id, status.standby_node_name
     if status.state in ("ready", "in use"):
@@ -148,7 +148,7 @@ def failover_notice(info: ClusterVolumeInfo, *, is_node_lost: bool = True) -> st
             remedy=f"`pyswarm volume move {name}` takes it to another node without losing a write.",
         )
     if not standby:
-        remedies = (each.remedy for each in status.problems if each.kind in (*UNUSABLE_STATES, "pool"))
+        remedies = (item.remedy for item in status.problems if item.kind in (*UNUSABLE_STATES, "pool"))
         history = f"`pyswarm volume history {name}` lists its backups and retained copies."
         raise FailedPrecondition(f"volume {name} has no standby", remedy=next(remedies, history))
     if status.HasField("standby_loss_seconds"):

@@ -61,7 +61,7 @@ class VolumeReport(Struct, frozen=True):
     operation: VolumeOperation | None = None
     cluster_status: ClusterVolumeStatus | None = None
     data_problem: VolumeProblem | None = None
-    """Why the data of a `local` volume cannot be used. Older managers tell only `is_node_lost`."""
+    """Why the data of a `local` volume cannot be used. Older managers report only `is_node_lost`."""
 
     @property
     def cluster_info(self) -> ClusterVolumeInfo | None:
@@ -84,7 +84,7 @@ class VolumeReport(Struct, frozen=True):
 
 
 class RestorePlan(Struct, frozen=True):
-    """`sources` has each volume of a restore, the named one first, with the id to restore: "" for the latest backup."""
+    """`sources` pairs each volume to restore (the requested one first) with a backup id, or "" for the latest."""
 
     sources: tuple[tuple[VolumeReport, str], ...]
     unchanged: tuple[str, ...]
@@ -96,20 +96,20 @@ class RestorePlan(Struct, frozen=True):
 
 def select_volume(reports: Sequence[VolumeReport], name: str, *, node: str) -> VolumeReport:
     """Return the volume of this name; `node` is a name, an id or an id's prefix. Raises NotFound, InvalidArgument."""
-    named = [report for report in reports if report.volume.name == name]
-    matching = [report for report in named if node and node in (report.volume.node_name, report.volume.node_id)]
-    matching = matching or [report for report in named if report.volume.node_id.startswith(node)]
+    by_name = [report for report in reports if report.volume.name == name]
+    matching = [report for report in by_name if node and node in (report.volume.node_name, report.volume.node_id)]
+    matching = matching or [report for report in by_name if report.volume.node_id.startswith(node)]
     matching = [report for report in matching if report.volume.cluster] or matching
     if len(matching) == 1:
         return matching[0]
-    if not named:
+    if not by_name:
         raise NotFound(
             f"the managers have no record of backups or retained copies of a volume {name}",
             remedy=f"If it was removed, its backups remain: `pyswarm volume target browse TARGET {name}` lists them, "
             f"and `pyswarm volume target restore TARGET {name}` restores the latest. Otherwise check the name with "
             "`pyswarm volume ls --nodes`.",
         )
-    nodes = ", ".join(f"{report.node} ({report.volume.node_id})" for report in matching or named)
+    nodes = ", ".join(f"{report.node} ({report.volume.node_id})" for report in matching or by_name)
     if not matching:
         raise NotFound(f"volume {name} is not on node {node}", remedy=f"Use --node with one of: {nodes}.")
     raise InvalidArgument(f"several nodes have a volume {name}", remedy=f"Use --node with one of: {nodes}.")
@@ -132,7 +132,7 @@ def select_operation(reports: Sequence[VolumeReport], name: str, *, node: str) -
 def select_history_entry(volume: ManagedVolume, id: str) -> HistoryEntry | None:
     """Return the entry with this label, id or prefix; None if the record lists none. Raises InvalidArgument."""
     entries = _history(volume)
-    matching: list[HistoryEntry] = [each for each in entries if isinstance(each, VolumeSnapshot) and each.label == id]
+    matching: list[HistoryEntry] = [e for e in entries if isinstance(e, VolumeSnapshot) and e.label == id]
     matching = matching or [entry for entry in entries if entry.id.startswith(id)]
     if len(matching) > 1:
         raise InvalidArgument(
@@ -146,7 +146,7 @@ def _history(volume: ManagedVolume) -> list[HistoryEntry]:
     entries: list[HistoryEntry] = [*volume.backups, *volume.copies]
     if (cluster := volume.cluster) is not None:
         entries += cluster.snapshots
-        if cluster.conflict and cluster.copy_id:  # it is one of the copies from which the user has to choose
+        if cluster.conflict and cluster.copy_id:  # the user has to choose between the current copy and the others
             current = VolumeCopy(cluster.copy_id, volume.node_id, volume.node_name, created_at=volume.updated_at)
             entries.append(replace(current, reason="the last in use that the managers know of"))
     return entries

@@ -73,7 +73,7 @@ def with_managed_volumes(
     `node_names` has all nodes of the cluster, by id.
     """
     merged = {(row["Name"], row["NodeID"]): row for row in rows}
-    for report in (each for each in reports if each.volume.cluster is None):
+    for report in (item for item in reports if item.volume.cluster is None):
         key = report.volume.name, report.volume.node_id
         row = merged.get(key) or (_lost_volume_row(report, node_names, filters) if report.is_data_lost else None)
         if row is not None:
@@ -107,7 +107,7 @@ def _row_order(row: Row) -> tuple[object, ...]:
 def node_totals_rows(
     reports: Iterable[tuple[Node, pb.NodeStorageReport]], filters: Filters, copies: Mapping[str, Totals]
 ) -> list[Row]:
-    """`copies` has the totals of retained copies by node id. They are the managers' figures, not the node's."""
+    """`copies` has the totals of retained copies by node id, which come from the managers rather than the node."""
     rows: list[Row] = []
     for node, report in reports:
         totals = [Totals(t.kind, t.objects, t.active, t.size_bytes, t.reclaimable_bytes) for t in report.totals]
@@ -115,11 +115,11 @@ def node_totals_rows(
             {
                 "Node": node_name(node),
                 "NodeID": node.id,
-                **totals_row(each),
-                "SizeBytes": each.size_bytes,
-                "ReclaimableBytes": each.reclaimable_bytes,
+                **totals_row(total),
+                "SizeBytes": total.size_bytes,
+                "ReclaimableBytes": total.reclaimable_bytes,
             }
-            for each in filter(None, (*totals, copies.get(node.id)))
-            if filters.exact("type", _TYPE_OF.get(each.kind, ""))
+            for total in filter(None, (*totals, copies.get(node.id)))
+            if filters.exact("type", _TYPE_OF.get(total.kind, ""))
         ]
     return rows

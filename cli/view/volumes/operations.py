@@ -95,7 +95,7 @@ def retained_copy_lines(operation: VolumeOperation, report: VolumeReport, nodes:
     """Yield a line for each retained copy of the volume's previous data. `nodes` has all nodes, by id."""
     ids = {id for volume in operation.volumes for id in (volume.old_copy_id, volume.displaced_copy_id)}
     name = report.volume.name
-    for copy in (each for each in report.retained_copies if each.id in ids):
+    for copy in (item for item in report.retained_copies if item.id in ids):
         node, hostname = nodes.get(copy.node_id), copy.node_name or copy.node_id
         was_missing = copy.is_diverged and copy.node_id == report.volume.node_id and not copy.size_bytes
         if node is None:
@@ -164,14 +164,14 @@ def lost_volumes_notice(plans: Sequence[RestorePlan], *, to_node: str, now: floa
 
 def not_restored_warning(report: VolumeReport) -> str:
     problems = report.cluster_status.problems if report.cluster_status else filter(None, [report.data_problem])
-    remedy = next((f". {each.remedy}" for each in problems if each.kind in ("unavailable", "lost", "pool")), "")
+    remedy = next((f". {item.remedy}" for item in problems if item.kind in ("unavailable", "lost", "pool")), "")
     return f"volume {report.volume.name} of {report.node} has no backup target, and is not restored{remedy}"
 
 
 def _copy_newer_than_backups(volume: ManagedVolume) -> VolumeCopy | None:
     """Return the newest retained copy on another node than the volume's, if it is newer than every backup."""
     backed_up_at = max((backup.created_at for backup in volume.backups), default=0.0)
-    copies = (each for each in volume.copies if each.state is CopyState.RETAINED and each.node_id != volume.node_id)
+    copies = (item for item in volume.copies if item.state is CopyState.RETAINED and item.node_id != volume.node_id)
     newest = max(copies, key=lambda copy: copy.created_at, default=None)
     return newest if newest is not None and newest.created_at > backed_up_at else None
 

@@ -1,4 +1,4 @@
-"""What `volume rm` says before it removes a cluster volume (pure)."""
+"""The confirmation notice that `volume rm` prints for a cluster volume (pure)."""
 
 from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
 from pyswarm.common.values.human import ago, size

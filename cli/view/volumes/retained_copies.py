@@ -54,15 +54,15 @@ def may_need_copies(report: VolumeReport) -> bool:
 
 
 def copy_totals(reports: Iterable[VolumeReport]) -> dict[str, Totals]:
-    """By node id. Only a copy that expires is known to have no writes that its volume lacks, and so is reclaimable."""
+    """Return the totals by node id. Only expiring copies are reclaimable, because others may hold unique writes."""
     totals: dict[str, Totals] = {}
     for report in reports:
         for copy in report.retained_copies:
-            before = totals.get(copy.node_id, Totals(RETAINED_COPIES, 0, 0, 0, 0))
+            previous = totals.get(copy.node_id, Totals(RETAINED_COPIES, 0, 0, 0, 0))
             is_reclaimable = copy.expires_at and not may_need_copies(report)
-            totals[copy.node_id] = before._replace(
-                objects=before.objects + 1,
-                size_bytes=before.size_bytes + copy.size_bytes,
-                reclaimable_bytes=before.reclaimable_bytes + (copy.size_bytes if is_reclaimable else 0),
+            totals[copy.node_id] = previous._replace(
+                objects=previous.objects + 1,
+                size_bytes=previous.size_bytes + copy.size_bytes,
+                reclaimable_bytes=previous.reclaimable_bytes + (copy.size_bytes if is_reclaimable else 0),
             )
     return totals

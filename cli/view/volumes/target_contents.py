@@ -50,22 +50,22 @@ def volume_rows(volumes: Sequence[pb.TargetVolume]) -> list[Row]:
 
 
 def backup_rows(backups: Sequence[pb.TargetBackup], *, now: float) -> list[Row]:
-    """Return the newest first."""
-    return [_backup_row(each, now) for each in sorted(backups, key=lambda each: -each.backup.created_at)]
+    """Return a row for each backup, newest first."""
+    return [_backup_row(entry, now) for entry in sorted(backups, key=lambda entry: -entry.backup.created_at)]
 
 
-def _backup_row(listed: pb.TargetBackup, now: float) -> Row:
-    backup = from_message(listed.backup, Backup)
+def _backup_row(entry: pb.TargetBackup, now: float) -> Row:
+    backup = from_message(entry.backup, Backup)
     return {
         "ID": backup.id,
         "CreatedAt": rfc3339_micros(backup.created_at),
         "CreatedSince": ago(backup.created_at, now),
         "Size": size(backup.size_bytes),
         "SizeBytes": backup.size_bytes,
-        "Name": listed.volume.name,
-        "VolumeID": listed.volume.id,
+        "Name": entry.volume.name,
+        "VolumeID": entry.volume.id,
         "Protected": backup.is_protected,
-        "Details": ", ".join(filter(None, ("volume removed" * listed.volume.is_removed, backup_details(backup)))),
+        "Details": ", ".join(filter(None, ("volume removed" * entry.volume.is_removed, backup_details(backup)))),
     }
 
 
@@ -85,14 +85,14 @@ def file_rows(files: Sequence[pb.BackupFile]) -> list[Row]:
 
 
 def _time_of(file: pb.BackupFile) -> str:
-    """A file can have any time, also one that not every platform can format."""
+    """Format the modification time, or return "" if it is outside the range that every platform can format."""
     return rfc3339_micros(file.modified_at)[:19] + "Z" if 0 < file.modified_at < _YEAR_3000 else ""
 
 
-def protection_line(listed: pb.TargetBackup, *, now: float) -> str:
-    backup = listed.backup
+def protection_line(entry: pb.TargetBackup, *, now: float) -> str:
+    backup = entry.backup
     subject = (
-        f"Backup {backup.id} of {listed.volume.name} in {backup.target} (made {ago(backup.created_at, now).lower()})"
+        f"Backup {backup.id} of {entry.volume.name} in {backup.target} (made {ago(backup.created_at, now).lower()})"
     )
     if backup.is_protected:
         return f"{subject} is protected from expiry."

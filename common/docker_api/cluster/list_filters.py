@@ -28,14 +28,16 @@ _ALLOWED_VALUES: Final = {
 
 def check_filter_values(filters: Filters) -> None:
     """Raise InvalidArgument for an unknown mode, role, membership or state."""
-    for key, words in _ALLOWED_VALUES.items():
-        if wrong := [value for value in filters.values(key) if value not in words]:
-            raise InvalidArgument(f"Invalid {key} filter: '{wrong[0]}'", remedy=f"Valid values: {', '.join(words)}.")
+    for key, allowed in _ALLOWED_VALUES.items():
+        if invalid := [value for value in filters.values(key) if value not in allowed]:
+            raise InvalidArgument(
+                f"Invalid {key} filter: '{invalid[0]}'", remedy=f"Valid values: {', '.join(allowed)}."
+            )
 
 
 def stack_in(filters: Filters) -> str:
     """Return the stack that all matches must belong to, or "", so that the managers can filter by it."""
-    labels = (each.partition("=") for each in filters.values("label"))
+    labels = (label.partition("=") for label in filters.values("label"))
     return next((value for name, _, value in labels if name == STACK_LABEL), "")
 
 
@@ -61,7 +63,7 @@ def task_matches(
 ) -> bool:
     """The managers apply the service and node filters. `is_alike`: the task runs the same spec as current tasks."""
     name = service.spec.name if service is not None else revision.service_name if revision is not None else ""
-    is_present = service is not None and task.spec_version == service.spec_version
+    is_current = service is not None and task.spec_version == service.spec_version
     return (
         filters.exact("desired-state", task.desired_state.name.lower())
         and filters.begins("id", task.id)
@@ -73,7 +75,7 @@ def task_matches(
         )
         and filters.exact("runtime", "container")
         and filters.labels(service.spec.labels if service is not None else {})
-        and ("_up-to-date" not in filters or is_present or is_alike)
+        and ("_up-to-date" not in filters or is_current or is_alike)
     )
 
 

@@ -1,4 +1,4 @@
-"""A stored network as services and tasks show it."""
+"""A stored network in the form that Docker's JSON for services and tasks uses."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -33,11 +33,11 @@ def stored_network_json(network: Network) -> Json:
 
 def with_prefix(address: str, network: Network | None) -> Sequence[str]:
     """Return an address with its prefix length, and the derived IPv6 address if the network has IPv6."""
-    subnets = [each.subnet for each in network.subnets] if network is not None else []
+    subnets = [item.subnet for item in network.subnets] if network is not None else []
     if not address or not subnets:
         return [address]
     addresses6 = [derive_ipv6(address, subnet=subnets[0], subnet6=subnet6) for subnet6 in subnets[1:]]
-    return [f"{each}/{subnet.partition('/')[2]}" for each, subnet in zip((address, *addresses6), subnets, strict=True)]
+    return [f"{item}/{subnet.partition('/')[2]}" for item, subnet in zip((address, *addresses6), subnets, strict=True)]
 
 
 def driver_of(network: Network) -> str:

@@ -10,7 +10,7 @@ from pyswarm.proto.model.spec import (
 
 
 def node_json(node: Node) -> Json:
-    """Return the node as `GET /nodes/ID` gives it."""
+    """Return the node in the format of `GET /nodes/ID`."""
     description = node.description
     messages = (node.status.message, *(condition.with_remedy for condition in node.status.conditions))
     result: Json = {
@@ -43,16 +43,16 @@ def node_json(node: Node) -> Json:
                 "Message": "; ".join(filter(None, messages)),
                 "Addr": node.status.addr,
                 "NetworkProblems": [
-                    {"What": each.what, "Remedy": each.remedy} for each in node.status.network_troubles
+                    {"What": item.what, "Remedy": item.remedy} for item in node.status.network_troubles
                 ],
                 "Conditions": [
                     {
-                        "Type": each.type,
-                        "Message": each.message,
-                        "Remedy": each.remedy,
-                        "Since": rfc3339_micros(each.since),
+                        "Type": item.type,
+                        "Message": item.message,
+                        "Remedy": item.remedy,
+                        "Since": rfc3339_micros(item.since),
                     }
-                    for each in node.status.conditions
+                    for item in node.status.conditions
                 ],
             }
         ),

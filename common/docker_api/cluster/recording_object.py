@@ -26,9 +26,9 @@ class RecordingObject(JsonObject):
         return inner
 
     def each(self, name: str) -> "tuple[RecordingObject, ...]":
-        items = tuple(RecordingObject(each, self.path_of(name)) for each in self.values(name))
+        items = tuple(RecordingObject(value, self.path_of(name)) for value in self.values(name))
         if name in self:
-            self.recorded[name] = [each.recorded for each in items]
+            self.recorded[name] = [item.recorded for item in items]
         return items
 
     def integer_or(self, name: str, default: int) -> int:

@@ -22,7 +22,7 @@ from pyswarm.proto.model.states import FailureAction, UpdateOrder, UpdateState, 
 
 
 def service_json(service: Service, networks: Mapping[str, Network], *, replicas: int | None = None) -> Json:
-    """Return the service as `GET /services/ID` gives it; `networks` are those of its virtual IPs, by id.
+    """Return the service in the format of `GET /services/ID`; `networks` are those of its virtual IPs, by id.
 
     `replicas` is the current count, which differs from the spec's if the service is autoscaled.
     """
@@ -36,8 +36,8 @@ def service_json(service: Service, networks: Mapping[str, Network], *, replicas:
         result["Spec"]["Mode"] = {"Replicated": {"Replicas": replicas}}
     if service.virtual_addresses:
         result["Endpoint"]["VirtualIPs"] = [
-            {"NetworkID": each.network_id, "Addr": with_prefix(each.address, networks.get(each.network_id))[0]}
-            for each in service.virtual_addresses
+            {"NetworkID": item.network_id, "Addr": with_prefix(item.address, networks.get(item.network_id))[0]}
+            for item in service.virtual_addresses
         ]
     status = service.update_status
     if status.state is not UpdateState.UNSET:
@@ -113,8 +113,8 @@ def spec_json(spec: ServiceSpec) -> Json:
         result["StableSlots"] = spec.stable_slots.name.lower()
     if spec.depends_on:
         result["DependsOn"] = {
-            each.service: {"Condition": each.condition.name.lower(), "Required": not each.is_optional}
-            for each in spec.depends_on
+            item.service: {"Condition": item.condition.name.lower(), "Required": not item.is_optional}
+            for item in spec.depends_on
         }
     if (autoscale := spec.autoscale) is not None:
         result["Autoscale"] = without_empty(
@@ -144,7 +144,7 @@ def _mode(mode: ServiceMode) -> Json:
 
 
 def _update(config: UpdateConfig) -> Json:
-    # Docker's clients know no `retry`, and validate the action.
+    # Docker's clients validate the action, and do not know `retry`.
     retries = config.failure_action is FailureAction.RETRY
     return {
         "Parallelism": config.parallelism,

@@ -55,7 +55,7 @@ def _attachment(use: NetworkReference, address: str, networks: Mapping[str, Netw
 
 
 def task_error(task: Task) -> str:
-    """Return why a task ended badly, or cannot start; "" while nothing is wrong."""
+    """Return why a task failed or cannot start, or "" if there is no error."""
     container = task.status.container_status
     if task.status.err or container is None or task.state is not TaskState.FAILED:
         return task.status.err

@@ -44,8 +44,8 @@ def template_json(task: TaskSpec) -> Json:
                     "Preferences": [{"Spread": {"SpreadDescriptor": key}} for key in placement.preferences],
                     "MaxReplicas": placement.max_replicas,
                     "Platforms": [
-                        without_empty({"Architecture": each.architecture, "OS": each.os})
-                        for each in placement.platforms
+                        without_empty({"Architecture": item.architecture, "OS": item.os})
+                        for item in placement.platforms
                     ],
                     "Affinities": list(placement.affinities),
                     "Strategy": "binpack" if placement.strategy is PlacementStrategy.BINPACK else "",
@@ -60,7 +60,7 @@ def template_json(task: TaskSpec) -> Json:
                         "DriverOpts": dict(use.options),
                         "ReadyAliases": list(use.ready_aliases),
                         "TaskAliases": list(use.task_aliases),
-                        "PortMap": _named(use.port_map),
+                        "PortMap": _record_json(use.port_map),
                     }
                 )
                 for use in task.networks
@@ -69,7 +69,7 @@ def template_json(task: TaskSpec) -> Json:
             "LogDriver": without_empty({"Name": task.log_driver.name, "Options": dict(task.log_driver.options)}),
             "Runtime": "container",
             "MainContainer": task.main_container,
-            "Companions": [_companion(each) for each in task.companions],
+            "Companions": [_companion(item) for item in task.companions],
             "FSGroup": task.fs_group,
         }
     )
@@ -152,8 +152,8 @@ def _container(container: ContainerSpec) -> Json:
             "PreStop": list(container.pre_stop),
             "DrainDelay": nanoseconds(container.drain_delay_seconds),
             "Domainname": container.domainname,
-            "Confinement": _named(container.confinement),
-            "Tuning": _named(container.tuning),
+            "Confinement": _record_json(container.confinement),
+            "Tuning": _record_json(container.tuning),
             **{json_name(name): is_set for name, is_set in switches_of(container).items()},
         }
     )
@@ -178,11 +178,11 @@ def json_name(field_name: str) -> str:
     return field_name.title().replace("_", "")
 
 
-def _named(value: Any) -> Any:
+def _record_json(value: Any) -> Any:
     """Convert a pyswarm-only record, with its fields named in Docker's style."""
     if isinstance(value, Struct):
-        return without_empty({json_name(name): _named(each) for name, each in asdict(value).items()})
-    return [_named(each) for each in value] if isinstance(value, tuple) else value
+        return without_empty({json_name(name): _record_json(item) for name, item in asdict(value).items()})
+    return [_record_json(item) for item in value] if isinstance(value, tuple) else value
 
 
 def _mount(mount: Mount) -> Json:
@@ -191,7 +191,7 @@ def _mount(mount: Mount) -> Json:
     is_cluster = is_existing_cluster_mount(mount)
     volume = VolumeSpec() if is_cluster or mount.volume is None else mount.volume
     driver = without_empty({"Name": volume.driver, "Options": dict(volume.options)})
-    modes = [each.removeprefix("mode=") for each in mount.tmpfs_options if each.startswith("mode=")]
+    modes = [option.removeprefix("mode=") for option in mount.tmpfs_options if option.startswith("mode=")]
     options: dict[str, Json] = {
         "BindOptions": {
             "Propagation": "rslave" if mount.rslave else mount.propagation,
@@ -208,7 +208,7 @@ def _mount(mount: Mount) -> Json:
         "TmpfsOptions": {
             "SizeBytes": mount.tmpfs_size_bytes,
             "Mode": int(modes[-1], 8) if modes else 0,
-            "Options": [each.split("=", 1) for each in mount.tmpfs_options if not each.startswith("mode=")],
+            "Options": [option.split("=", 1) for option in mount.tmpfs_options if not option.startswith("mode=")],
         },
     }
     kind = "cluster" if is_cluster else "npipe" if is_named_pipe(mount.source) else mount.type.name.lower()
@@ -220,7 +220,7 @@ def _mount(mount: Mount) -> Json:
             "Exclusive": mount.exclusive,
             "CreateSubpath": mount.create_subpath,
             "InMemory": mount.in_memory,
-            **{name: without_empty(each) for name, each in options.items()},
+            **{name: without_empty(option) for name, option in options.items()},
         }
     )
 

@@ -85,17 +85,17 @@ def parse_create_request(body: JsonObject, *, name: str, version: Version) -> tu
 
 
 def _refuse_unsupported(host: JsonObject) -> None:
-    for member, (words, remedy) in _REFUSED.items():
+    for member, (message, remedy) in _REFUSED.items():
         if host.value(member):
-            raise InvalidArgument(words, remedy=remedy)
+            raise InvalidArgument(message, remedy=remedy)
     if (runtime := host.text("Runtime")) not in ("", *RUNTIMES):
         raise InvalidArgument(f"Unknown runtime specified {runtime}", remedy="Leave it out; request GPUs with --gpus.")
     if (isolation := host.text("Isolation")).lower() not in ("", "default"):
         raise InvalidArgument(
             f"Invalid isolation: \"{isolation}\" - linux only supports 'default'", remedy="Leave it out."
         )
-    if (users := host.text("UsernsMode")) not in ("", OF_THE_NODE):
-        raise InvalidArgument(f"invalid userns mode: {users}", remedy="User namespaces are not supported: remove it.")
+    if (userns := host.text("UsernsMode")) not in ("", OF_THE_NODE):
+        raise InvalidArgument(f"invalid userns mode: {userns}", remedy="User namespaces are not supported: remove it.")
     host.text("ContainerIDFile")  # the client writes that file
 
 
@@ -128,7 +128,7 @@ def _container_spec(body: JsonObject, host: JsonObject, version: Version) -> Con
         extra_hosts=tuple(map(parse_host, host.texts("ExtraHosts"))),
         sysctls=host.text_map("Sysctls"),
         ulimits=tuple(
-            Ulimit(each.text("Name"), each.integer("Soft"), each.integer("Hard")) for each in host.each("Ulimits")
+            Ulimit(limit.text("Name"), limit.integer("Soft"), limit.integer("Hard")) for limit in host.each("Ulimits")
         ),
         groups=host.texts("GroupAdd"),
         oom_score_adj=host.integer("OomScoreAdj"),
@@ -217,7 +217,7 @@ def _device_request(request: JsonObject) -> DeviceRequest:
     if not isinstance(alternatives, list):
         raise InvalidArgument(f"invalid JSON: {request.path_of('Capabilities')} has a value that is not an array")
     lists = [
-        JsonObject({"Capabilities": each}, "HostConfig.DeviceRequests").texts("Capabilities") for each in alternatives
+        JsonObject({"Capabilities": item}, "HostConfig.DeviceRequests").texts("Capabilities") for item in alternatives
     ]
     return DeviceRequest(
         driver=request.text("Driver"),

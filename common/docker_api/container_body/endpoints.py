@@ -32,22 +32,26 @@ def endpoints_of(body: JsonObject, version: tuple[int, int]) -> tuple[Standalone
     """Return at least one endpoint. If `EndpointsConfig` names networks, `NetworkMode` only selects the first."""
     host = body.inner("HostConfig")
     mode = "none" if body.flag("NetworkDisabled") else _network(host.text("NetworkMode"))
-    given = {_network(name): each for name, each in body.inner("NetworkingConfig").by_key("EndpointsConfig").items()}
-    if len(given) > 1 and version < (1, 44):
+    requested = {
+        _network(name): item for name, item in body.inner("NetworkingConfig").by_key("EndpointsConfig").items()
+    }
+    if len(requested) > 1 and version < (1, 44):
         raise InvalidArgument(
-            f"Container cannot be connected to network endpoints: {', '.join(given)}",
+            f"Container cannot be connected to network endpoints: {', '.join(requested)}",
             remedy="Create it on one and connect it to the others, or use version 1.44 of the API.",
         )
     links = tuple(map(_link, host.texts("Links")))
     if mode in (OF_THE_NODE, "none") or mode.startswith(OF_CONTAINER):
         _refuse_conflicts(mode, body, host)
-        if not body.flag("NetworkDisabled") and (others := [name for name in given if name not in (mode, "bridge")]):
+        if not body.flag("NetworkDisabled") and (
+            others := [name for name in requested if name not in (mode, "bridge")]
+        ):
             raise InvalidArgument(
                 f"container cannot be connected to {others[0]} and to the network mode {mode}",
                 remedy="Leave out either.",
             )
         return (StandaloneEndpoint(mode),)
-    first, *rest = [endpoint_of(name, given[name]) for name in sorted(given, key=mode.__ne__)] or [
+    first, *rest = [endpoint_of(name, requested[name]) for name in sorted(requested, key=mode.__ne__)] or [
         StandaloneEndpoint(mode)
     ]
     hardware_address = body.text("MacAddress")
@@ -61,9 +65,7 @@ def endpoints_of(body: JsonObject, version: tuple[int, int]) -> tuple[Standalone
 
 
 def endpoint_of(network: str, settings: JsonObject) -> StandaloneEndpoint:
-    """Return the endpoint that Docker's `EndpointSettings` request. Its other fields are inspect output,
-    and ignored.
-    """
+    """Parse Docker's `EndpointSettings`, ignoring the fields that are only output of inspect."""
     addresses = settings.inner("IPAMConfig")
     return StandaloneEndpoint(
         network=network,
@@ -92,9 +94,9 @@ def _refuse_conflicts(mode: str, body: JsonObject, host: JsonObject) -> None:
     if mode == OF_CONTAINER:
         raise InvalidArgument("invalid network mode: invalid container format container:<name|id>", remedy="Name it.")
     if mode.startswith(OF_CONTAINER):
-        for member, words in _CONTAINER_MODE_CONFLICTS.items():
+        for member, message in _CONTAINER_MODE_CONFLICTS.items():
             if body.value(member) or host.value(member):
-                raise InvalidArgument(words, remedy="Set it on the container that owns the network namespace.")
+                raise InvalidArgument(message, remedy="Set it on the container that owns the network namespace.")
     if mode == OF_THE_NODE and host.texts("Links"):
         raise InvalidArgument(
             _CONTAINER_MODE_CONFLICTS["Links"].replace("container type network", "host type networking")
@@ -139,7 +141,7 @@ def _container_ports(key: str) -> tuple[range, str]:
 
 def _range(text: str) -> range:
     low, dash, high = text.partition("-")
-    first, last = (whole_number(each, most=_PORT_MAX) for each in (low, high if dash else low))
+    first, last = (whole_number(bound, most=_PORT_MAX) for bound in (low, high if dash else low))
     if first is None or last is None or last < first:
         raise InvalidArgument(
             f'invalid port specification: "{text}"', remedy="Write a port up to 65535, or FIRST-LAST."

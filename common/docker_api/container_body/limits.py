@@ -30,23 +30,23 @@ TUNED: Final = {
 
 
 def limits_of(host: JsonObject) -> Resources:
-    """Without `MemorySwap`, which counts memory and swap together, it may swap as much as it has memory."""
-    memory, both = _memory(host), host.integer("MemorySwap")
-    if both > 0 and not memory:
+    """Parse the limits. `MemorySwap` is memory plus swap; without it, the swap limit equals the memory limit."""
+    memory, total = _memory(host), host.integer("MemorySwap")
+    if total > 0 and not memory:
         raise InvalidArgument(
             "You should always set the Memory limit when using Memoryswap limit, see usage", remedy="Give both."
         )
-    swap = _swap(memory, both) if memory and both else memory
+    swap = _swap(memory, total) if memory and total else memory
     return Resources(_nano_cpus(host), memory, _pids(host), swap_bytes=swap)
 
 
 def updated_limits(host: JsonObject, old: Resources) -> Resources:
     """Return the limits after an update, in which 0 leaves a field unchanged, including `MemorySwap`."""
     memory = _memory(host) or old.memory_bytes
-    both = host.integer("MemorySwap") or memory_and_swap(old)
-    if not memory and both > 0:
-        return limits_of(host)  # which refuses that
-    if not host.integer("MemorySwap") and 0 < both < memory:
+    total = host.integer("MemorySwap") or memory_and_swap(old)
+    if not memory and total > 0:
+        return limits_of(host)  # raises: a swap limit needs a memory limit
+    if not host.integer("MemorySwap") and 0 < total < memory:
         raise InvalidArgument(
             "Memory limit should be smaller than already set memoryswap limit, update the memoryswap at the same time",
             remedy="",
@@ -56,7 +56,7 @@ def updated_limits(host: JsonObject, old: Resources) -> Resources:
         nano_cpus=_nano_cpus(host) or old.nano_cpus,
         memory_bytes=memory,
         pids=_pids(host) if "PidsLimit" in host else old.pids,
-        swap_bytes=_swap(memory, both) if memory and both else memory,
+        swap_bytes=_swap(memory, total) if memory and total else memory,
     )
 
 
@@ -72,13 +72,13 @@ def _memory(host: JsonObject) -> int:
     return memory
 
 
-def _swap(memory: int, both: int) -> int:
-    if 0 < both < memory:
+def _swap(memory: int, total: int) -> int:
+    if 0 < total < memory:
         raise InvalidArgument(
             "Minimum memoryswap limit should be larger than memory limit, see usage",
             remedy="The memoryswap limit is the sum of memory and swap.",
         )
-    return -1 if both < 0 else both - memory
+    return -1 if total < 0 else total - memory
 
 
 def _nano_cpus(host: JsonObject) -> int:
@@ -95,12 +95,12 @@ def _pids(host: JsonObject) -> int:
 
 def tuning_of(host: JsonObject) -> Tuning:
     weights = [
-        DeviceLimits(each.text("Path"), weight=each.integer("Weight")) for each in host.each("BlkioWeightDevice")
+        DeviceLimits(item.text("Path"), weight=item.integer("Weight")) for item in host.each("BlkioWeightDevice")
     ]
     rates = [
-        DeviceLimits(each.text("Path"), **{field: each.integer("Rate")})
+        DeviceLimits(item.text("Path"), **{field: item.integer("Rate")})
         for member, field in RATES.items()
-        for each in host.each(member)
+        for item in host.each(member)
     ]
     has_swappiness = "MemorySwappiness" in host and host.integer("MemorySwappiness") != -1
     tuning = Tuning(

@@ -14,11 +14,11 @@ from pyswarm.proto.model.states import MountType
 
 
 def mounts_of(body: JsonObject, host: JsonObject, version: tuple[int, int]) -> tuple[Mount, ...]:
-    """A path of `Volumes` gets a volume without a name, unless something else is mounted there."""
+    """Parse all mounts. Each path in `Volumes` gets an anonymous volume, unless something else is mounted there."""
     driver = host.text("VolumeDriver")
     requested = [
         *(_with_driver(parse_volume(text), driver) for text in host.texts("Binds")),
-        *(_mount(each, version) for each in host.each("Mounts")),
+        *(_mount(item, version) for item in host.each("Mounts")),
         *(tmpfs_mount(target, options.split(",")) for target, options in host.text_map("Tmpfs").items()),
     ]
     by_target: dict[str, Mount] = {}
@@ -43,8 +43,8 @@ def clean_path(path: str) -> str:
 
 
 def _with_driver(mount: Mount, driver: str) -> Mount:
-    is_driven = mount.type is MountType.VOLUME and driver not in ("", LOCAL)
-    return replace(mount, volume=VolumeSpec(driver)) if is_driven else mount
+    uses_driver = mount.type is MountType.VOLUME and driver not in ("", LOCAL)
+    return replace(mount, volume=VolumeSpec(driver)) if uses_driver else mount
 
 
 def _mount(request: JsonObject, version: tuple[int, int]) -> Mount:
