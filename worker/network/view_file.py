@@ -1,7 +1,7 @@
 """Persist the node's network views across worker restarts, so that it keeps serving with no manager reachable.
 
 A line of JSON is appended for each update. The file begins with a complete snapshot, and is compacted through a
-temporary file when the updates are larger than the snapshot. It is never synced: a machine crash ends the containers too.
+temporary file when the updates outgrow the snapshot. It is never synced: a machine crash ends the containers too.
 """
 
 from collections.abc import Sequence

@@ -87,7 +87,7 @@ class ViewSync:
             await self._progress.wait_for(lambda: predicate(self.views))
 
     async def apply(self, update: NetworkUpdate) -> None:
-        """Apply an update of the local networks now, even if `run` is not running. Raises like `SubnetOverlaps.admit`."""
+        """Apply an update of the local networks now, even without `run`. Raises like `SubnetOverlaps.admit`."""
         if not update:
             return
         async with self._lock:

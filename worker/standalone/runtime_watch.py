@@ -76,8 +76,8 @@ async def refresh(runtime: RuntimeClient, entry: Entry) -> None:
 
 
 async def _mark_missing_stale(runtime: RuntimeClient, table: Table, schedule: Callable[[Entry], None]) -> None:
-    present = {container.id for container in await runtime.containers()}
+    existing = {container.id for container in await runtime.containers()}
     for entry in list(table.by_id.values()):
-        if entry.id not in present:
+        if entry.id not in existing:
             entry.is_stale = True
             schedule(entry)

@@ -28,7 +28,7 @@ class LocalServicer(local_pb2_grpc.LocalServicer):
         self, table: Table, containers: Containers, networks: StandaloneNetworks, tasks: asyncio.TaskGroup
     ) -> None:
         self._table, self._containers, self._networks, self._tasks = table, containers, networks, tasks
-        self._listed: dict[bool, dict[str, tuple[object, bytes]]] = {False: {}, True: {}}
+        self._list_cache: dict[bool, dict[str, tuple[object, bytes]]] = {False: {}, True: {}}
         """Cache of the last list, with and without `as_sent`: each encoded record with the inputs it was built from."""
 
     async def CreateOwnContainer(
@@ -91,35 +91,32 @@ class LocalServicer(local_pb2_grpc.LocalServicer):
         response = pb.ListOwnContainersResponse(
             tasks=[to_message(t, pb.StandaloneContainer) for t in self._networks.tasks()]
         )
-        before = self._listed[request.without_as_sent]
-        now: dict[str, tuple[object, bytes]] = {}
+        old_cache = self._list_cache[request.without_as_sent]
+        new_cache: dict[str, tuple[object, bytes]] = {}
         # A creation may take long, so it is not waited for: clients show the container once the runtime has it too.
-        for entry in (each for each in self._table.by_id.values() if each.is_created or each.change_done):
+        for entry in (item for item in self._table.by_id.values() if item.is_created or item.change_done):
             sources = entry.record, entry.is_restarting, self._networks.sources_of(entry.id, entry.spec)
-            known, encoded = before.get(entry.id, (None, b""))
-            if known != sources:
-                described = self._describe(entry)
-                sent = (
-                    replace(described, spec=replace(described.spec, as_sent=""))
-                    if request.without_as_sent
-                    else described
-                )
-                encoded = to_message(sent, pb.StandaloneContainer).SerializeToString()
-            now[entry.id] = (sources, encoded)
+            cached_sources, encoded = old_cache.get(entry.id, (None, b""))
+            if cached_sources != sources:
+                container = self._describe(entry)
+                if request.without_as_sent:
+                    container = replace(container, spec=replace(container.spec, as_sent=""))
+                encoded = to_message(container, pb.StandaloneContainer).SerializeToString()
+            new_cache[entry.id] = (sources, encoded)
             response.containers.add().MergeFromString(encoded)
-        self._listed[request.without_as_sent] = now
+        self._list_cache[request.without_as_sent] = new_cache
         return response
 
     async def WaitOwnContainer(self, request: pb.WaitOwnContainerRequest, context: Any) -> AsyncIterator[pb.WaitResult]:
         entry = await self._table.find_settled(request.container)
-        async with self._containers.waiting(entry, request.condition or "not-running") as end:
+        async with self._containers.waiting(entry, request.condition or "not-running") as ended:
             yield pb.WaitResult()
-            exit_code = await end
+            exit_code = await ended
         yield pb.WaitResult(has_ended=True, exit_code=exit_code)
 
-    async def change(self, container: str, do: Callable[[str, StandaloneSpec], Awaitable[StandaloneSpec]]) -> str:
+    async def change(self, container: str, edit: Callable[[str, StandaloneSpec], Awaitable[StandaloneSpec]]) -> str:
         """For `LocalNetworks`: see `Containers.change`."""
-        return await self._run_to_completion(self._containers.change(container, do))
+        return await self._run_to_completion(self._containers.change(container, edit))
 
     def _describe(self, entry: Entry) -> StandaloneContainer:
         state = entry.state

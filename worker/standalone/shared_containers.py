@@ -1,4 +1,4 @@
-"""The containers whose namespaces or volumes a standalone container shares: other standalone ones, or tasks'."""
+"""The containers whose namespaces or volumes a standalone container shares: other standalone containers, or tasks."""
 
 import socket
 from collections.abc import Sequence
@@ -38,9 +38,9 @@ def resolve_shared(spec: StandaloneSpec, containers: Sequence[pb.Container]) -> 
         return match.id
 
     spec = config.with_ids(spec, id_of)
-    owner = next((each.config for each in containers if each.id == config.network_owner(spec)), pb.ContainerConfig())
+    owner = next((other.config for other in containers if other.id == config.network_owner(spec)), pb.ContainerConfig())
     if owner.network_namespace == HOST and not is_standalone_config(owner):
-        # The node's network keeps no record of a task that is on the host's.
+        # The node's network keeps no record of a task that is on the host network.
         spec = replace(spec, endpoints=(replace(spec.endpoints[0], network=HOST),))
     return spec, owner.hostname
 

@@ -30,7 +30,7 @@ class SharedNamespaces:
     def __init__(self, paths: NodePaths, provider: NetworkProvider) -> None:
         self._directory = paths.run / "shared-netns"
         self._provider = provider
-        self._kept = {path.name for path in list_matching(self._directory, "*")}
+        self._retained = {path.name for path in list_matching(self._directory, "*")}
 
     async def keep_if_shared(self, owner_id: str) -> None:
         """Call before a container leaves its networks."""
@@ -38,13 +38,13 @@ class SharedNamespaces:
             return
         async with self._provider.locked() as network:
             if self._is_shared(owner_id):
-                self._kept.add(owner_id)
-                await asyncio.to_thread(_pin_as, network.machine.namespace_of(owner_id), self._directory / owner_id)
+                self._retained.add(owner_id)
+                await asyncio.to_thread(_pin_copy, network.machine.namespace_of(owner_id), self._directory / owner_id)
 
     @asynccontextmanager
     async def reused(self, owner_id: str) -> AsyncIterator[None]:
         """Within this context, a container that joins its networks reuses its kept namespace, if it has one."""
-        if owner_id not in self._kept:
+        if owner_id not in self._retained:
             yield
             return
         from pyswarm.worker.network.kernel import namespaces
@@ -62,18 +62,18 @@ class SharedNamespaces:
 
     def release_unused(self) -> None:
         """Unpin the namespaces that no running container shares. Call after a container has left its networks."""
-        for owner_id in [id for id in self._kept if self._provider.knows_all_sandboxes and not self._is_shared(id)]:
+        for owner_id in [id for id in self._retained if self._provider.knows_all_sandboxes and not self._is_shared(id)]:
             from pyswarm.worker.network.kernel import namespaces
 
             namespaces.remove(self._directory / owner_id)
-            self._kept.remove(owner_id)
+            self._retained.remove(owner_id)
 
     def _is_shared(self, owner_id: str) -> bool:
         network, mode = self._provider.current, OF_CONTAINER + owner_id
-        return network is not None and any(each.alone_on == mode for each in network.standalone.present.values())
+        return network is not None and any(box.alone_on == mode for box in network.standalone.present.values())
 
 
-def _pin_as(source: Path, target: Path) -> bool:
+def _pin_copy(source: Path, target: Path) -> bool:
     """Pin the namespace at `source` at `target` too. Return False if there is none, as for the host's network."""
     # Imported lazily here and elsewhere: a node without containers does not load the network's modules.
     from pyswarm.worker.network.kernel import namespaces
@@ -86,19 +86,19 @@ def _pin_as(source: Path, target: Path) -> bool:
     return True
 
 
-def _reuse(kept: Path, pinned: Path) -> None:
+def _reuse(retained: Path, pinned: Path) -> None:
     from pyswarm.worker.network.kernel import namespaces
 
-    if namespaces.is_pinned(kept):
-        namespaces.within(kept, _clear_previous_run)
-        _pin_as(kept, pinned)
+    if namespaces.is_pinned(retained):
+        namespaces.within(retained, _clear_previous_run)
+        _pin_copy(retained, pinned)
 
 
 def _clear_previous_run() -> None:
     """Delete the links and routing rules of the calling thread's namespace, which would conflict with the next run.
 
-    The container's own firewall rules stay: those of a VPN keep the others from sending traffic around the tunnel until
-    it is up again.
+    The container's own firewall rules stay: a VPN's rules keep the other containers from bypassing its tunnel until
+    the tunnel is up again.
     """
     from pyswarm.worker.network import rtnetlink
     from pyswarm.worker.network.kernel.nft import run_once

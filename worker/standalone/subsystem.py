@@ -57,13 +57,13 @@ class StandaloneSubsystem:
     async def run(self) -> None:
         """Resume where the last worker stopped, and serve until cancelled."""
         has_booted = _is_first_since_boot(self._paths.boot_mark)
-        up = [] if has_booted else [e.id for e in self._table if e.state.phase is not Phase.RESTING]
+        active = [] if has_booted else [e.id for e in self._table if e.state.phase is not Phase.RESTING]
         for entry in self._table:
             if has_booted or entry.state.phase is Phase.DOWN:
                 self._table.set_state(entry, replace(entry.state, has_booted=True))
         _record_boot(self._paths.boot_mark)
         self._tasks.create_task(self.networks.run(), name="standalone-networks")
-        await self.networks.keep_only(up)
+        await self.networks.keep_only(active)
         if has_booted:
             self._tasks.create_task(self._remove_unrecorded(), name="remove-unrecorded")
         local = LocalServicer(self._table, self._containers, self.networks, self._tasks)
@@ -93,8 +93,10 @@ class StandaloneSubsystem:
         """Remove `auto_remove` containers whose record, which is never synced, was lost in a power failure."""
         stub = self._runtime.stub
         try:
-            listed = await stub.ListContainers(pb.ListContainersRequest(), timeout=CREATE_SECONDS, wait_for_ready=True)
-            for container in listed.containers:
+            response = await stub.ListContainers(
+                pb.ListContainersRequest(), timeout=CREATE_SECONDS, wait_for_ready=True
+            )
+            for container in response.containers:
                 config = container.config
                 if config.restartable and config.volatile and config.name and container.id not in self._table.by_id:
                     with suppress(FailedPrecondition, NotFound):

@@ -20,7 +20,7 @@ from pyswarm.worker.standalone.lifecycle import LifecycleState, ObservedState, P
 log = get_logger(__name__)
 
 CHANGE_WAIT_SECONDS = 5.0
-"""How long a reader waits for a change in progress before it takes the container as it is."""
+"""How long a reader waits for a change in progress before it reads the container's current state."""
 
 
 @dataclass(eq=False, slots=True)
@@ -38,7 +38,7 @@ class Entry:
     """The runtime may be executing a start whose response is lost: the last worker's, or one that timed out."""
     is_created: bool = True
     is_lost: bool = False
-    """The runtime does not have it any more."""
+    """The runtime no longer has the container."""
     is_gone: bool = False
     is_due: bool = False
     """A reconciliation is scheduled."""
@@ -102,7 +102,7 @@ class Table:
         """Return the container with this id, else with this name, else with this id prefix."""
         entry = self.by_id.get(container) or self.by_name.get(container.removeprefix("/"))
         if entry is None:
-            match = resolve(container, [Candidate(id, each.spec.name) for id, each in self.by_id.items()])
+            match = resolve(container, [Candidate(id, other.spec.name) for id, other in self.by_id.items()])
             entry = self.by_id[match.id] if match else None
         if entry is None or not entry.is_created:
             raise not_found(container)

@@ -23,7 +23,7 @@ from pyswarm.worker.standalone.lifecycle import has_policy
 _FULL_IMAGE_ID = re.compile(r"[0-9a-f]{64}")
 _NANO_CPUS_MIN = 1_000_000
 _DOMAIN_MAX = 64
-"""What setdomainname(2) takes."""
+"""The limit of setdomainname(2)."""
 
 
 def validate(spec: StandaloneSpec) -> None:
@@ -38,7 +38,7 @@ def _problems(spec: StandaloneSpec) -> Iterator[Problem]:
     yield from _restart_problems(spec)
     yield from _limit_problems(spec.limits)
     yield from tuning_problems(container.tuning or Tuning(), spec.limits)
-    for what, is_requested in (
+    for feature, is_requested in (
         ("secrets", container.secrets),
         ("configs", container.configs),
         ("readiness checks", container.readiness != HealthConfig()),
@@ -50,7 +50,7 @@ def _problems(spec: StandaloneSpec) -> Iterator[Problem]:
         ("Windows paths and options", has_windows_paths(container) or container.isolation or container.credential_spec),
     ):
         if is_requested:
-            yield Problem(f"{what} are only supported for services", "Remove them, or create a service.")
+            yield Problem(f"{feature} are only supported for services", "Remove them, or create a service.")
     for name in SWITCHES:
         if getattr(container, name):
             yield Problem(f"{name} is only supported for services", "Remove it, or create a service.")
@@ -76,22 +76,22 @@ def _as_task_spec(spec: ContainerSpec) -> ContainerSpec:
     """
     return replace(
         spec,
-        env=tuple(_plain(variable if "=" in variable else f"{variable}=") for variable in spec.env),
+        env=tuple(_without_braces(variable if "=" in variable else f"{variable}=") for variable in spec.env),
         image=f"sha256:{spec.image}" if _FULL_IMAGE_ID.fullmatch(spec.image) else spec.image,
         hostname=spec.hostname.replace("{", "(").replace("_", "x"),
-        mounts=tuple(map(_plain_mount, spec.mounts)),
+        mounts=tuple(map(_literal_mount, spec.mounts)),
         stop_grace_period_seconds=max(spec.stop_grace_period_seconds, 0.0),
         healthcheck=HealthConfig() if spec.healthcheck.test[:1] == ("NONE",) else spec.healthcheck,
     )
 
 
-def _plain_mount(mount: Mount) -> Mount:
+def _literal_mount(mount: Mount) -> Mount:
     volume = mount.volume and replace(mount.volume, labels={})
-    source, target, subpath = map(_plain, (mount.source, mount.target, mount.subpath))
+    source, target, subpath = map(_without_braces, (mount.source, mount.target, mount.subpath))
     return replace(mount, source=source, target=target, subpath=subpath, volume=volume)
 
 
-def _plain(text: str) -> str:
+def _without_braces(text: str) -> str:
     return text.replace("{{", "((")
 
 

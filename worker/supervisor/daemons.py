@@ -37,7 +37,7 @@ STOP_SECONDS = 10.0
 KILL_SECONDS = 5.0
 """A process that outlives SIGKILL by this long is in uninterruptible sleep."""
 
-_IS_LOGGED = re.compile(r"\d{4}-\d\d-\d\dT").match
+_is_log_line = re.compile(r"\d{4}-\d\d-\d\dT").match
 """Matches a timestamped log line, as opposed to a line of the daemon's exit message."""
 
 UNLOCK_KEYS_FLAG = "--unlock-keys-on-stdin"
@@ -54,7 +54,7 @@ MODULES = {
 _FORMER_MODULES = {"pyswarm-names": "pyswarm.worker.names.main"}
 """The modules that an earlier release started. Such a process may survive an upgrade, without a pid file."""
 
-_MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(2 << 20), "MALLOC_TRIM_THRESHOLD_": str(4 << 20)}
+_MALLOC_THRESHOLDS = {"MALLOC_MMAP_THRESHOLD_": str(2 << 20), "MALLOC_TRIM_THRESHOLD_": str(4 << 20)}
 """mallopt(3): retain up to 4 MiB of freed memory. By default the C library returns each large message's memory to the
 kernel, and faulting it in again takes thirty times as long as writing the message.
 """
@@ -67,13 +67,11 @@ _NO_FORK_HANDLERS = {"GRPC_ENABLE_FORK_SUPPORT": "0"}
 
 
 def daemon_environment() -> dict[str, str]:
-    return {**_MEMORY, **_LOW_MEMORY, **os.environ, **_NO_FORK_HANDLERS, "PYTHONUNBUFFERED": "1"}
+    return {**_MALLOC_THRESHOLDS, **_LOW_MEMORY, **os.environ, **_NO_FORK_HANDLERS, "PYTHONUNBUFFERED": "1"}
 
 
 class Daemon:
-    """`start` begins supervision; `stop` ends it and the process. Otherwise the process outlives this object, and the
-    next pyswarmd adopts it.
-    """
+    """A supervised daemon. Unless `stop` is called, its process outlives this object for the next pyswarmd to adopt."""
 
     def __init__(self, name: str, paths: NodePaths) -> None:
         self.name = name
@@ -155,7 +153,7 @@ class Daemon:
         if await process.exits_within(KILL_SECONDS):
             return
         log.error("daemon cannot be killed: it is blocked in the kernel", daemon=self.name, pid=process.pid)
-        # Only one is abandoned at a time: its successors may well get stuck in the same place.
+        # Abandon only one process at a time: its successors may well get stuck in the same place.
         if self.unkillable is None:
             self._unkillable = process
             if self._exit_wait is not None and self.process == process:
@@ -188,7 +186,7 @@ class Daemon:
         for line in reversed(self.log_tail(50).splitlines()):
             if line.startswith(f"{self.name}: "):
                 return "\n".join([line.removeprefix(f"{self.name}: "), *trailing])
-            trailing = [] if _IS_LOGGED(line) else [line, *trailing]
+            trailing = [] if _is_log_line(line) else [line, *trailing]
         return ""
 
     def last_error(self) -> str:
@@ -231,7 +229,7 @@ class Daemon:
         return False
 
     def _standard_input(self) -> AbstractContextManager[int]:
-        return _pipe_with("\n".join(self.unlock_keys).encode())
+        return _filled_pipe("\n".join(self.unlock_keys).encode())
 
     async def _run_once(self) -> int | None:
         """Adopt the daemon's process, else start one, and return its status when it has ended."""
@@ -257,16 +255,16 @@ class Daemon:
 
     def _find_process(self) -> Process | None:
         """Return the daemon's process if it is running. A killed pyswarmd may not have written the last pid file."""
-        named = Process.read(self.pid_file)
-        if named is not None:
-            return named
+        recorded = Process.read(self.pid_file)
+        if recorded is not None:
+            return recorded
         alternatives = [self._arguments, [*self._arguments, UNLOCK_KEYS_FLAG]]
         if former := _FORMER_MODULES.get(self.name):
             alternatives.append(["-m", former, "--root", str(self._paths.root)])
-        unnamed = Process.with_arguments(*alternatives, besides=self.unkillable)
-        if unnamed is not None:
-            unnamed.write(self.pid_file)
-        return unnamed
+        unrecorded = Process.with_arguments(*alternatives, besides=self.unkillable)
+        if unrecorded is not None:
+            unrecorded.write(self.pid_file)
+        return unrecorded
 
     @property
     def _arguments(self) -> list[str]:
@@ -307,15 +305,15 @@ class Daemon:
 
 
 @contextmanager
-def _pipe_with(content: bytes) -> Iterator[int]:
+def _filled_pipe(content: bytes) -> Iterator[int]:
     """Yield the read end of a pipe that contains `content` and whose write end is closed."""
     assert len(content) <= PIPE_BUF, "the content must fit the pipe's buffer: there is no reader yet"
-    reading, writing = os.pipe()
+    read_end, write_end = os.pipe()
     try:
         try:
-            os.write(writing, content)
+            os.write(write_end, content)
         finally:
-            os.close(writing)
-        yield reading
+            os.close(write_end)
+        yield read_end
     finally:
-        os.close(reading)
+        os.close(read_end)

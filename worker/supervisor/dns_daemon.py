@@ -52,9 +52,7 @@ class DnsDaemon(Daemon):
             self.start()
 
     async def leave_running(self) -> None:
-        """Called when pyswarmd stops. The pid file is removed, so the next pyswarmd, maybe a newer release, replaces
-        the server.
-        """
+        """Called when pyswarmd stops. Removes the pid file, so that the next pyswarmd replaces the server."""
         async with self._lock:
             await self.stop_supervising()
             try:
@@ -107,13 +105,13 @@ class DnsDaemon(Daemon):
 
     async def _take_over_sockets(self) -> DnsSockets | None:
         """Return the sockets of a server started by an earlier pyswarmd, or None if none responds."""
-        with socket.socket(socket.AF_UNIX) as caller:
-            caller.setblocking(False)
+        with socket.socket(socket.AF_UNIX) as client:
+            client.setblocking(False)
             try:
-                caller.connect(str(self._paths.names_socket))
+                client.connect(str(self._paths.names_socket))
                 async with asyncio.timeout(HANDOVER_SECONDS):
-                    await readable(caller.fileno())
-                return DnsSockets.receive(caller)
+                    await readable(client.fileno())
+                return DnsSockets.receive(client)
             except OSError as error:
                 log.debug("no running DNS server to take sockets over from", reason=repr(error))
                 return None
@@ -124,14 +122,14 @@ class DnsDaemon(Daemon):
         with parent_end, child_end:
             parent_end.setblocking(False)
             try:
-                done = await asyncio.to_thread(
+                result = await asyncio.to_thread(
                     lambda: subprocess.run(
                         command, stdin=child_end.fileno(), capture_output=True, cwd="/", timeout=LISTEN_SECONDS
                     )
                 )
-                if done.returncode == 0:
+                if result.returncode == 0:
                     return DnsSockets.receive(parent_end)
-                reason = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+                reason = result.stderr.decode(errors="replace").strip().rpartition("\n")[2]
             except (OSError, subprocess.TimeoutExpired) as error:
                 reason = str(error)
         raise Unavailable(

@@ -25,16 +25,16 @@ class DnsSockets(NamedTuple):
         """Raises OSError."""
         _, descriptors, _, _ = socket.recv_fds(connection, 1, len(cls._fields))
         sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
-        for each in sockets:
-            each.set_inheritable(False)
+        for sock in sockets:
+            sock.set_inheritable(False)
         if len(sockets) != len(cls._fields):
-            for each in sockets:
-                each.close()
+            for sock in sockets:
+                sock.close()
             raise ConnectionError(f"received {len(sockets)} of {len(cls._fields)} sockets")
         return cls(*sockets)
 
     def send(self, connection: socket.socket) -> None:
-        socket.send_fds(connection, [b"\n"], [each.fileno() for each in self])
+        socket.send_fds(connection, [b"\n"], [sock.fileno() for sock in self])
 
     def namespace(self) -> int:
         """Return the inode of the network namespace in which queries are received."""
@@ -45,5 +45,5 @@ class DnsSockets(NamedTuple):
             os.close(descriptor)
 
     def close(self) -> None:
-        for each in self:
-            each.close()
+        for sock in self:
+            sock.close()

@@ -1,6 +1,6 @@
 """The steps of `join` and `leave` that only a node that uses Docker Engine needs.
 
-pyswarm's own Docker API is a different thing: `engine_daemon.py`.
+For pyswarm's own Docker API, see `engine_daemon.py`.
 """
 
 from pathlib import Path
@@ -42,12 +42,12 @@ def has_agent_run(paths: NodePaths) -> bool:
 async def stop_own_runtime(paths: NodePaths, daemons: NodeDaemons, run: OneShotRunner, report: ReportProgress) -> None:
     """Stop the native daemons, and remove their bridge, firewall and cgroup. Images and volumes stay on disk."""
 
-    async def clean_up(module: str, what: str) -> None:
+    async def clean_up(module: str, subject: str) -> None:
         try:
             await run(module, {})
         except SwarmError as error:
-            log.error(f"failed to remove {what}", reason=error.message)
-            await report(f"failed to remove {what}, which a reboot will do: {error.message}")
+            log.error(f"failed to remove {subject}", reason=error.message)
+            await report(f"failed to remove {subject}, which a reboot will do: {error.message}")
 
     await report("stopping pyswarm's own runtime")
     await daemons.worker.stop()

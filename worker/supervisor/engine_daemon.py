@@ -57,10 +57,10 @@ class EngineDaemon(Daemon):
         """Listen as `config.toml` now specifies. Failures are recorded in `problems`, and the node continues."""
         async with self._lock:
             try:
-                wanted = await self._read_settings()
-                if not self.is_supervised or wanted != self._settings:
+                desired = await self._read_settings()
+                if not self.is_supervised or desired != self._settings:
                     self.problems = []
-                    await self._listen(wanted)
+                    await self._listen(desired)
             except (SwarmError, OSError) as error:
                 self._record_problem(error)
 
@@ -79,9 +79,7 @@ class EngineDaemon(Daemon):
                     self._record_problem(error)
 
     async def leave_running(self) -> None:
-        """Called when pyswarmd stops. The pid file is removed, so the next pyswarmd, maybe a newer release, replaces
-        the API server.
-        """
+        """Called when pyswarmd stops. Removes the pid file, so that the next pyswarmd replaces the API server."""
         async with self._lock:
             await self.stop_supervising()
             if not self._sockets:
@@ -109,17 +107,17 @@ class EngineDaemon(Daemon):
             return EngineSettings()
         return EngineSettings.of(await one_shot_runner(self._paths)("pyswarm.worker.supervisor.engine_settings", {}))
 
-    async def _listen(self, wanted: EngineSettings) -> None:
-        if not wanted.enabled:
+    async def _listen(self, desired: EngineSettings) -> None:
+        if not desired.enabled:
             await self._end()
             return
         if not self._sockets:
             await self._take_over_sockets()
-        if wanted != self._settings or Process.read(self.pid_file) is None or not self._sockets:
+        if desired != self._settings or Process.read(self.pid_file) is None or not self._sockets:
             self._starts_eagerly = await self._stop_if_running() and bool(self._sockets)
-        if self._settings is None or wanted.listen != self._settings.listen:
+        if self._settings is None or desired.listen != self._settings.listen:
             self._close(TCP)
-        self._settings = wanted
+        self._settings = desired
         path = self._paths.docker_socket
         for name, socket_path in ((HANDOVER, self._paths.engine_handover_socket), (UNIX, path)):
             if name not in self._sockets or not socket_path.is_socket():
@@ -127,12 +125,12 @@ class EngineDaemon(Daemon):
                 self._close(name)
                 self._sockets[name] = listeners.unix_listener(socket_path)
         try:
-            listeners.grant_group_access(path, wanted.group)
+            listeners.grant_group_access(path, desired.group)
         except SwarmError as error:
             self._record_problem(error)
         try:
-            if wanted.listen and TCP not in self._sockets:
-                self._sockets[TCP] = listeners.tcp_listener(wanted.listen)
+            if desired.listen and TCP not in self._sockets:
+                self._sockets[TCP] = listeners.tcp_listener(desired.listen)
                 await self._stop_if_running()
         except SwarmError as error:
             self._record_problem(error)
@@ -142,23 +140,23 @@ class EngineDaemon(Daemon):
 
     async def _take_over_sockets(self) -> None:
         """Take over the sockets of an API server started by an earlier pyswarmd, if one is running and responds."""
-        with socket.socket(socket.AF_UNIX) as caller:
-            caller.setblocking(False)
+        with socket.socket(socket.AF_UNIX) as client:
+            client.setblocking(False)
             try:
-                caller.connect(str(self._paths.engine_handover_socket))
+                client.connect(str(self._paths.engine_handover_socket))
                 async with asyncio.timeout(HANDOVER_SECONDS):
-                    await readable(caller.fileno())
-                self._sockets, self._settings = engine_sockets.take_over(caller)
+                    await readable(client.fileno())
+                self._sockets, self._settings = engine_sockets.take_over(client)
             except OSError as error:
                 log.debug("no running Docker API server to take sockets over from", reason=repr(error))
 
     async def _stop_if_running(self) -> bool:
         await self.stop_supervising()
         # A running API server always has a handover socket, so most nodes skip the scan of all processes.
-        runs = self._paths.engine_handover_socket.exists() and self._find_process() is not None
-        if runs:
+        is_running = self._paths.engine_handover_socket.exists() and self._find_process() is not None
+        if is_running:
             await self.stop(seconds=STOP_SECONDS)
-        return runs
+        return is_running
 
     async def _end(self) -> None:
         await self._stop_if_running()
@@ -182,7 +180,7 @@ class EngineDaemon(Daemon):
         return status == -signal.SIGKILL
 
     async def _run_once(self) -> int | None:
-        """An idle exit does not count as an exit. After any other, restart eagerly so that it holds the sockets too."""
+        """Ignore idle exits. After any other exit, restart at once, so that a second process holds the sockets."""
         self.process = Process.read(self.pid_file)
         while True:
             self.has_ended.clear()
@@ -217,17 +215,16 @@ class EngineDaemon(Daemon):
             "LISTEN_FDS": str(len(self._sockets)),
             "LISTEN_FDNAMES": ":".join(self._sockets),
             "PYTHONSAFEPATH": "1",  # it starts in pyswarmd's working directory, whatever that is
-            # It only proxies bytes, so it retains less memory than the other daemons. asyncio's 256 KiB reads are below
-            # this.
+            # The server only proxies bytes, so it retains less memory than others. asyncio's 256 KiB reads still fit.
             "MALLOC_MMAP_THRESHOLD_": str(320 << 10),
             "MALLOC_TRIM_THRESHOLD_": str(1 << 20),
             engine_sockets.SETTINGS_VARIABLE: json.dumps(asdict(self._settings)),
         }
         environment = {name: value for name, value in daemon_environment().items() if name != "LISTEN_PID"} | variables
         with ExitStack() as stack:
-            for number, each in enumerate(self._sockets.values(), engine_sockets.FIRST_DESCRIPTOR):
+            for number, sock in enumerate(self._sockets.values(), engine_sockets.FIRST_DESCRIPTOR):
                 # Duplicate above the target range, so that no dup2 overwrites another source.
-                copy = fcntl.fcntl(each, fcntl.F_DUPFD_CLOEXEC, engine_sockets.FIRST_DESCRIPTOR + len(self._sockets))
+                copy = fcntl.fcntl(sock, fcntl.F_DUPFD_CLOEXEC, engine_sockets.FIRST_DESCRIPTOR + len(self._sockets))
                 stack.callback(os.close, copy)
                 actions.append((os.POSIX_SPAWN_DUP2, copy, number))
             command = [sys.executable, *self._arguments]

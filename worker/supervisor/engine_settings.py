@@ -11,7 +11,7 @@ from pyswarm.proto.paths import NodePaths
 
 def read_engine_settings(paths: NodePaths, _: dict[str, Any]) -> dict[str, Any]:
     settings = peek_startup_settings(paths)
-    section = (each.name for each in fields(EngineSettings) if each.name != "log_level")
+    section = (field.name for field in fields(EngineSettings) if field.name != "log_level")
     return {"log_level": settings.log_level, **{name: getattr(settings, f"docker_api_{name}") for name in section}}
 
 

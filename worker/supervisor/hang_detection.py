@@ -17,7 +17,7 @@ UNRESPONSIVE_SECONDS: Final = 4.0
 """A daemon that has been silent for this long is reported as not responding, whatever the cause."""
 
 STARTUP_SECONDS: Final = 15.0
-"""The same for a daemon that is busy starting."""
+"""The corresponding limit for a daemon that is still starting."""
 
 BLOCKED_SECONDS: Final = 10.0
 """How long a silent daemon may be stopped, frozen or asleep."""
@@ -27,7 +27,7 @@ SPINNING_CPU_SECONDS_PER_GIB: Final = 60.0
 """How much CPU time a silent daemon may use. Loading a snapshot or collecting garbage takes longer in a large heap."""
 
 STARTUP_IDLE_SECONDS: Final = 20.0
-"""How long a daemon whose loop runs may do nothing without having opened its socket."""
+"""How long a daemon with a running event loop may be idle without having opened its socket."""
 
 SOCKET_LOST_SECONDS: Final = 4.0
 """A daemon that shuts down removes its socket shortly before it exits."""
@@ -115,7 +115,7 @@ class Evidence:
 @dataclass(frozen=True)
 class Verdict:
     problem: str = ""
-    """Why the process counts as not responding, to follow its name; empty if it responds."""
+    """Why the process counts as not responding, as a phrase that follows its name; empty if it responds."""
     hang: Hang | None = None
     """Set when waiting longer is useless."""
 
@@ -155,7 +155,7 @@ def with_baseline(evidence: Evidence, sample: Sample) -> Evidence:
 
 
 def evaluate(evidence: Evidence, *, limit_factor: float = 1.0) -> Verdict:
-    """The keyword argument multiplies the limits that slow but useful work can reach: CPU and startup time."""
+    """`limit_factor` multiplies the limits that slow but useful work can reach: CPU time and startup time."""
     sample = evidence.last
     if (hang := _hang(evidence, limit_factor)) is not None:
         return Verdict(hang.value, hang)

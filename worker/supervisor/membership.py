@@ -95,12 +95,12 @@ class Membership:
             for d in self.daemons.all
             if d.is_supervised
         ]
-        known = to_json(record) if record is not None else {}
+        fields = to_json(record) if record is not None else {}
         return {
-            **{name: known.get(name, "") for name in ("node_id", "cluster_id", "role", "advertise_addr")},
-            "managers": known.get("managers", []),
-            "labels": known.get("labels", {}),
-            "engine_address": known.get("engine_address", ""),
+            **{name: fields.get(name, "") for name in ("node_id", "cluster_id", "role", "advertise_addr")},
+            "managers": fields.get("managers", []),
+            "labels": fields.get("labels", {}),
+            "engine_address": fields.get("engine_address", ""),
             "daemons": daemons,
             "docker_api": {"addresses": self.daemons.engine.addresses, "troubles": self.daemons.engine.problems},
             "locked": self.daemons.manager.locked.is_set(),
@@ -347,7 +347,7 @@ class Membership:
 
     async def _remove_leftover_tasks(self, report: ReportProgress) -> None:
         """Remove tasks that the worker left behind, because it was not running or a container was slow to stop."""
-        # Nothing may start it again meanwhile.
+        # Stop supervising the worker, so that it is not restarted meanwhile.
         await self.daemons.worker.stop(signal.SIGKILL)
         if not path_exists(self._paths.network_file):
             return  # a leaving worker removes this file last
@@ -386,7 +386,7 @@ class Membership:
 
 
 def _new_raft_id() -> str:
-    # Not with `secrets`, which loads OpenSSL.
+    # Avoid the `secrets` module, which loads OpenSSL.
     return os.urandom(8).hex()
 
 

@@ -35,22 +35,22 @@ class ClusterNetworks:
         self._network = network
         self._joining: Counter[str] = Counter()
         self._lock = asyncio.Lock()
-        """Without it, an endpoint that is being requested again could be released."""
+        """Keeps an endpoint from being released while it is requested again."""
         self._released: set[tuple[str, str]] = set()
         """Container and network of released endpoints that the views may still show."""
 
     async def known(self) -> list[Network]:
         """Return the networks visible to this node; none while no manager responds."""
         try:
-            return await self._listed([], BEST_EFFORT_RPC_SECONDS)
+            return await self._list_networks([], BEST_EFFORT_RPC_SECONDS)
         except SwarmError as error:
             log.warning("failed to list the cluster's networks", reason=error.message)
             return []
 
     async def find(self, text: str) -> Network | None:
-        """Return an attachable network. Raises FailedPrecondition for another, and Unavailable."""
+        """Return an attachable network. Raises FailedPrecondition if it is not attachable, or Unavailable."""
         try:
-            network = (await self._listed([text], RPC_SECONDS))[0]
+            network = (await self._list_networks([text], RPC_SECONDS))[0]
         except NotFound:
             return None
         if not network.spec.attachable:
@@ -62,7 +62,7 @@ class ClusterNetworks:
 
     @contextmanager
     def joining(self, id: str) -> Iterator[None]:
-        """Release none of a container's endpoints within this context."""
+        """Keep a container's endpoints from being released within this context."""
         self._joining[id] += 1
         try:
             yield
@@ -77,8 +77,7 @@ class ClusterNetworks:
         try:
             async with asyncio.timeout(ATTACH_SECONDS):
                 if (id, network) in self._released:
-                    # Otherwise its last run's endpoint, which may have the same address, would be mistaken for the new
-                    # one.
+                    # The last run's endpoint may have the same address, and must not be mistaken for the new one.
                     await self._disconnect(id, network, RPC_SECONDS)
                     await self._network.until_endpoint_removed(network, id)
                 async with self._lock:
@@ -95,7 +94,7 @@ class ClusterNetworks:
     async def release(self, id: str, network_id: str) -> None:
         """Release an endpoint unless its container uses it. `release_unused` retries after a failure."""
         async with self._lock:
-            if self._is_wanted(id, network_id):
+            if self._is_in_use(id, network_id):
                 return
             try:
                 await self._disconnect(id, network_id, BEST_EFFORT_RPC_SECONDS)
@@ -108,9 +107,9 @@ class ClusterNetworks:
         """Release this node's endpoints in the views that no container uses."""
         if not self._network.is_usable.is_set():
             return
-        shown = self._network.standalone_endpoints()
-        self._released.intersection_update(shown)
-        for id, network_id in shown:
+        endpoints = self._network.standalone_endpoints()
+        self._released.intersection_update(endpoints)
+        for id, network_id in endpoints:
             await self.release(id, network_id)
 
     async def _disconnect(self, id: str, network_id: str, seconds: float) -> None:
@@ -119,15 +118,14 @@ class ClusterNetworks:
         with suppress(NotFound, FailedPrecondition):  # it is gone already
             await self._call(lambda stub: stub.DisconnectContainer(request), seconds)
 
-    def _is_wanted(self, id: str, network_id: str) -> bool:
+    def _is_in_use(self, id: str, network_id: str) -> bool:
         sandbox = self._network.standalone.present.get(id)
-        return id in self._joining or (
-            sandbox is not None and any(s.network_id == network_id for s in sandbox.attachments)
-        )
+        attachments = sandbox.attachments if sandbox is not None else ()
+        return id in self._joining or any(attachment.network_id == network_id for attachment in attachments)
 
-    async def _listed(self, ids: list[str], seconds: float) -> list[Network]:
+    async def _list_networks(self, ids: list[str], seconds: float) -> list[Network]:
         response = await self._call(lambda stub: stub.ListNetworks(pb.ListNetworksRequest(ids=ids)), seconds)
-        return [from_message(each, Network) for each in response.networks]
+        return [from_message(network, Network) for network in response.networks]
 
     async def _call(self, rpc: Callable[[NetworksStub], Any], seconds: float) -> Any:
         try:

@@ -23,15 +23,12 @@ def on_network(
 ) -> AttachedNetwork:
     address6 = gateway6 = ""
     if network.subnet6:
-        own, gateway6 = (
-            derive_ipv6(a, subnet=network.subnet, subnet6=network.subnet6) for a in (address, network.gateway)
-        )
-        address6 = f"{own}/{network.subnet6.partition('/')[2]}"
-    with_length = f"{address}/{network.subnet.partition('/')[2]}"
+        ip6 = derive_ipv6(address, subnet=network.subnet, subnet6=network.subnet6)
+        gateway6 = derive_ipv6(network.gateway, subnet=network.subnet, subnet6=network.subnet6)
+        address6 = f"{ip6}/{network.subnet6.partition('/')[2]}"
+    cidr = f"{address}/{network.subnet.partition('/')[2]}"
     hardware_address = hardware_address or hardware_address_of(address)
-    return AttachedNetwork(
-        id, network.name, with_length, network.gateway, address6, gateway6, hardware_address, aliases
-    )
+    return AttachedNetwork(id, network.name, cidr, network.gateway, address6, gateway6, hardware_address, aliases)
 
 
 def on_bridge(id: str, network: "Networks") -> AttachedNetwork:
@@ -57,16 +54,16 @@ def tasks_of(network: "Networks") -> list[StandaloneContainer]:
         if not request.addresses:
             name = request.built_in or BRIDGE
             links = (on_bridge(id, network) if name == BRIDGE else AttachedNetwork(built_in_id(name), name), *links)
-        opened = published.get(id, ()) if request.built_in != NONE else ()
-        ports = tuple(PortBinding(protocol, inside, ANY, outside) for protocol, outside, inside in opened)
+        open_ports = published.get(id, ()) if request.built_in != NONE else ()
+        ports = tuple(PortBinding(protocol, target, ANY, host_port) for protocol, host_port, target in open_ports)
         tasks.append(StandaloneContainer(id, links=links, ports=ports))
     return tasks
 
 
 def link_of(
-    id: str, endpoint: StandaloneEndpoint, known: Network | None, network: "Networks | None"
+    id: str, endpoint: StandaloneEndpoint, local: Network | None, network: "Networks | None"
 ) -> AttachedNetwork:
-    """Return a container's link on an endpoint's network, which is `known` if it is a local network."""
+    """Return a container's link on an endpoint's network. `local` is that network, if it is a local one."""
     text, aliases = endpoint.network, endpoint.aliases
     if network is not None and (sandbox := network.standalone.present.get(id)) is not None:
         if text == BRIDGE and network.is_usable.is_set():
@@ -74,13 +71,13 @@ def link_of(
         for attachment in sandbox.attachments:
             if text.casefold() in (attachment.network_id, attachment.network.name.casefold()):
                 return _on_attachment(attachment, aliases)
-    network_id, name = (known.id, known.spec.name) if known is not None else ("", text)
+    network_id, name = (local.id, local.spec.name) if local is not None else ("", text)
     return AttachedNetwork(network_id, name, hardware_address=endpoint.hardware_address, aliases=aliases)
 
 
 def _on_attachment(attachment: SandboxAttachment, aliases: tuple[str, ...]) -> AttachedNetwork:
-    network, own = attachment.network, attachment.hardware_address
-    link = on_network(attachment.network_id, network, attachment.address, hardware_address=own, aliases=aliases)
+    network, mac = attachment.network, attachment.hardware_address
+    link = on_network(attachment.network_id, network, attachment.address, hardware_address=mac, aliases=aliases)
     if not network.subnet6:
         return link
     address6 = f"{attachment.ipv6_address}/{network.subnet6.partition('/')[2]}"
@@ -88,7 +85,7 @@ def _on_attachment(attachment: SandboxAttachment, aliases: tuple[str, ...]) -> A
 
 
 def networks_of(sandbox: Sandbox) -> list[tuple[str, str]]:
-    """Return id and name of each network that a container is on."""
+    """Return the id and name of each network that a container is on."""
     built_in = BRIDGE if sandbox.is_on_bridge else sandbox.alone_on
     attached = [(attachment.network_id, attachment.network.name) for attachment in sandbox.attachments]
     return [(built_in_id(built_in), built_in), *attached] if built_in in BUILT_IN else attached

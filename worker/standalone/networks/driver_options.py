@@ -52,10 +52,10 @@ def ignored_options(spec: NetworkSpec) -> list[str]:
 
 def bridge_options_of(network: Network) -> BridgeOptions:
     """Never raises: earlier releases stored any bridge name."""
-    options, first, gateway6 = network.spec.options, network.subnets[0], ""
-    for second in network.subnets[1:]:
-        if second.gateway != derive_ipv6(first.gateway, subnet=first.subnet, subnet6=second.subnet):
-            gateway6 = second.gateway
+    options, subnet4, gateway6 = network.spec.options, network.subnets[0], ""
+    for subnet6 in network.subnets[1:]:
+        if subnet6.gateway != derive_ipv6(subnet4.gateway, subnet=subnet4.subnet, subnet6=subnet6.subnet):
+            gateway6 = subnet6.gateway
     name = options.get(NAME_OPTION, "")
     return BridgeOptions(
         name=name if _is_bridge_name(name) else "",
@@ -77,7 +77,7 @@ def interface_name_of(endpoint: StandaloneEndpoint) -> str:
 
 
 def link_options_of(endpoint: StandaloneEndpoint) -> LinkOptions:
-    """Raises InvalidArgument. Driver options of other names have no effect, as in Docker."""
+    """Raises InvalidArgument. Other driver options have no effect, as in Docker."""
     sysctls = []
     for text in filter(None, endpoint.options.get(SYSCTLS_OPTION, "").split(",")):
         if (match := _SYSCTL.fullmatch(text.strip())) is None:

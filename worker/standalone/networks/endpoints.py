@@ -74,7 +74,7 @@ class StandaloneNetworks:
         self.provider = NetworkProvider(paths, settings, is_in_cluster=is_in_cluster)
         self.cluster: ClusterNetworks | None = None
         self.stored_specs: Callable[[], Iterable[StandaloneSpec]] = tuple
-        """Returns the specs of all containers, also of stopped ones: the addresses that they request are reserved."""
+        """Returns the specs of all containers, including stopped ones: the addresses that they request are reserved."""
         self._emit = emit
         self._ports = PortAllocator()
         self._links: dict[str, tuple[Sandbox, StandaloneSpec, tuple[AttachedNetwork, ...]]] = {}
@@ -120,7 +120,7 @@ class StandaloneNetworks:
         for endpoint in endpoints:
             try:
                 is_shared = endpoint.network.startswith(OF_CONTAINER)
-                names.append(endpoint.network if is_shared else (await self._wanted(endpoint)).network.spec.name)
+                names.append(endpoint.network if is_shared else (await self._resolve(endpoint)).network.spec.name)
             except NotFound as error:
                 # `docker run` takes any NotFound from a create to mean the image, and pulls it.
                 raise InvalidArgument(error.message, remedy=error.remedy) from error
@@ -128,8 +128,8 @@ class StandaloneNetworks:
         validation.check_together(names)
         validation.check_interface_names(endpoints)
         ports.requested_ports(spec, ())
-        named = (replace(e, network=n) for e, n in zip(endpoints, names, strict=True))
-        return replace(spec, endpoints=tuple(named), ports=tuple(map(ports.checked, spec.ports)))
+        resolved = (replace(e, network=n) for e, n in zip(endpoints, names, strict=True))
+        return replace(spec, endpoints=tuple(resolved), ports=tuple(map(ports.checked, spec.ports)))
 
     async def join(self, id: str, spec: StandaloneSpec, *, exposed: Iterable[str] = ()) -> JoinResult:
         """Give a starting container its namespace, links, names and ports. A failure rolls them back."""
@@ -137,15 +137,15 @@ class StandaloneNetworks:
         if spec.endpoints and validation.is_alone(spec.endpoints[0].network):
             return await self._join_alone(id, spec)
         with self._joining(id):
-            wanted = [await self._attached(id, spec, await self._wanted(each)) for each in spec.endpoints]
+            requested = [await self._attach_if_cluster(id, spec, await self._resolve(ep)) for ep in spec.endpoints]
             async with self.provider.locked() as network:
-                wanted = [with_address(each, network, self.catalogue, self.stored_specs()) for each in wanted]
-                present = network.standalone.present.values()
-                linked = tuple(each for w in wanted if w.is_bridge for each in linked_by(w.endpoint, present))
-                sandbox = await self._ports.allocate(at_start(id, spec, wanted), spec, exposed, wanted, network)
+                requested = [with_address(ep, network, self.catalogue, self.stored_specs()) for ep in requested]
+                running = network.standalone.present.values()
+                linked = tuple(link for ep in requested if ep.is_bridge for link in linked_by(ep.endpoint, running))
+                sandbox = await self._ports.allocate(at_start(id, spec, requested), spec, exposed, requested, network)
                 created = await network.standalone.put(sandbox)
-        for each in wanted:
-            await self.emit_event("connect", each.network, container=id)
+        for ep in requested:
+            await self.emit_event("connect", ep.network, container=id)
         return joined_as(created, network, linked=linked)
 
     async def leave(self, id: str) -> None:
@@ -157,7 +157,7 @@ class StandaloneNetworks:
             await network.standalone.remove(id)
             self._links.pop(id, None)
         for network_id, name in describe.networks_of(sandbox) if sandbox is not None else ():
-            await self._left(id, network_id, name)
+            await self._after_disconnect(id, network_id, name)
 
     async def rename(self, id: str, spec: StandaloneSpec) -> None:
         """Give a running container the DNS name in `spec` instead of its old one."""
@@ -173,13 +173,13 @@ class StandaloneNetworks:
 
     async def connect(self, id: str, spec: StandaloneSpec, endpoint: StandaloneEndpoint) -> StandaloneSpec:
         """Return the spec with an additional endpoint. A running container is connected at once."""
-        wanted = await self._wanted(validation.checked(endpoint))
-        name = wanted.network.spec.name
+        requested = await self._resolve(validation.checked(endpoint))
+        name = requested.network.spec.name
         sandbox = self._sandbox(id)
-        check_connectable(spec, self.links_of(id, spec), wanted, sandbox)
+        check_connectable(spec, self.links_of(id, spec), requested, sandbox)
         if sandbox is not None:
-            await self._connect(id, spec, wanted)
-        return replace(spec, endpoints=(*spec.endpoints, replace(wanted.endpoint, network=name)))
+            await self._connect(id, spec, requested)
+        return replace(spec, endpoints=(*spec.endpoints, replace(requested.endpoint, network=name)))
 
     async def disconnect(self, id: str, spec: StandaloneSpec, text: str) -> StandaloneSpec:
         """Return the spec without a network, which may be gone already. A container that runs loses its link."""
@@ -197,14 +197,12 @@ class StandaloneNetworks:
                 )
             async with self.provider.locked() as network:
                 sandbox = network.standalone.present[id]
-                attachments = tuple(
-                    attachment for attachment in sandbox.attachments if attachment.network_id != link.network_id
-                )
+                attachments = tuple(other for other in sandbox.attachments if other.network_id != link.network_id)
                 is_on_bridge = sandbox.is_on_bridge and link.network_name != BRIDGE
                 await network.standalone.put(
                     with_attachments(replace(sandbox, alone_on=""), attachments, is_on_bridge=is_on_bridge)
                 )
-            await self._left(id, link.network_id, link.network_name)
+            await self._after_disconnect(id, link.network_id, link.network_name)
         return replace(spec, endpoints=spec.endpoints[:number] + spec.endpoints[number + 1 :])
 
     async def probe_socket(self, id: str) -> tuple[str, socket.socket]:
@@ -217,9 +215,9 @@ class StandaloneNetworks:
     def links_of(self, id: str, spec: StandaloneSpec) -> tuple[AttachedNetwork, ...]:
         """Return a link for each endpoint; none for one that shares another's namespace."""
         network, sandbox = self.provider.current, self._sandbox(id)
-        if (known := self._links.get(id)) is not None and known[0] is sandbox and known[1] is spec:
-            return known[2]
-        endpoints = (each for each in spec.endpoints if not each.network.startswith(OF_CONTAINER))
+        if (cached := self._links.get(id)) is not None and cached[0] is sandbox and cached[1] is spec:
+            return cached[2]
+        endpoints = (ep for ep in spec.endpoints if not ep.network.startswith(OF_CONTAINER))
         links = tuple(describe.link_of(id, e, self.catalogue.named(e.network), network) for e in endpoints)
         if sandbox is not None and network is not None and network.is_usable.is_set():
             self._links[id] = sandbox, spec, links
@@ -227,10 +225,10 @@ class StandaloneNetworks:
 
     def sources_of(self, id: str, spec: StandaloneSpec) -> tuple[object, ...]:
         """Return the inputs of `links_of` and `ports_of` besides the spec, as a cheap cache key."""
-        network, named = self.provider.current, [self.catalogue.named(each.network) for each in spec.endpoints]
+        network, local = self.provider.current, [self.catalogue.named(ep.network) for ep in spec.endpoints]
         if network is None or (sandbox := network.standalone.present.get(id)) is None:
-            return (named,)
-        return named, network, sandbox, network.is_usable.is_set()
+            return (local,)
+        return local, network, sandbox, network.is_usable.is_set()
 
     def ports_of(self, id: str) -> tuple[PortBinding, ...]:
         sandbox = self._sandbox(id)
@@ -242,12 +240,12 @@ class StandaloneNetworks:
 
     def used_ids(self) -> set[str]:
         """Return the ids of the networks that standalone containers run on."""
-        present = self.provider.current.standalone.present.values() if self.provider.current is not None else ()
-        return {id for sandbox in present for id, _ in describe.networks_of(sandbox)}
+        sandboxes = self.provider.current.standalone.present.values() if self.provider.current is not None else ()
+        return {id for sandbox in sandboxes for id, _ in describe.networks_of(sandbox)}
 
-    async def emit_event(self, action: str, network: Network, **more: str) -> None:
+    async def emit_event(self, action: str, network: Network, **extra: str) -> None:
         await self._emit(
-            action, network.id, {"name": network.spec.name, "type": network.spec.driver or "overlay", **more}
+            action, network.id, {"name": network.spec.name, "type": network.spec.driver or "overlay", **extra}
         )
 
     # -- steps
@@ -258,7 +256,7 @@ class StandaloneNetworks:
     def _joining(self, id: str) -> AbstractContextManager[None]:
         return self.cluster.joining(id) if self.cluster is not None else nullcontext()
 
-    async def _wanted(self, endpoint: StandaloneEndpoint) -> RequestedEndpoint:
+    async def _resolve(self, endpoint: StandaloneEndpoint) -> RequestedEndpoint:
         network = self.catalogue.named(endpoint.network)
         if network is None and self.cluster is not None:
             network = await self.cluster.find(endpoint.network)
@@ -279,16 +277,18 @@ class StandaloneNetworks:
                 raise network_not_found(text)
         return link_index(links, network.id, network.spec.name)
 
-    async def _attached(self, id: str, spec: StandaloneSpec, wanted: RequestedEndpoint) -> RequestedEndpoint:
-        if is_standalone_id(wanted.network.id):
-            return wanted
+    async def _attach_if_cluster(
+        self, id: str, spec: StandaloneSpec, requested: RequestedEndpoint
+    ) -> RequestedEndpoint:
+        if is_standalone_id(requested.network.id):
+            return requested
         if self.cluster is None:
-            raise network_not_found(wanted.endpoint.network)
-        aliases = names_of(spec, wanted.endpoint)
+            raise network_not_found(requested.endpoint.network)
+        aliases = names_of(spec, requested.endpoint)
         address = await self.cluster.attach(
-            id, wanted.network.id, name=spec.name, aliases=aliases, address=wanted.address
+            id, requested.network.id, name=spec.name, aliases=aliases, address=requested.address
         )
-        return wanted._replace(address=address)
+        return requested._replace(address=address)
 
     async def _join_alone(self, id: str, spec: StandaloneSpec) -> JoinResult:
         text = spec.endpoints[0].network
@@ -298,18 +298,18 @@ class StandaloneNetworks:
                 await network.standalone.put(Sandbox(id, spec.name, alone_on=OF_CONTAINER + other.id))
                 return replace(joined_as(other, network), shares_with=other.id)
             created = await network.standalone.put(Sandbox(id, spec.name, alone_on=text, joining=Joining(link="")))
-        await self.emit_event("connect", (await self._wanted(spec.endpoints[0])).network, container=id)
+        await self.emit_event("connect", (await self._resolve(spec.endpoints[0])).network, container=id)
         return joined_as(created, network)
 
-    async def _connect(self, id: str, spec: StandaloneSpec, wanted: RequestedEndpoint) -> None:
+    async def _connect(self, id: str, spec: StandaloneSpec, requested: RequestedEndpoint) -> None:
         with self._joining(id):
-            wanted = await self._attached(id, spec, wanted)
+            requested = await self._attach_if_cluster(id, spec, requested)
             async with self.provider.locked() as network:
-                wanted = with_address(wanted, network, self.catalogue, self.stored_specs())
-                await network.standalone.put(connected(network.standalone.present[id], spec, wanted))
-        await self.emit_event("connect", wanted.network, container=id)
+                requested = with_address(requested, network, self.catalogue, self.stored_specs())
+                await network.standalone.put(connected(network.standalone.present[id], spec, requested))
+        await self.emit_event("connect", requested.network, container=id)
 
-    async def _left(self, id: str, network_id: str, name: str) -> None:
+    async def _after_disconnect(self, id: str, network_id: str, name: str) -> None:
         if not is_standalone_id(network_id) and self.cluster is not None:
             await self.cluster.release(id, network_id)
         network = self.catalogue.named(network_id) or Network(network_id, spec=NetworkSpec(name))

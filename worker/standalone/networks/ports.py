@@ -41,16 +41,16 @@ def checked(port: PortBinding) -> PortBinding:
 def requested_ports(spec: StandaloneSpec, exposed: Iterable[str]) -> list[PortBinding]:
     """Return the ports to publish. With `publish_all`, this includes the `exposed` ones ("80/tcp", "80-90")."""
     ports = list(dict.fromkeys(map(checked, spec.ports)))
-    named = {(port.protocol, port.target_port) for port in ports}
+    published = {(port.protocol, port.target_port) for port in ports}
     others = {each for text in (*spec.exposed_ports, *exposed) for each in exposed_in(text)} if spec.publish_all else ()
-    return ports + [checked(PortBinding(protocol, number)) for protocol, number in sorted(set(others) - named)]
+    return ports + [checked(PortBinding(protocol, number)) for protocol, number in sorted(set(others) - published)]
 
 
 def exposed_in(text: str) -> Iterator[tuple[str, int]]:
-    """Return protocol and number of each port. Raises InvalidArgument."""
+    """Return the protocol and number of each port. Raises InvalidArgument."""
     numbers, _, protocol = text.partition("/")
     first, _, last = numbers.partition("-")
-    if not all(each.isascii() and each.isdigit() and len(each) <= 5 for each in (first, last or first)):
+    if not all(part.isascii() and part.isdigit() and len(part) <= 5 for part in (first, last or first)):
         raise InvalidArgument(f"invalid exposed port: {text}", remedy="Write it as 80/tcp.")
     return ((protocol.lower() or "tcp", number) for number in range(int(first), int(last or first) + 1))
 
@@ -75,8 +75,8 @@ class PortChooser:
     ) -> tuple[PortBinding, ...]:
         """Return a binding for each address and port. Raises AlreadyExists, InvalidArgument, ResourceExhausted.
 
-        One without an address is open for IPv6 only if the container has it, since firewalls often cover only IPv4.
-        One at every IPv6 address that cannot be relayed is left out if the port is published for IPv4, too.
+        A port without an address opens for IPv6 only if the container has IPv6, since firewalls often cover only IPv4.
+        A port at `::` that cannot be relayed is skipped if it is also published for IPv4.
         """
         chosen = []
         for_ipv4 = {(port.protocol, port.target_port) for port in ports if ":" not in port.host_address}
@@ -90,21 +90,21 @@ class PortChooser:
             if ":" in address and unmapped_address(address).is_link_local:
                 raise InvalidArgument(f"publishing a port at {address} is not supported", remedy="Use another address.")
             addresses = [address] if address else [ANY, ANY6] if has_ipv6 else [ANY]
-            number = self._number(port, addresses)
+            number = self._choose_number(port, addresses)
             self._taken.setdefault((port.protocol, number), set()).update(addresses)
-            chosen += [PortBinding(port.protocol, port.target_port, each, number) for each in addresses]
+            chosen += [PortBinding(port.protocol, port.target_port, ip, number) for ip in addresses]
             self.without_address += [] if address else [PortBinding(port.protocol, port.target_port, ANY, number)]
         _check_relayed(chosen, has_ipv6=has_ipv6)
         return tuple(chosen)
 
-    def _number(self, port: PortBinding, addresses: Sequence[str]) -> int:
+    def _choose_number(self, port: PortBinding, addresses: Sequence[str]) -> int:
         if port.host_port:
             numbers: Iterable[int] = range(port.host_port, (port.host_port_last or port.host_port) + 1)
         else:
             numbers = chain(range(self.next_free, FREE_PORTS.stop), range(FREE_PORTS.start, self.next_free))
         conflict = ""
         for number in numbers:
-            conflict = next(filter(None, (self._conflict(port.protocol, each, number) for each in addresses)), "")
+            conflict = next(filter(None, (self._conflict(port.protocol, ip, number) for ip in addresses)), "")
             if not conflict:
                 self.next_free = self.next_free if port.host_port else number + 1
                 return number
@@ -113,12 +113,12 @@ class PortChooser:
         raise ResourceExhausted("all ports are allocated", remedy="Publish fewer ports on this node.")
 
     def _conflict(self, protocol: str, address: str, number: int) -> str:
-        at = f"[{address}]:{number}" if ":" in address else f"{address}:{number}"
-        others = [each for each in self._taken.get((protocol, number), ()) if (":" in each) == (":" in address)]
+        endpoint = f"[{address}]:{number}" if ":" in address else f"{address}:{number}"
+        others = [ip for ip in self._taken.get((protocol, number), ()) if (":" in ip) == (":" in address)]
         if any(address in (ANY, ANY6, other) or other in (ANY, ANY6) for other in others):
-            return f"Bind for {at} failed: port is already allocated"
+            return f"Bind for {endpoint} failed: port is already allocated"
         reason = self._probe(protocol, address, number)
-        return reason and f"failed to bind host port {at}/{protocol}: {reason}"
+        return reason and f"failed to bind host port {endpoint}/{protocol}: {reason}"
 
 
 def _check_relayed(ports: Iterable[PortBinding], *, has_ipv6: bool) -> None:

@@ -43,7 +43,7 @@ class JoinResult(Struct, frozen=True):
     @property
     def hosts(self) -> tuple[str, ...]:
         """Return "name:address" for its links."""
-        return tuple(line for each in self.linked for line in each.hosts)
+        return tuple(line for link in self.linked for line in link.hosts)
 
 
 def joined_as(sandbox: Sandbox, network: "Networks", *, linked: tuple[Linked, ...] = ()) -> JoinResult:
@@ -65,27 +65,27 @@ async def socket_into(sandbox: Sandbox, network: "Networks") -> tuple[str, socke
 
 
 def with_address(
-    wanted: RequestedEndpoint, network: "Networks", catalogue: Catalogue, specs: Iterable[StandaloneSpec]
+    request: RequestedEndpoint, network: "Networks", catalogue: Catalogue, specs: Iterable[StandaloneSpec]
 ) -> RequestedEndpoint:
-    """Return an endpoint with addresses on a network of this node. Raises NotFound, and as `address_on` does.
+    """Return an endpoint with addresses on a network of this node. Raises NotFound, or like `address_on`.
 
     An address that one of `specs` requests is only assigned if this endpoint requests it too.
     """
-    if wanted.is_bridge or not is_standalone_id(wanted.network.id):
-        return wanted
-    if catalogue.named(wanted.network.id) is None:
-        raise network_not_found(wanted.endpoint.network)
-    view = network.views.networks.get(wanted.network.id)
+    if request.is_bridge or not is_standalone_id(request.network.id):
+        return request
+    if catalogue.named(request.network.id) is None:
+        raise network_not_found(request.endpoint.network)
+    view = network.views.networks.get(request.network.id)
     endpoints: Mapping[str, Endpoint] = view.endpoints if view else {}
-    reserved = reserved_addresses(wanted.network, specs)
-    address = address_on(wanted.network, wanted.endpoint, endpoints, reserved)
+    reserved = reserved_addresses(request.network, specs)
+    address = address_on(request.network, request.endpoint, endpoints, reserved)
     used6 = {
-        each.address6 or derive_ipv6(each.address, subnet=wanted.network.subnets[0].subnet, subnet6=subnet6.subnet)
-        for subnet6 in wanted.network.subnets[1:]
-        for each in endpoints.values()
+        ep.address6 or derive_ipv6(ep.address, subnet=request.network.subnets[0].subnet, subnet6=subnet6.subnet)
+        for subnet6 in request.network.subnets[1:]
+        for ep in endpoints.values()
     }
-    return wanted._replace(
-        address=address, address6=address6_on(wanted.network, wanted.endpoint, address, used6, reserved)
+    return request._replace(
+        address=address, address6=address6_on(request.network, request.endpoint, address, used6, reserved)
     )
 
 
@@ -95,12 +95,12 @@ def network_not_found(text: str, *, is_in_cluster: bool = False) -> NotFound:
     return NotFound(f"network {text} not found{qualifier}", remedy="`pyswarm network ls` lists the networks.")
 
 
-def namespace_owner(text: str, present: Iterable[Sandbox]) -> Sandbox:
+def namespace_owner(text: str, sandboxes: Iterable[Sandbox]) -> Sandbox:
     """Return the container whose namespace "container:NAME" means. Raises FailedPrecondition."""
     name = text.removeprefix(OF_CONTAINER)
-    other = find_running(name, present)
+    other = find_running(name, sandboxes)
     if other is not None and other.alone_on.startswith(OF_CONTAINER):
-        other = find_running(other.alone_on.removeprefix(OF_CONTAINER), present)
+        other = find_running(other.alone_on.removeprefix(OF_CONTAINER), sandboxes)
     if other is None:
         raise FailedPrecondition(
             f"cannot join network of a non running container: {name}", remedy="Start that container first."
@@ -117,19 +117,19 @@ class PortAllocator:
         sandbox: Sandbox,
         spec: StandaloneSpec,
         exposed: Iterable[str],
-        wanted: Sequence[RequestedEndpoint],
+        endpoints: Sequence[RequestedEndpoint],
         network: "Networks",
     ) -> Sandbox:
-        """Return the sandbox of a container that starts, with its ports. Raises as `PortChooser.choose` does."""
+        """Return the sandbox of a starting container, with its ports. Raises like `PortChooser.choose`."""
         if not (requested := ports.requested_ports(spec, exposed)):
             return sandbox
-        from pyswarm.worker.network.host.listeners import bind_error  # late, as `Networks`
+        from pyswarm.worker.network.host.listeners import bind_error  # imported lazily, like `Networks`
         from pyswarm.worker.network.host.sysctls import has_ipv6 as host_has_ipv6
 
-        chooser = ports.PortChooser(_taken(network), bind_error, next_free=self._next_free)
-        default_address = wanted[0].network.spec.options.get(BINDING_OPTION, "") if wanted else ""
+        chooser = ports.PortChooser(_used_ports(network), bind_error, next_free=self._next_free)
+        default_address = endpoints[0].network.spec.options.get(BINDING_OPTION, "") if endpoints else ""
         default_address = ports.checked(PortBinding(target_port=1, host_address=default_address)).host_address
-        has_ipv6 = any(len(each.network.subnets) > 1 for each in wanted)
+        has_ipv6 = any(len(endpoint.network.subnets) > 1 for endpoint in endpoints)
         chosen = await asyncio.to_thread(
             chooser.choose, requested, default_address=default_address, has_ipv6=has_ipv6, can_relay=host_has_ipv6()
         )
@@ -137,9 +137,9 @@ class PortAllocator:
         return replace(sandbox, ports=chosen, loopback6_ports=tuple(chooser.without_address))
 
 
-def _taken(network: "Networks") -> Iterator[tuple[str, str, int]]:
+def _used_ports(network: "Networks") -> Iterator[tuple[str, str, int]]:
     for sandbox in network.standalone.present.values():
         yield from ((port.protocol, port.host_address, port.host_port) for port in sandbox.ports)
-    of_tasks = [port for opened in network.machine.published().values() for port in opened]
-    for protocol, number, _ in (*of_tasks, *network.views.mesh.shares):
+    task_ports = [port for opened in network.machine.published().values() for port in opened]
+    for protocol, number, _ in (*task_ports, *network.views.mesh.shares):
         yield from ((protocol, address, number) for address in (ports.ANY, ports.ANY6))

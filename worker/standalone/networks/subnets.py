@@ -30,15 +30,15 @@ def allocate_subnets(
     A requested subnet may lie within one of the host's routes, but must not shadow the whole route. `pools` replace the
     defaults of their IP version. Raises PermissionDenied for an overlap, as Docker does, and ResourceExhausted.
     """
-    named: dict[int, Subnet] = {parse_subnet(each.subnet).version: each for each in spec.subnets}
-    for each in named.values():
-        _check_free(parse_subnet(each.subnet), taken, routed)
+    requested: dict[int, Subnet] = {parse_subnet(entry.subnet).version: entry for entry in spec.subnets}
+    for entry in requested.values():
+        _check_free(parse_subnet(entry.subnet), taken, routed)
     # The 40 random bits of a unique local prefix (RFC 4193) are taken from the id.
     unique_local = AddressPool(str(IPv6Network((int(f"fd{id[:10]}", 16) << 80, 48))), 64)
     subnets = []
     for version, defaults in ((4, _DEFAULT_POOLS), (6, (unique_local,)))[: 2 if spec.ipv6 else 1]:
         configured = [pool for pool in pools if parse_subnet(pool.base).version == version]
-        chosen = named.get(version) or Subnet(str(_first_free(configured or defaults, [*taken, *routed])))
+        chosen = requested.get(version) or Subnet(str(_first_free(configured or defaults, [*taken, *routed])))
         subnet = parse_subnet(chosen.subnet)
         subnets.append(replace(chosen, subnet=str(subnet), gateway=str(ip_address(chosen.gateway or subnet[1]))))
     return tuple(subnets)
@@ -59,7 +59,7 @@ def _first_free(pools: Sequence[AddressPool], others: Collection[AnySubnet]) -> 
     for pool in pools:
         base = parse_subnet(pool.base)
         start, step = int(base.network_address), 1 << (base.max_prefixlen - pool.size)
-        for other in sorted((each for each in others if _overlap(base, each)), key=lambda each: int(each[0])):
+        for other in sorted((net for net in others if _overlap(base, net)), key=lambda net: int(net[0])):
             if int(other[0]) < start + step and start <= int(other[-1]):
                 start = (int(other[-1]) // step + 1) * step
         if start <= int(base[-1]):
@@ -70,5 +70,5 @@ def _first_free(pools: Sequence[AddressPool], others: Collection[AnySubnet]) -> 
     )
 
 
-def _overlap(one: AnySubnet, other: AnySubnet) -> bool:
-    return one.version == other.version and one.overlaps(other)
+def _overlap(first: AnySubnet, second: AnySubnet) -> bool:
+    return first.version == second.version and first.overlaps(second)

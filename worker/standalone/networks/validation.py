@@ -22,7 +22,7 @@ _HARDWARE_ADDRESS = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 
 
 def is_alone(network: str) -> bool:
-    """Whether a container on that network can be on no other."""
+    """Whether this network mode excludes all other networks."""
     return network in (HOST, NONE) or network.startswith(OF_CONTAINER)
 
 
@@ -46,15 +46,15 @@ def check_together(names: Sequence[str]) -> None:
             f"container cannot be connected to multiple networks with one of them being {alone}",
             remedy="Specify only that network.",
         )
-    if twice := next((name for name in names if names.count(name) > 1), ""):
-        raise InvalidArgument(f"network {twice} is specified multiple times", remedy="Specify it once.")
+    if duplicate := next((name for name in names if names.count(name) > 1), ""):
+        raise InvalidArgument(f"network {duplicate} is specified multiple times", remedy="Specify it once.")
 
 
 def check_interface_names(endpoints: Sequence[StandaloneEndpoint]) -> None:
     """Raise InvalidArgument if two endpoints request the same interface name."""
     names = list(filter(None, map(interface_name_of, endpoints)))
-    if twice := next((name for name in names if names.count(name) > 1), ""):
-        raise InvalidArgument(f"two networks have the interface name {twice}", remedy="Give each its own name.")
+    if duplicate := next((name for name in names if names.count(name) > 1), ""):
+        raise InvalidArgument(f"two networks have the interface name {duplicate}", remedy="Give each its own name.")
 
 
 def check_link_local(endpoint: StandaloneEndpoint, network: Network) -> None:
