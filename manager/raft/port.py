@@ -20,8 +20,8 @@ class Member(Struct, frozen=True):
 
 
 class Leadership(Struct, frozen=True):
-    """The leader, as far as this member knows. `is_ready` is true on the leader once it has applied all entries that
-    were in its log at election; only then may leader-only work begin.
+    """The leader, as far as this member knows. Leader-only work may begin only when `is_ready` is true, which means
+    that the leader has applied all entries that were in its log at its election.
     """
 
     term: int
@@ -62,20 +62,20 @@ class Consensus(Protocol):
     def applied_index(self) -> int: ...
 
     def members(self) -> tuple[Member, ...]:
-        """Return the present voters, sorted by raft id."""
+        """Return the current voters, sorted by raft id."""
 
     def reachable(self) -> frozenset[str]:
-        """Return the raft ids of the members this one has heard from lately, itself included."""
+        """Return the raft ids of the members that this member has heard from recently, including itself."""
 
     def watch_leadership(self) -> AsyncIterator[Leadership]:
-        """Yield the present leadership at once, then each change."""
+        """Yield the current leadership at once, then each change."""
 
     async def propose(self, payload: bytes, *, timeout_seconds: float = 10.0) -> tuple[int, bytes]:
         """Commit `payload` and return (index, what `apply` returned).
 
         Raises:
             NotLeader: nothing was proposed; ask `leader`.
-            Unavailable: nothing was proposed: no quorum in reach.
+            Unavailable: nothing was proposed, because no quorum is reachable.
             OutcomeUnknown: leadership was lost or the deadline passed while it was in flight.
         """
 
@@ -89,7 +89,7 @@ class Consensus(Protocol):
         """Add a voter, once it is up to date; one change at a time. Leader only."""
 
     async def remove_member(self, raft_id: str) -> None:
-        """Remove a voter; refuses (`FailedPrecondition`) when the rest would have no reachable quorum."""
+        """Remove a voter. Raises FailedPrecondition if the remaining voters would have no reachable quorum."""
 
     async def transfer_leadership(self) -> None:
         """Hand leadership to the most advanced other member and return when this one no longer leads."""

@@ -75,7 +75,7 @@ class Proposals:
         return batch
 
     def committed(self, batch: list[Proposal], index: int, results: Sequence[bytes]) -> None:
-        """The entry is applied."""
+        """Resolve the proposals of an entry that has been applied."""
         self._forget(batch)
         for proposal, result in zip(batch, results, strict=True):
             outcome = proposal.outcome
@@ -84,7 +84,7 @@ class Proposals:
                 outcome.set_result((index, result))
 
     def not_proposed(self, batch: list[Proposal], make_error: Callable[[], SwarmError]) -> None:
-        """The core did not take the entry, or another one was committed in its place."""
+        """Fail the proposals of an entry that the core rejected, or that another committed entry replaced."""
         self._forget(batch)
         for proposal in batch:
             _fail(proposal, make_error)
@@ -105,9 +105,7 @@ class Proposals:
             _fail(self.waiting.popleft(), make_error)
 
     def expire(self, now: float) -> None:
-        """Fail proposals whose deadline has passed. Call this several times per shortest useful deadline; a timer per
-        proposal would add half to the cost of each.
-        """
+        """Fail proposals whose deadline has passed. Call it often. A timer per proposal would add 50% to its cost."""
         for batch in self._in_flight:
             for proposal in batch:
                 if proposal.deadline <= now:

@@ -13,7 +13,7 @@ from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 from pyswarm.proto.errors import SwarmError, Unavailable
 
 READS_MAX = 16_384
-"""Reads that may wait for a majority; one more is refused as unavailable."""
+"""How many reads may wait for a majority. Further reads fail with Unavailable."""
 
 
 class Rounds(Protocol):
@@ -26,7 +26,7 @@ class Read:
     index: int = 0
     has_index: bool = False
     round: int = 0
-    """0 until a round was begun for it."""
+    """The heartbeat round that must confirm this read; 0 until that round has begun."""
 
 
 @dataclass
@@ -54,10 +54,10 @@ class Reads:
 
     def begin(self, rounds: Rounds) -> None:
         """Begin one round for all reads that have none."""
-        fresh = [read for read in self._pending if read.has_index and not read.round]
-        if fresh:
+        new_reads = [read for read in self._pending if read.has_index and not read.round]
+        if new_reads:
             number = rounds.begin_round()
-            for read in fresh:
+            for read in new_reads:
                 read.round = number
 
     def settle(self, *, confirmed: int, applied: int) -> None:
@@ -66,11 +66,11 @@ class Reads:
             if read.round and is_confirmed and read.index <= applied and not read.outcome.done():
                 read.outcome.set_result(read.index)
 
-    def refuse(self, why: SwarmError) -> None:
+    def refuse(self, error: SwarmError) -> None:
         """Fail all pending reads, because this member is no longer the leader."""
         for read in self._pending:
             if not read.outcome.done():
-                read.outcome.set_exception(why)
+                read.outcome.set_exception(error)
 
     def drop(self, read: Read) -> None:
         """Remove a read whose caller has stopped waiting."""

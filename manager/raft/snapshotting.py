@@ -27,7 +27,7 @@ log = get_logger(__name__)
 
 
 class Snapshotting:
-    """`wake` and `fail` are the engine's."""
+    """`wake` schedules an engine step, and `fail` stops the member with an error."""
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class Snapshotting:
             members_at=lambda index: by_raft_id(state.members.at(index)),
             removed_at=state.members.removed_at,
             members_now=lambda: by_raft_id(state.members.present()),
-            finished=self._written,
+            finished=self._on_written,
         )
         self.job.restored = state.header
         self._installing: asyncio.Future[None] | None = None
@@ -104,13 +104,13 @@ class Snapshotting:
         applied = self.applied_index
         is_long = applied - header.index >= self._settings.snapshot_entries
         is_large = grown_by >= self._settings.snapshot_bytes
-        is_wanted = header.index <= self._requested_beyond
-        if (is_long or is_large or is_wanted) and applied >= max(header.index + 1, self._retry_index):
+        is_requested = header.index <= self._requested_beyond
+        if (is_long or is_large or is_requested) and applied >= max(header.index + 1, self._retry_index):
             # A failed attempt is repeated after some more entries, not at every tick.
             self._retry_index = applied + max(1, self._settings.snapshot_entries // 10)
             self._core.forceLogCompaction()
 
-    def _written(self, header: SnapshotHeader) -> None:
+    def _on_written(self, header: SnapshotHeader) -> None:
         self._state.snapshot_taken(header)
         # The core compacts its log right after this call; remove the segments afterwards.
         self._loop.call_soon(self._remove_segments)
@@ -122,9 +122,9 @@ class Snapshotting:
             self._loop.run_in_executor(self._executor, free, self._state.journal.take_covered())
             first_index = self._state.journal.first_index
             removal = self._loop.run_in_executor(self._disk, self._state.remove_covered, first_index)
-            removal.add_done_callback(self._removed)
+            removal.add_done_callback(self._on_segments_removed)
 
-    def _removed(self, done: "asyncio.Future[None]") -> None:
+    def _on_segments_removed(self, done: "asyncio.Future[None]") -> None:
         if not done.cancelled() and done.exception() is not None:
             self._fail(Internal(f"failed to remove old journal segments: {done.exception()}"))
 
@@ -142,9 +142,9 @@ class Snapshotting:
         # The install queues behind any local snapshot in progress, and this member accepts no entries meanwhile.
         self.job.hurry()
         self._installing = self._loop.run_in_executor(self._executor, self._state.restore_received, header, writer)
-        self._installing.add_done_callback(lambda done: self._installed(done, header))
+        self._installing.add_done_callback(lambda done: self._on_installed(done, header))
 
-    def _installed(self, done: "asyncio.Future[None]", header: SnapshotHeader) -> None:
+    def _on_installed(self, done: "asyncio.Future[None]", header: SnapshotHeader) -> None:
         self._installing = None
         if done.cancelled():
             return

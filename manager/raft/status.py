@@ -24,7 +24,7 @@ class RaftRole(enum.IntEnum):
 
 
 class PeerReport(Struct, frozen=True, kw_only=True):
-    """Another member as the reporting one sees it. What only a leader knows is None elsewhere."""
+    """A peer as the reporting member sees it. Fields that only a leader knows are None on other members."""
 
     raft_id: str
     is_linked: bool
@@ -35,7 +35,7 @@ class PeerReport(Struct, frozen=True, kw_only=True):
 
 
 class MemberReport(Struct, frozen=True, kw_only=True):
-    """Sizes are bytes, indexes those of the log."""
+    """One member's view of its own state. Sizes are in bytes, and indexes are log indexes."""
 
     member: Member
     role: RaftRole
@@ -43,9 +43,7 @@ class MemberReport(Struct, frozen=True, kw_only=True):
     term: int
     leader_raft_id: str
     in_reach: tuple[str, ...]
-    """Raft ids, including this member's. For a leader, those heard within an election timeout; otherwise,
-    those linked.
-    """
+    """Raft ids, including this member's: peers heard within an election timeout on a leader, else linked peers."""
     has_quorum: bool
     """Whether it is the leader and can reach a majority."""
     commit_index: int
@@ -86,12 +84,12 @@ class GroupStatus(Struct, frozen=True, kw_only=True):
     leader: Member | None
     """The leader that holds the quorum."""
     term: int
-    """The highest that was reported."""
+    """The highest term that any member reported."""
     voters: int
     needed: int
     reached: int
     fault_tolerance: int
-    """How many more of the members in reach may fail before the quorum is lost."""
+    """How many more of the reachable members may fail before the quorum is lost."""
     standings: tuple[MemberStatus, ...]
 
 

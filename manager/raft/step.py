@@ -86,11 +86,9 @@ class EngineStep:
         self._next: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._due_at = inf
-        """When the timer is to wake this member."""
+        """When the timer is due to fire."""
         self._round_to_confirm = 0
-        """The heartbeat round that this leader began after a stall, during which another leader may have
-        been elected.
-        """
+        """The heartbeat round begun after a stall, during which another leader may have been elected."""
         self._commit_timer: asyncio.TimerHandle | None = None
         self._core: Core
         self._guard: Guard
@@ -199,9 +197,10 @@ class EngineStep:
 
     @property
     def _may_tick(self) -> bool:
-        """Whether the core may tick. A sole member commits whatever is in its log, so it must not tick until that is
-        durable. A member that is installing a snapshot must not apply entries: the state machine may already be past
-        them.
+        """Whether the core may tick.
+
+        A sole member commits whatever is in its log, so it must wait until the log is durable. A member that is
+        installing a snapshot must not apply entries, because the state machine may already be past them.
         """
         if self._guard.is_installing:
             return False
@@ -212,10 +211,10 @@ class EngineStep:
         members = self._state.members
         if not members.has_changed() or self._guard.needs_first_snapshot:
             return
-        ours = set(members.present()) - {self._own.raft_id}
+        logged = set(members.present()) - {self._own.raft_id}
         core = {node.id for node in self._core.otherNodes}
-        if ours != core:
-            raise Internal(f"the core's members {sorted(core)} are not the log's {sorted(ours)}")
+        if logged != core:
+            raise Internal(f"the core's members {sorted(core)} are not the log's {sorted(logged)}")
         self._addresses.log_changed()
 
     # -- proposals in, outcomes out
@@ -250,7 +249,7 @@ class EngineStep:
         return not self._round_to_confirm and self._group_view.hears_majority()
 
     def apply(self, index: int, command: bytes) -> tuple[int, list[bytes]]:
-        """The core's `Apply`."""
+        """Apply a committed entry to the state machine. This is the core's `Apply` callback."""
         apply = self._machine.apply
         return index, [apply(index, payload) for payload in decode_batch(command)]
 
@@ -308,9 +307,9 @@ class EngineStep:
             self._barrier_index = self._journal.last_index + 1
             log.info("elected", term=self._guard.term)
         else:
-            refusal = self.not_leader()
-            self.proposals.leadership_lost(refusal.leader)
-            self.reads.refuse(refusal)
+            error = self.not_leader()
+            self.proposals.leadership_lost(error.leader)
+            self.reads.refuse(error)
 
     def not_leader(self) -> NotLeader:
         leader = self._group_view.remote_leader()

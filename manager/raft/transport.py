@@ -5,7 +5,7 @@ The first frame (Hello) names the sender, and the certificate must match (CN = n
 cluster). TLS contexts are fetched per connection, so renewed certificates take effect. Messages sent while there is no
 link are dropped, and Raft retransmits. Message formats are in codec.py, their handling in guard.py.
 
-In a root rotation each link is replaced, the new connection before the old one ends, so that Raft sees no link go down.
+A root rotation replaces each link. The new connection opens before the old one closes, so Raft sees no link go down.
 
 Nothing is sent on an accepted stream, except a notice to a manager whose node was removed from the cluster. It would
 otherwise keep using its old member list, and two such managers could form a second cluster.
@@ -157,17 +157,17 @@ class TlsTransport:
             family, kind, protocol, _, address = addresses[0]
             listener = socket.socket(family, kind, protocol)
         except OSError as error:
-            raise self._unusable(error) from error
+            raise self._bind_error(error) from error
         try:
             listener.setblocking(False)
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             listener.bind(address)
         except OSError as error:
             listener.close()
-            raise self._unusable(error) from error
+            raise self._bind_error(error) from error
         self._listener = listener
 
-    def _unusable(self, error: OSError) -> Unavailable:
+    def _bind_error(self, error: OSError) -> Unavailable:
         host, port = self._listen
         return Unavailable(
             f"the raft port {host}:{port} cannot be used: {error.strerror or error}",
@@ -177,7 +177,7 @@ class TlsTransport:
     async def run(self) -> None:
         """Accept and dial until cancelled."""
         listener = self._listener
-        assert listener is not None, "bind comes first"
+        assert listener is not None, "bind must be called before run"
         try:
             async with asyncio.TaskGroup() as group:
                 self._group = group
@@ -196,7 +196,7 @@ class TlsTransport:
         while True:
             await asyncio.sleep(CLOCK_SAMPLE_SECONDS)
             sample = clocks.sample()
-            for raft_id in {each.sender.raft_id for each in self._accepted if each.sender and each.takes_clock_samples}:
+            for raft_id in {i.sender.raft_id for i in self._accepted if i.sender and i.takes_clock_samples}:
                 self.send(raft_id, sample)
 
     def close(self) -> None:
@@ -219,7 +219,7 @@ class TlsTransport:
         must use the current roots.
         """
         self._is_trusted = is_trusted
-        for incoming in [each for each in self._accepted if not is_trusted(each.certificate)]:
+        for incoming in [stream for stream in self._accepted if not is_trusted(stream.certificate)]:
             incoming.abort()
         peers = list(self._peers.values())
         for peer in peers:
@@ -259,7 +259,7 @@ class TlsTransport:
         return frame
 
     def flush_later(self, peer: "_Peer") -> None:
-        """`peer` has something to write."""
+        """Schedule a flush of the frames that are queued for `peer`."""
         if not self._unwritten:
             asyncio.get_running_loop().call_soon(self.flush)
         self._unwritten.append(peer)
@@ -335,8 +335,7 @@ class TlsTransport:
             identity, certificate = self._identity(transport)
             incoming.certificate = certificate
             if self._is_removed(identity.node_id):
-                # Notify it even if its certificate has expired; otherwise two removed managers could form a second
-                # cluster.
+                # Notify it even if its certificate has expired, or two removed managers could form a cluster.
                 reason = f"node {identity.node_id} was removed from the cluster"
                 log.warning("connection between managers refused", remote=incoming.remote, reason=reason)
                 return Removed(identity.node_id)
@@ -378,18 +377,18 @@ class TlsTransport:
 
         A manager that has moved is accepted once its old stream has ended, which keepalives ensure within seconds.
         """
-        rivals = [
+        duplicates = [
             incoming
             for incoming in self._accepted
             if incoming.sender is not None and incoming.sender.raft_id == sender.raft_id and incoming.source != source
         ]
         peer = self._peers.get(sender.raft_id)
-        if rivals and (peer is None or _host(peer.member.raft_addr) != source):
+        if duplicates and (peer is None or _host(peer.member.raft_addr) != source):
             raise PermissionDenied(
-                f"duplicate node identity: manager {sender.node_id} is already connected from {rivals[0].source}"
+                f"duplicate node identity: manager {sender.node_id} is already connected from {duplicates[0].source}"
             )
-        for rival in rivals:
-            rival.abort()
+        for duplicate in duplicates:
+            duplicate.abort()
 
     def receive(self, sender: Member, frame: memoryview) -> None:
         message = decode(frame)
@@ -426,7 +425,7 @@ class TlsTransport:
             try:
                 transport, outgoing = await self._connect(peer)
                 try:
-                    began = loop.time()
+                    linked_at = loop.time()
                     peer.linked(transport)
                     while not outgoing.is_lost:
                         if peer.is_outdated:
@@ -436,7 +435,7 @@ class TlsTransport:
                             await peer.link_changed.wait()
                     if outgoing.reply == Removed(self._self.node_id):
                         self._handler.on_removed(member)
-                    attempt = 0 if loop.time() - began > 1.0 else attempt + 1
+                    attempt = 0 if loop.time() - linked_at > 1.0 else attempt + 1
                     logged_reason = ""
                 finally:
                     peer.unlinked()
@@ -599,7 +598,7 @@ class _Peer:
             self._transport.write(frames[0] if len(frames) == 1 else b"".join(frames))
 
     def linked(self, transport: asyncio.Transport) -> None:
-        """Send on `transport` from now on. A link that it replaces delivers what was sent so far."""
+        """Send on `transport` from now on. The previous link, if any, still delivers what was already sent."""
         self.write_frames()
         replaced, self._transport = self._transport, transport
         self.is_being_replaced = False
@@ -664,8 +663,8 @@ class _Incoming(asyncio.BufferedProtocol):
         match self._owner.accepted(self, stream):
             case NodeIdentity() as identity:
                 self._identity = identity
-            case Removed() as last_word:
-                stream.write(encode_frame(last_word))
+            case Removed() as notice:
+                stream.write(encode_frame(notice))
                 stream.close()
             case None:
                 stream.abort()
@@ -722,7 +721,7 @@ def _remote(connection: socket.socket) -> str:
     try:
         host, port, *_ = connection.getpeername()
     except OSError:
-        # It has gone already.
+        # The peer has already disconnected.
         return "?"
     return f"{host}:{port}"
 

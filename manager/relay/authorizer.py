@@ -44,8 +44,8 @@ class Authorizer:
         task = await asyncio.to_thread(
             choose_task, visible, request.target, any_task=rule.any_task, can_relay=self._broker.can_relay
         )
-        chosen = _describe(snapshot, task, request.container)
-        full_name = f"{chosen.name}.{task.id}" + (f"/{chosen.container}" if chosen.container else "")
+        relayed = _describe(snapshot, task, request.container)
+        full_name = f"{relayed.name}.{task.id}" + (f"/{relayed.container}" if relayed.container else "")
         try:
             check_permitted(rights, snapshot, task, request)
         except PermissionDenied as error:
@@ -55,7 +55,7 @@ class Authorizer:
         if rule.audit_action:
             await self._recorder.record(rule.audit_action, full_name)
         self._invite(node, stream_id, address)
-        return chosen
+        return relayed
 
     async def invite_node(self, stream_id: str, node_id: str) -> pb.RelayedTask:
         """Invite a node to a stream on this manager that concerns no task. The caller has checked the rights."""
@@ -64,7 +64,7 @@ class Authorizer:
         return pb.RelayedTask(node_id=node.id, node_name=node_name(node))
 
     def _relay_address(self) -> str:
-        """The address never comes from the request, so no caller can make a node dial anything but a manager."""
+        """Return the relaying manager's address. It never comes from the request, so nodes only ever dial managers."""
         relay_id = current_caller().via_node_id or self._consensus.self_member.node_id
         for member in self._consensus.members():
             if member.node_id == relay_id:

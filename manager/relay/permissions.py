@@ -61,7 +61,7 @@ def audit_action_of(request: pb.RelayRequest) -> str:
 
 
 def check_permitted(rights: Rights, snapshot: Snapshot, task: Task, request: pb.RelayRequest) -> None:
-    """Raise PermissionDenied unless the caller may make this request of a visible task. `snapshot` is the whole one."""
+    """Raise PermissionDenied unless the caller may make this request of a visible task. `snapshot` is unfiltered."""
     if not rule_of_request(request).audit_action or rights.is_admin:
         return
     if rights.role < UserRole.OPERATOR:
@@ -76,7 +76,7 @@ def check_permitted(rights: Rights, snapshot: Snapshot, task: Task, request: pb.
             f"the service of task {task.id} was removed, so entering the task needs an admin",
             remedy="Ask an admin to do it.",
         )
-    # As in access/checks.py: a cluster without operators does not pay for these rules' memory.
+    # Imported lazily, as in access/checks.py, to save memory in clusters without operators.
     from pyswarm.manager.access.services import ServiceRules
 
     if (cause := next(ServiceRules(rights, snapshot).of_touching(service), None)) is not None:

@@ -154,12 +154,12 @@ class Relay:
                 connection.close(_forward_ended())
 
     async def _connect_through_forward(self, stream: Stream) -> None:
-        wanted = stream.request.connect
-        forward = self._forwards.get(wanted.forward_id)
+        request = stream.request.connect
+        forward = self._forwards.get(request.forward_id)
         if forward is None or forward.owner != _owner():
             raise _forward_ended()
-        if wanted.port not in forward.control.request.forward.ports:
-            raise PermissionDenied(f"port {wanted.port} is not part of this forward", remedy="Start a forward for it.")
+        if request.port not in forward.control.request.forward.ports:
+            raise PermissionDenied(f"port {request.port} is not part of this forward", remedy="Start a forward for it.")
 
         async def invite(stream_id: str) -> pb.RelayedTask:
             if forward.requests.full():
@@ -176,7 +176,7 @@ class Relay:
     # -- the agent's side
 
     async def inputs_for_agent(self, stream_id: str) -> AsyncGenerator[bytes, None]:
-        """Serve `RelayAgent.ReceiveInput`. Its end tells the agent only that no more input comes."""
+        """Serve `RelayAgent.ReceiveInput`. The end of this call tells the agent only that there is no more input."""
         stream = await self.streams.claim(stream_id, "input")
         first = pb.RelayInput(request=stream.request)
         first.request.target, first.request.container = stream.task.task_id, stream.task.container
@@ -187,7 +187,7 @@ class Relay:
             async with aclosing(_until_call_ends(stream.inputs)) as messages:
                 async for message in messages:
                     _check_size(message)
-                    await self._pay_for(message)
+                    await self._throttle(message)
                     stream.check_client()
                     if stream.is_closed.is_set():
                         return
@@ -209,7 +209,7 @@ class Relay:
     async def _copy_outputs(self, stream: Stream, outputs: AsyncIterator[bytes]) -> None:
         async with aclosing(_until_call_ends(outputs)) as messages:
             async for message in messages:
-                await self._pay_for(message)
+                await self._throttle(message)
                 await stream.put_output(message)
                 if is_end(message):
                     return
@@ -238,7 +238,7 @@ class Relay:
             return error
         return None
 
-    async def _pay_for(self, message: bytes) -> None:
+    async def _throttle(self, message: bytes) -> None:
         self.relayed_bytes += len(message)
         now, is_leader = asyncio.get_running_loop().time(), self._consensus.leadership.is_leader
         if wait_seconds := self._budget.charge(len(message), now=now, is_leader=is_leader):

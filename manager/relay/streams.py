@@ -1,6 +1,6 @@
 """The state of one relayed stream, and a manager's table of open streams with its limits.
 
-Three calls share a stream: the client's, and the agent's one for each direction. The client's call owns it.
+Three calls share a stream: the client's, and one from the agent for each direction. The client's call owns it.
 """
 
 import asyncio
@@ -55,7 +55,7 @@ class Stream:
             self.is_answered.set()
 
     def check_client(self) -> None:
-        """Raise if the client has lost its rights. For the agent's calls, whose own caller is the node."""
+        """Raise if the client has lost its rights. Used in the agent's calls, where the current caller is the node."""
         self._client_context.run(check_caller)
 
     async def put_output(self, message: bytes) -> None:

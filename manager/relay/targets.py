@@ -1,4 +1,4 @@
-"""Choose the task that a relayed request means, or explain why there is none to enter (pure).
+"""Choose the task that a relayed request refers to, or explain why there is none to enter (pure).
 
 A reference to a task follows common/rules/reference_resolution.py. This module adds services as targets.
 """
@@ -26,8 +26,8 @@ def choose_task(snapshot: Snapshot, target: str, *, any_task: bool, can_relay: C
     With `any_task`, a service means its best task, preferably on a node for which `can_relay` holds. This may scan all
     tasks. Raises NotFound, InvalidArgument (ambiguous), FailedPrecondition (not running), Unavailable (node down).
     """
-    named = _find(snapshot, target)
-    task = named if isinstance(named, Task) else _task_of(snapshot, named, any_task=any_task, can_relay=can_relay)
+    match = _find(snapshot, target)
+    task = match if isinstance(match, Task) else _task_of(snapshot, match, any_task=any_task, can_relay=can_relay)
     _check_running(snapshot, task)
     return task
 
@@ -52,9 +52,9 @@ def is_down(node: Node | None) -> bool:
 def _find(snapshot: Snapshot, target: str) -> Service | Task:
     if not target:
         raise InvalidArgument("no service or task given", remedy="Name a service, SERVICE.SLOT or a task's ID.")
-    named = snapshot.service(target) or snapshot.service_by_name(target) or resolve_task(snapshot, target)
-    if named is not None:
-        return named
+    match = snapshot.service(target) or snapshot.service_by_name(target) or resolve_task(snapshot, target)
+    if match is not None:
+        return match
     if (service := snapshot.service_by_name(target.partition(".")[0])) is not None:
         raise NotFound(f"no such task: {target}", remedy=f"`pyswarm service ps {service.spec.name}` lists its tasks.")
     try:

@@ -50,7 +50,7 @@ class SnapshotFeed:
                 self._context.post(raft_id, probe)
 
     def drop_if_obsolete(self, progress: FollowerProgress) -> None:
-        """Abandon a disconnected stream once the log is compacted past its snapshot, as a newer one is needed anyway."""
+        """Abandon a disconnected stream once the log is compacted past its snapshot: a newer one is needed anyway."""
         sender = progress.snapshot
         if sender is None or not sender.is_disconnected:
             return

@@ -21,7 +21,7 @@ BUFFER_BYTES = 64 * 1024
 """Initial size of a stream's receive buffer, which grows with the frames."""
 
 RETAINED_BUFFER_BYTES_MAX = 1024 * 1024
-"""A larger buffer is given back once it is empty."""
+"""A larger buffer is released once it is empty."""
 
 Entry = tuple[bytes, int, int]
 """Command, index, term."""
@@ -101,7 +101,7 @@ class HeartbeatReply(Struct, frozen=True, array_like=True, tag="heartbeat-reply"
 
 
 class VoteRequest(Struct, frozen=True, array_like=True, tag="vote-request"):
-    """`is_transfer`: the leader itself asked for this election, so its presence is no reason to refuse."""
+    """With `is_transfer`, the leader itself asked for this election, so voters ignore leader stickiness."""
 
     term: int
     last_index: int
@@ -149,9 +149,7 @@ class SnapshotChunk(Struct, frozen=True, array_like=True, tag="snapshot-piece"):
 
 
 class SnapshotReply(Struct, frozen=True, array_like=True, tag="snapshot-reply"):
-    """`received` chunks of `stream` have arrived, in order. `installed_index` is nonzero once the follower durably
-    holds everything up to it.
-    """
+    """`received` chunks of `stream` have arrived. A nonzero `installed_index` is durably held by the follower."""
 
     term: int
     stream: int

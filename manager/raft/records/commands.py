@@ -77,26 +77,26 @@ def decode_change(body: bytes) -> MemberChange:
 
 
 def change_in(command: bytes) -> MemberChange | None:
-    """Return the change to the members, or to the address of one, that a command makes, if it does."""
-    begin = command[:2]
-    if begin == _BATCH:
+    """Return the membership or address change that a command makes, or None if it makes neither."""
+    prefix = command[:2]
+    if prefix == _BATCH:
         return None
-    if begin[:1] == _MEMBERSHIP:
+    if prefix[:1] == _MEMBERSHIP:
         return decode_change(command[1:])
-    return decode_change(command[2:]) if begin == _MOVE else None
+    return decode_change(command[2:]) if prefix == _MOVE else None
 
 
 def check(command: bytes) -> None:
-    """Refuse what the core could not apply. Raises BadMessage."""
-    begin = command[:2]
-    if begin == _BATCH:
+    """Raise BadMessage for a command that the core could not apply."""
+    prefix = command[:2]
+    if prefix == _BATCH:
         try:
             _batch_checker.decode(memoryview(command)[len(_BATCH) :])
         except UNREADABLE as error:
             raise BadMessage(f"an entry of the log cannot be read: {error}") from error
-    elif begin == _MOVE:
+    elif prefix == _MOVE:
         decode_change(command[2:])
-    elif begin[:1] == _MEMBERSHIP:
+    elif prefix[:1] == _MEMBERSHIP:
         decode_change(command[1:])
     elif command != NOOP_COMMAND:
-        raise BadMessage(f"an entry of the log has the unknown type {begin[:1].hex()}")
+        raise BadMessage(f"an entry of the log has the unknown type {prefix[:1].hex()}")

@@ -35,11 +35,11 @@ can return only with a machine that was offline for that many changes.
 def removed_after(
     base: Sequence[str], changes: Iterable[tuple[int, MemberChange]], *, beyond: int, up_to: int | None = None
 ) -> tuple[str, ...]:
-    """Return the raft ids removed so far, oldest first, once the changes are made as in `after`.
+    """Return the raft ids removed so far, oldest first, after applying the changes as `after` does.
 
-    They travel in every snapshot (`SnapshotHeader.removed`), so that no restart, compaction or new member forgets
-    them: a wiped or removed member never comes back under its id. The engine refuses to add one again, its
-    connections are refused, and the guard does not listen to it.
+    Every snapshot includes them (`SnapshotHeader.removed`), so that they survive restarts and compaction and reach new
+    members. A wiped or removed member therefore never comes back under its id: the engine refuses to add it again, its
+    connections are rejected, and the guard ignores its messages.
     """
     removed = dict.fromkeys(base)
     for index, change in changes:

@@ -23,7 +23,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     # -- entries (follower.py, appends.py, progress.py)
 
     bound_commit: bool = True
-    """S1: a follower commits no further than the entries the message showed to be the leader's."""
+    """S1: a follower commits only entries that the message has shown to match the leader's."""
 
     keep_matching_tail: bool = True
     """S2: an append is reduced to what is new; the log is cut only where an entry differs."""
@@ -91,7 +91,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     """S5: no change of members while an earlier one is not committed."""
 
     members_from_log: bool = True
-    """S12: after a restart, changes of members in the log are in force, committed or not."""
+    """S12: after a restart, changes of members in the log take effect, committed or not."""
 
     unknown_when_deposed: bool = True
     """S13: a proposal in flight when leadership is lost is reported as unknown, not as rejected."""

@@ -21,11 +21,7 @@ class TlsProvider(Protocol):
 
 
 class RaftSettings(Struct, frozen=True, kw_only=True):
-    """Times are seconds, sizes bytes.
-
-    Raises:
-        InvalidArgument: the times do not fit each other.
-    """
+    """Times are in seconds and sizes in bytes. Raises InvalidArgument if the timeouts are inconsistent."""
 
     heartbeat_seconds: float = 0.1
     election_seconds: tuple[float, float] = (0.4, 0.8)
@@ -36,7 +32,7 @@ class RaftSettings(Struct, frozen=True, kw_only=True):
 
     snapshot_entries: int = 10_000
     snapshot_bytes: int = 64 * 1024 * 1024
-    """A snapshot is written when the journal grew by either of the two since the last one."""
+    """A snapshot is written when the journal has grown by either amount since the last snapshot."""
 
     snapshot_tail_entries: int = 1_000
     snapshot_tail_bytes: int = 64 * 1024 * 1024
