@@ -113,10 +113,7 @@ class Proposals:
         if any(proposal.deadline <= now for proposal in self.waiting):
             for proposal in self.waiting:
                 if proposal.deadline <= now:
-                    _fail(
-                        proposal,
-                        lambda: Unavailable("the write timed out in the queue; nothing was changed"),
-                    )
+                    _fail(proposal, lambda: Unavailable("the write timed out in the queue; nothing was changed"))
             self.waiting = deque(proposal for proposal in self.waiting if not proposal.outcome.done())
 
     def _forget(self, batch: list[Proposal]) -> None:

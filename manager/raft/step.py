@@ -226,8 +226,7 @@ class EngineStep:
         """
         outcome: asyncio.Future[tuple[int, bytes]] = self._loop.create_future()
         self.proposals.waiting.append(Proposal(payload, outcome, self._clock.monotonic() + timeout_seconds))
-        if self._next is None:
-            self.schedule()
+        self.schedule()
         return outcome
 
     def _submit_waiting(self) -> None:

@@ -358,8 +358,7 @@ class TlsTransport:
         if sender.raft_id == self._self.raft_id:
             raise PermissionDenied(f"{sender.node_id} claims this member's own raft id")
         self._check_not_duplicate(sender, source)
-        refusal = self._handler.admit(sender)
-        if refusal:
+        if refusal := self._handler.admit(sender):
             raise PermissionDenied(refusal)
         if sender.raft_id not in self._peers:
             if len(self._unknown_peers) >= UNKNOWN_PEERS_MAX:
@@ -683,12 +682,8 @@ class _Incoming(asyncio.BufferedProtocol):
                 else:
                     self._owner.receive(self.sender, frame)
         except (BadMessage, PermissionDenied) as error:
-            log.warning(
-                "connection between managers refused",
-                remote=self.remote,
-                node=self._identity.node_id,
-                reason=error.message,
-            )
+            node_id = self._identity.node_id
+            log.warning("connection between managers refused", remote=self.remote, node=node_id, reason=error.message)
             self.abort()
 
     def _handle_hello(self, frame: memoryview) -> None:

@@ -94,9 +94,5 @@ def check(command: bytes) -> None:
             _batch_checker.decode(memoryview(command)[len(_BATCH) :])
         except UNREADABLE as error:
             raise BadMessage(f"an entry of the log cannot be read: {error}") from error
-    elif prefix == _MOVE:
-        decode_change(command[2:])
-    elif prefix[:1] == _MEMBERSHIP:
-        decode_change(command[1:])
-    elif command != NOOP_COMMAND:
+    elif change_in(command) is None and command != NOOP_COMMAND:
         raise BadMessage(f"an entry of the log has the unknown type {prefix[:1].hex()}")
