@@ -98,7 +98,6 @@ def _format_addresses(addresses: Sequence[InterfaceAddress]) -> str:
 
 
 def _resolve_address(requested: str, addresses: Sequence[InterfaceAddress]) -> str:
-    """Resolve `requested`, an address or the name of an interface, to an address."""
     on_interface = [a.address for a in addresses if a.interface == requested]
     if len(on_interface) > 1:
         raise InvalidArgument(

@@ -17,5 +17,4 @@ def read_kept_volumes(file: Path) -> dict[str, str]:
 
 
 def write_kept_volumes(file: Path, services: Mapping[str, str]) -> None:
-    """Replace the file atomically."""
     atomic_write(file, json.dumps(dict(services), sort_keys=True), sync=Sync.CONTENT)

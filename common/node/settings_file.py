@@ -65,17 +65,12 @@ def settings_in_force(paths: NodePaths) -> EffectiveSettings:
     """Return the settings that this node's daemons were last started with."""
     parsed, saved = _read_config(paths), _read_saved(paths.settings_in_force)
     effective = parsed if saved is None else saved
+    warnings = [f"{paths.config_file}: {mistake}" for mistake in parsed.mistakes]
     if parsed.mistakes:
-        errors = (f"{paths.config_file}: {mistake}" for mistake in parsed.mistakes)
-        warnings: tuple[str, ...] = (
-            *errors,
-            f"Until the file is valid, this node keeps the settings shown here. {REMEDY}",
-        )
+        warnings.append(f"Until the file is valid, this node keeps the settings shown here. {REMEDY}")
     elif parsed.settings != effective.settings:
-        warnings = (f"{paths.config_file} has changed: restart pyswarmd to apply it.",)
-    else:
-        warnings = ()
-    return EffectiveSettings(complete(effective.given), warnings)
+        warnings.append(f"{paths.config_file} has changed: restart pyswarmd to apply it.")
+    return EffectiveSettings(complete(effective.given), tuple(warnings))
 
 
 def _read_config(paths: NodePaths) -> ParsedConfig:

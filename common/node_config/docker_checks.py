@@ -64,7 +64,6 @@ def log_options(value: object) -> tuple[tuple[str, str], ...]:
 
 
 def log_option_errors(driver: str, options: tuple[tuple[str, str], ...]) -> list[str]:
-    """Return what is wrong with the default log options for the default driver."""
     if driver == "json-file" and not options:
         return []
     from pyswarm.common.specs.log_settings import complete_log_driver_problems

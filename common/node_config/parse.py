@@ -142,7 +142,6 @@ def _value_error(key: Key, value: object) -> str | None:
 
 
 def _unknown_setting_error(name: str) -> str:
-    """Return the error for an unknown setting, with a suggestion."""
     if name in _SECTIONS:
         return f"{name} is a section: write [{name}], and its settings below"
     section, _, last = name.rpartition(".")

@@ -29,6 +29,10 @@ def _boolean(default: bool, meaning: str, section: str = "") -> SettingInfo:
     return SettingInfo(checks.yes_or_no, default, "true or false", meaning, section)
 
 
+def _tls_file(default: str, meaning: str) -> SettingInfo:
+    return SettingInfo(checks.text, default, "a path, absolute or relative to `/etc/pyswarm`", meaning, "docker-api")
+
+
 @dataclass(frozen=True, kw_only=True)
 class NodeSettings:
     """The settings of one node, as its daemons use them."""
@@ -297,34 +301,11 @@ class NodeSettings:
         ),
     ]
     docker_api_certificate: Annotated[
-        str,
-        SettingInfo(
-            checks.text,
-            "docker-api/cert.pem",
-            "a path, absolute or relative to `/etc/pyswarm`",
-            "the server certificate of the TCP listener",
-            section="docker-api",
-        ),
+        str, _tls_file("docker-api/cert.pem", "the server certificate of the TCP listener")
     ]
-    docker_api_key: Annotated[
-        str,
-        SettingInfo(
-            checks.text,
-            "docker-api/key.pem",
-            "a path, absolute or relative to `/etc/pyswarm`",
-            "the private key of the server certificate",
-            section="docker-api",
-        ),
-    ]
+    docker_api_key: Annotated[str, _tls_file("docker-api/key.pem", "the private key of the server certificate")]
     docker_api_client_ca: Annotated[
-        str,
-        SettingInfo(
-            checks.text,
-            "",
-            "a path, absolute or relative to `/etc/pyswarm`",
-            "the CA of client certificates; by default the cluster's (`pyswarm docker-certificate`)",
-            section="docker-api",
-        ),
+        str, _tls_file("", "the CA of client certificates; by default the cluster's (`pyswarm docker-certificate`)")
     ]
     privileged: Annotated[
         bool,

@@ -8,6 +8,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from pyswarm.common.pki.pem_files import key_to_pem
 from pyswarm.common.pki.trust import is_trusted
 from pyswarm.proto.errors import Internal
 
@@ -19,10 +20,7 @@ def make_csr() -> tuple[str, str]:
     """Return (private key, certificate request) as PEM. The request's names are empty: the CA sets them."""
     key = ec.generate_private_key(ec.SECP256R1())
     request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
-    key_pem = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    return key_pem.decode(), request.public_bytes(serialization.Encoding.PEM).decode()
+    return key_to_pem(key), request.public_bytes(serialization.Encoding.PEM).decode()
 
 
 def sign_renewal(csr_pem: str, key_pem: bytes) -> bytes:

@@ -37,7 +37,6 @@ class UserIdentity(Struct, frozen=True):
 
 
 def subject(identity: NodeIdentity) -> x509.Name:
-    """Return the certificate subject that carries a node's identity."""
     return x509.Name(
         [
             x509.NameAttribute(NameOID.ORGANIZATION_NAME, identity.cluster_id),

@@ -28,8 +28,7 @@ class JoinToken(Struct, frozen=True):
         return f"SWMTKN-1-{self.digest}-{self.secret}"
 
     def __repr__(self) -> str:
-        # The secret must never be logged.
-        return f"JoinToken(digest={self.digest!r}, secret=…)"
+        return f"JoinToken(digest={self.digest!r}, secret=…)"  # the secret must never be logged
 
 
 @lru_cache(maxsize=8)
@@ -48,8 +47,7 @@ def make_join_token(root_pem: str, secret: bytes) -> str:
 
 def parse_join_token(text: str) -> JoinToken:
     """Return the parts of a token. Raises JoinTokenInvalid with the reason, without quoting the token."""
-    match = _PATTERN.fullmatch(text.strip())
-    if match is not None:
+    if match := _PATTERN.fullmatch(text.strip()):
         return JoinToken(match[1], match[2])
     if not text.startswith("SWMTKN-"):
         raise JoinTokenInvalid("invalid join token: it does not begin with SWMTKN-")

@@ -4,7 +4,6 @@ Text around the blocks, indentation, CRLF, a BOM and UTF-16 make no difference. 
 """
 
 import base64
-import binascii
 import re
 from pathlib import Path
 from typing import Final
@@ -130,7 +129,4 @@ def _blocks(content: bytes) -> list[tuple[str, str]]:
 
 
 def _decode(body: str) -> bytes:
-    try:
-        return base64.b64decode("".join(body.split()), validate=True)
-    except binascii.Error as error:
-        raise ValueError("not base64") from error
+    return base64.b64decode("".join(body.split()), validate=True)  # binascii.Error is a ValueError

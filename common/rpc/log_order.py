@@ -4,10 +4,11 @@ Every node sends its tasks' logs as fast as it reads them, so the lines of a rep
 """
 
 import heapq
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from itertools import count
 from math import inf
 
+from pyswarm.common.rules.log_deduplication import with_chunks
 from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.v1.logs_pb2 import LogMessage
 
@@ -41,18 +42,8 @@ async def in_timestamp_order(
         yield heapq.heappop(heap)[2]
 
 
-def _split_by_timestamp(message: LogMessage) -> Iterator[LogMessage]:
-    if len(message.pieces) <= 1:
-        yield message
-        return
-    for chunk in message.pieces:
-        yield LogMessage(
-            task_id=message.task_id,
-            node_id=message.node_id,
-            container=message.container,
-            details=message.details,
-            pieces=[chunk],
-        )
+def _split_by_timestamp(message: LogMessage) -> list[LogMessage]:
+    return [with_chunks(message, [chunk]) for chunk in message.pieces] if len(message.pieces) > 1 else [message]
 
 
 def _timestamp(message: LogMessage) -> float:

@@ -45,7 +45,6 @@ def warnings_of(tuning: Tuning | None, limits: Resources, lacks: Collection[str]
 
 
 def without_unsupported(tuning: Tuning, lacks: Collection[str]) -> Tuning:
-    """Return `tuning` without the settings that the kernel lacks."""
     has_weights = BLKIO_WEIGHT not in lacks
     devices = () if BLKIO_RATES in lacks else tuning.device_limits
     return replace(

@@ -41,15 +41,7 @@ class LogDeduplicator:
         remaining = [filtered for chunk in chunks if (filtered := self._filter_chunk(message, chunk)) is not None]
         if not remaining:
             return None
-        if not message.pieces:
-            return message
-        return LogMessage(
-            task_id=message.task_id,
-            container=message.container,
-            node_id=message.node_id,
-            details=message.details,
-            pieces=remaining,
-        )
+        return with_chunks(message, remaining) if message.pieces else message
 
     def _filter_chunk(self, message: LogMessage, chunk: LogLines) -> LogLines | None:
         output, at = (message.task_id, message.container, chunk.stream), chunk.timestamp
@@ -80,6 +72,16 @@ def chunks_of(message: LogMessage) -> list[LogLines]:
     if message.pieces or message.note:
         return list(message.pieces)
     return [LogLines(timestamp=message.timestamp, stream=message.stream, data=message.data)]
+
+
+def with_chunks(message: LogMessage, chunks: list[LogLines]) -> LogMessage:
+    return LogMessage(
+        task_id=message.task_id,
+        container=message.container,
+        node_id=message.node_id,
+        details=message.details,
+        pieces=chunks,
+    )
 
 
 def split_into_lines(message: LogMessage) -> Iterator[LogMessage]:

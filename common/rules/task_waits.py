@@ -65,7 +65,6 @@ def waits_for_volume_operation(task: Task) -> bool:
 
 
 def lost_volumes(task: Task) -> list[str]:
-    """Return the names of the lost volumes that a task waits for."""
     if task.state is not TaskState.PREPARING or not task.is_live:
         return []
     reason = task_reason(task.status)
@@ -149,11 +148,11 @@ def stall_limit_seconds(status: TaskStatus, deadline_seconds: float, *, waited_s
     if _is_held_for_ports(status):
         return max(deadline_seconds, PORT_STALL_SECONDS_MIN)
     reason = task_reason(status)
-    if not (pulled_bytes(reason) or unpacking_layer(reason)):
-        return deadline_seconds
     if unpacking_layer(reason):
         return max(deadline_seconds, UNPACK_SECONDS_MAX)
-    return max(deadline_seconds, _MISSED_REPORTS_MAX * report_interval_seconds(waited_seconds))
+    if pulled_bytes(reason):
+        return max(deadline_seconds, _MISSED_REPORTS_MAX * report_interval_seconds(waited_seconds))
+    return deadline_seconds
 
 
 def _is_held_for_ports(status: TaskStatus) -> bool:

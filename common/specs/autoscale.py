@@ -152,7 +152,6 @@ def manual_scaling_error(spec: ServiceSpec) -> FailedPrecondition:
 
 
 def autoscale_problems(spec: ServiceSpec, *, replicas_max: int) -> Iterator[Problem]:
-    """Yield what is wrong with a spec's autoscaling settings."""
     autoscale = spec.autoscale
     if autoscale is None:
         return

@@ -14,7 +14,6 @@ def parse_canary(text: str) -> tuple[str, ...]:
 
 
 def canary_problems(what: str, steps: Sequence[str]) -> Iterator[Problem]:
-    """Yield what is wrong with the steps of an update."""
     sizes: dict[bool, list[int]] = {True: [], False: []}
     for step in steps:
         is_percent = step.endswith("%")

@@ -209,11 +209,8 @@ def _value_problems(key: str, value: str) -> Iterator[Problem]:
         yield Problem(f"the option {key} is {value!r}", f"Set {key} to {' or '.join(_CHOICES[key])}.")
     elif key == "standby-spread" and (" " in value or "=" in value):
         yield Problem(f"standby-spread is {value!r}", "Give only the name of a node label, such as zone.")
-    elif key in SNAPSHOT_OPTIONS:
-        for problem in _snapshot_problems(key, value):
-            yield problem._replace(message=f"the option {key}: {problem.message}")
-    elif key in _PARSERS:
-        for problem in caught(_PARSERS[key], value):
+    elif key in _PARSERS or key in SNAPSHOT_OPTIONS:
+        for problem in caught(_PARSERS[key], value) if key in _PARSERS else _snapshot_problems(key, value):
             yield problem._replace(message=f"the option {key}: {problem.message}")
 
 

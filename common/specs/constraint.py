@@ -41,10 +41,7 @@ class Constraint(Struct, frozen=True):
     @property
     def label(self) -> str | None:
         """The label's name for `node.labels.` and `engine.labels.` keys, else None."""
-        for prefix in LABEL_PREFIXES:
-            if self.key.startswith(prefix):
-                return self.key[len(prefix) :]
-        return None
+        return self.key.split(".", 2)[2] if self.key.startswith(LABEL_PREFIXES) else None
 
     def __str__(self) -> str:
         return f"{self.key}{'==' if self.is_equal else '!='}{self.value}"

@@ -104,7 +104,6 @@ def parse_count(text: str) -> int:
 
 
 def request_text(request: DeviceRequest) -> str:
-    """Return a short description of a request for display."""
     if request.ids:
         return ",".join(request.ids)
     return "all" if request.count == ALL_DEVICES else str(request.count)

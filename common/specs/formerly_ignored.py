@@ -46,7 +46,6 @@ def without(container: ContainerSpec, keys: Iterable[str]) -> ContainerSpec:
 
 
 def _copy_key(key: str, source: ContainerSpec, target: ContainerSpec) -> ContainerSpec:
-    """Copy one key's settings from `source` to `target`."""
     if key == "domainname":
         return replace(target, domainname=source.domainname)
     if key == "no-new-privileges":

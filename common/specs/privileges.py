@@ -43,7 +43,6 @@ def task_privileges(task: TaskSpec) -> tuple[Privilege, ...]:
 
 
 def privileges_of(container: ContainerSpec) -> tuple[Privilege, ...]:
-    """Return the distinct privileges that one container needs."""
     is_plain = container.confinement is None and container.tuning is None and not container.mounts
     if is_plain and not (container.capability_add or container.new_privileges or container.domainname):
         return ()

@@ -19,7 +19,6 @@ _HEADER_NAME: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 
 
 def health_problems(spec: ContainerSpec) -> Iterator[Problem]:
-    """Yield what is wrong with the checks, the hook and the delay of a container."""
     yield from _check_problems("health check", spec.healthcheck)
     yield from _check_problems("readiness check", spec.readiness)
     if spec.readiness != HealthConfig() and not spec.readiness.test:

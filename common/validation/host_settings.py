@@ -26,7 +26,6 @@ _NAME = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9_.-]{0,252}[A-Za-z0-9_])?")
 
 
 def host_settings_problems(spec: ContainerSpec) -> Iterator[Problem]:
-    """Yield what is wrong with a container's DNS settings, extra hosts, sysctls, ulimits, OOM score and groups."""
     for server in spec.dns_servers:
         if not _is_address(server):
             yield Problem(f"DNS server {server!r} is not an IP address", "Give the IP address of a DNS server.")

@@ -12,7 +12,6 @@ MIN_MEMORY_BYTES: Final = 4 * 1024**2
 
 
 def requirement_problems(requirements: ResourceRequirements) -> Iterator[Problem]:
-    """Yield what is wrong with the limits and reservations of one container."""
     yield from _resource_problems("limit", requirements.limits, MEMORY_LIMIT_MIN_BYTES)
     yield from _resource_problems("reservation", requirements.reservations, MIN_MEMORY_BYTES)
     if requirements.limits.swap_bytes < -1:

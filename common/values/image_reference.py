@@ -45,14 +45,10 @@ class ImageReference(Struct, frozen=True):
     @property
     def familiar(self) -> str:
         """Return the short form that users write, without docker.io/library."""
-        repository = self.name
-        if self.registry == DEFAULT_REGISTRY:
-            repository = self.repository.removeprefix("library/") if self._is_official else self.repository
-        return repository + self._suffix
-
-    @property
-    def _is_official(self) -> bool:
-        return self.repository.startswith("library/") and self.repository.count("/") == 1
+        if self.registry != DEFAULT_REGISTRY:
+            return str(self)
+        has_two_parts = self.repository.count("/") == 1
+        return (self.repository.removeprefix("library/") if has_two_parts else self.repository) + self._suffix
 
     @property
     def _suffix(self) -> str:

@@ -7,7 +7,6 @@ accepted syntax as remedy; the caller adds where the text came from.
 import re
 from decimal import Decimal, InvalidOperation
 
-from pyswarm.common.values.human import binary_size
 from pyswarm.proto.errors import InvalidArgument
 
 _SECONDS = {
@@ -87,8 +86,13 @@ def parse_bytes(text: str) -> int:
 
 
 def format_bytes(size: int) -> str:
-    """Return a size in binary units, as Docker shows limits: 52428800 → `50MiB`."""
-    return binary_size(size)
+    """Like `human.binary_size`, which is not imported here so that shell completion stays fast."""
+    value = float(size)
+    for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
+        if value < 1024:
+            return f"{value:.4g}{unit}"
+        value /= 1024
+    return f"{value:.4g}PiB"
 
 
 def parse_nano_cpus(text: str) -> int:

@@ -108,10 +108,10 @@ class AwsProvider:
         return price_of(self._api, self._config(desired), desired)
 
     def plan(self, desired: DesiredCluster) -> Sequence[str]:
-        state = self._state()
-        is_reusable = state is not None and not self._is_unrecoverable(state)
-        parameters = self._parameters(desired, state if is_reusable else None)
-        if state is not None and is_reusable:
+        if (state := self._state()) is not None and self._is_unrecoverable(state):
+            state = None
+        parameters = self._parameters(desired, state)
+        if state is not None:
             changes = [
                 f"change {key} from {state.parameters.get(key) or 'nothing'} to {value or 'nothing'}"
                 for key, value in parameters.items()
@@ -171,14 +171,11 @@ class AwsProvider:
         if not self._is_ours():
             return []
         state = self._stack.state()
+        has_load_balancer = self._context.options.is_set(LOAD_BALANCER_OPTION.name)
         return [
             *([f"the stack {self._name} ({state.status})"] if state else []),
             *_tagged_resources(self._api, self._name),
-            *(
-                _load_balancers(self._api, self._name)
-                if self._context.options.is_set(LOAD_BALANCER_OPTION.name)
-                else []
-            ),
+            *(_load_balancers(self._api, self._name) if has_load_balancer else []),
             *([f"the bucket {self._bucket.name}"] if self._bucket.exists() else []),
         ]
 

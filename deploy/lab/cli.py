@@ -1,5 +1,6 @@
 """`pyswarm lab up|down|ls|exec|dashboard|kill|partition|heal`: a thin command-line wrapper around `lab.py`."""
 
+import json
 import os
 import subprocess
 import sys
@@ -21,7 +22,6 @@ _name = click.option("--name", default="lab", show_default=True, help="Name of t
 
 
 def _example(arguments: str) -> str:
-    """Return a help epilog with an example."""
     return f"\b\nExample:\n  pyswarm lab {arguments}"
 
 
@@ -94,8 +94,6 @@ def down(name: str, if_exists: bool) -> None:
 @click.option("-q", "--quiet", is_flag=True, help="Print only host names.")
 @_translate_errors
 def ls(name: str, form: str, quiet: bool) -> None:
-    import json
-
     hosts = Lab.load(name).hosts.values()
     if quiet:
         for host in hosts:

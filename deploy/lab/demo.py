@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pyswarm.deploy.lab.images as images
-from pyswarm.deploy.lab.lab import Lab, Report
+from pyswarm.deploy.lab.lab import Lab, Report, records
 from pyswarm.deploy.lab.machine import CommandFailed
 from pyswarm.deploy.lab.topology import ACME_DIRECTORY, REGISTRY, REGISTRY_PORT
 
@@ -52,12 +52,8 @@ def deploy_web(lab: Lab) -> None:
 def fetch(lab: Lab, address: str, *, path: str = "/", timeout_seconds: float = 5.0) -> str:
     """Fetch a page through a published port from outside every host and container. Raises RuntimeError."""
     url = f"http://{address}:{PORT}{path}"
-    result = subprocess.run(
-        lab.switch.command(sys.executable, "-c", _FETCH, url, str(timeout_seconds)),
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    command = lab.switch.command(sys.executable, "-c", _FETCH, url, str(timeout_seconds))
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
     if result.returncode != 0:
         raise RuntimeError(f"{url} did not answer: {result.stderr.strip().splitlines()[-1]}")
     return result.stdout
@@ -82,8 +78,6 @@ def show(lab: Lab, report: Report) -> None:
 
 
 def _tasks(lab: Lab) -> list[dict[str, str]]:
-    from pyswarm.deploy.lab.lab import records
-
     return records(lab.manager_command("service", "ps", f"{STACK}_web", "--format", "json"))
 
 

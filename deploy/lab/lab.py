@@ -14,7 +14,7 @@ import shutil
 import time
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -248,10 +248,8 @@ class Lab:
             self.registry.kill()
         self.switch.stop()
         shutil.rmtree(self.directory)
-        try:
+        with suppress(OSError):  # other labs may still use the directory
             self.directory.parent.rmdir()
-        except OSError:
-            pass  # other labs still use the directory
 
 
 @contextmanager

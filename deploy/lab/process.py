@@ -5,7 +5,7 @@ import select
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -33,35 +33,27 @@ class ProcessHandle:
 
     def send(self, number: signal.Signals) -> bool:
         """Send a signal, and return whether the process still existed."""
-        try:
-            descriptor = os.pidfd_open(self.pid)
-        except ProcessLookupError:
-            return False
-        try:
-            if not self.is_running:
-                return False
+        with suppress(ProcessLookupError), self._pidfd() as descriptor:
             signal.pidfd_send_signal(descriptor, number)
-        except ProcessLookupError:
-            return False
-        finally:
-            os.close(descriptor)
-        return True
+            return True
+        return False
 
     def kill(self, number: signal.Signals | None = None, *, timeout_seconds: float = 15.0) -> None:
         """Send a signal, by default SIGKILL, and wait for the process to exit. Raises TimeoutError."""
         number = number or signal.SIGKILL  # not in the signature: `pyswarm lab --help` imports this on Windows too
-        try:
-            descriptor = os.pidfd_open(self.pid)
-        except ProcessLookupError:
-            return
-        try:
-            if not self.is_running:
-                return
+        with suppress(ProcessLookupError), self._pidfd() as descriptor:
             signal.pidfd_send_signal(descriptor, number)
             if not select.select([descriptor], [], [], timeout_seconds)[0]:
                 raise TimeoutError(f"process {self.pid} survived {number.name} for {timeout_seconds} s")
-        except ProcessLookupError:
-            return
+
+    @contextmanager
+    def _pidfd(self) -> Iterator[int]:
+        """Raises ProcessLookupError if the process has exited, or its pid has been reused."""
+        descriptor = os.pidfd_open(self.pid)
+        try:
+            if not self.is_running:
+                raise ProcessLookupError(self.pid)
+            yield descriptor
         finally:
             os.close(descriptor)
 

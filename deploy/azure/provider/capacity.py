@@ -16,6 +16,7 @@ from pyswarm.deploy.machines.package_requirements import Requirements, check_dis
 
 ADDRESS_QUOTAS = ("publicipaddresses", "ipv4standardskupublicipaddresses", "standardskupublicipaddresses")
 """A Standard public address counts against every one of these quotas that the subscription has."""
+_IS_ARM = {"arm64": True, "aarch64": True, "amd64": False, "x86_64": False}
 
 
 @dataclass(frozen=True)
@@ -58,13 +59,7 @@ def check_size(sizes: Mapping[str, Size], config: AzureConfig, role: Role, *, pa
     size = sizes.get(name)
     is_spot = config.is_spot and role is Role.WORKER
     # The architecture of a renamed package is unknown.
-    is_arm = (
-        True
-        if _contains_any(package_name, "arm64", "aarch64")
-        else False
-        if _contains_any(package_name, "amd64", "x86_64")
-        else None
-    )
+    is_arm = next((is_arm for word, is_arm in _IS_ARM.items() if word in package_name), None)
 
     def size_problem(size: Size) -> str:
         checks = (
@@ -116,10 +111,6 @@ def check_package(image: str, requirements: Requirements) -> None:
             f"the image {image} has Python {distribution.python}, and the package is for {requirements.python}",
             remedy=f"Pass --image {IMAGES[matching][is_arm]}latest.",
         )
-
-
-def _contains_any(text: str, *words: str) -> bool:
-    return any(word in text for word in words)
 
 
 def cores_needed(sizes: Mapping[str, Size], config: AzureConfig, new: Mapping[Role, int]) -> Counter[str]:

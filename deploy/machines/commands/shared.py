@@ -56,7 +56,6 @@ timeout_option: Decorator = click.option(
 
 
 def example(arguments: str) -> str:
-    """Return a help epilog with an example."""
     return f"\b\nExample:\n  pyswarm deploy {arguments}"
 
 

@@ -63,11 +63,9 @@ def _command(provider: str, spec: ProviderSpec) -> click.Command:
     options += [*map(_flag, spec.options), shared.dry_run_option, shared.yes_option, shared.timeout_option]
     supported = {option.name for option in spec.options}
     options += [_refused_flag(provider, option) for option in UNSUPPORTED_REMEDIES if option.name not in supported]
-    function = all_of(*options)(run)
     text = f"{PROVIDERS[provider].help}. {_RESUME_HELP}"
-    return click.command(provider, cls=Command, help=text, epilog=shared.example(f"up {provider} {spec.example}"))(
-        function
-    )
+    epilog = shared.example(f"up {provider} {spec.example}")
+    return click.command(provider, cls=Command, help=text, epilog=epilog)(all_of(*options)(run))
 
 
 def _flag(option: Option) -> shared.Decorator:
