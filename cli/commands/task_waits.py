@@ -203,14 +203,14 @@ async def _pending_placements(client: ControlClient, node_id: str, report: Repor
 
 
 def _volumes_left(moves: VolumeMoves, node_id: str) -> RemainingWork | None:
-    volumes = [report for report in moves.volumes if report.volume.node_id == node_id]
-    if not volumes:
+    stuck = [report for report in moves.volumes if report.volume.node_id == node_id]
+    if not stuck:
         return None
     error = FailedPrecondition(
-        f"cluster volumes are still on node {volumes[0].node}: {', '.join(report.volume.name for report in volumes)}",
-        remedy=f"`pyswarm volume move {volumes[0].volume.name}` moves one, or says why it cannot. The node stays drained.",
+        f"cluster volumes are still on node {stuck[0].node}: {', '.join(report.volume.name for report in stuck)}",
+        remedy=f"`pyswarm volume move {stuck[0].volume.name}` moves one, or says why it cannot. The node stays drained.",
     )
-    return RemainingWork(len(volumes), PLACEMENT_SECONDS, error)
+    return RemainingWork(len(stuck), PLACEMENT_SECONDS, error)
 
 
 def _local_volumes(task: Task, listing: TaskList) -> list[str]:

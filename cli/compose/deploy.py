@@ -139,8 +139,8 @@ def _mode(service: Section, deploy: Section) -> ServiceMode:
         return ServiceMode(global_job=GlobalJob())
     count = owner.integer(key, 1)
     if mode == "replicated-job":
-        at_once = deploy.integer("max_concurrent", count)
-        return ServiceMode(replicated_job=ReplicatedJob(max_concurrent=at_once, total_completions=count))
+        max_concurrent = deploy.integer("max_concurrent", count)
+        return ServiceMode(replicated_job=ReplicatedJob(max_concurrent=max_concurrent, total_completions=count))
     return ServiceMode(replicated=ReplicatedMode(replicas=count))
 
 
@@ -264,7 +264,7 @@ def _placement(service: Section, deploy: Section, warnings: Warnings) -> Placeme
 
 
 def _platform_constraints(service: Section) -> tuple[str, ...]:
-    """Compose emulates another `platform` if it can. In a cluster, the service runs on the nodes that have it."""
+    """Compose emulates a foreign `platform` if it can. In a cluster, the service runs on nodes of that platform."""
     if service.is_blank("platform"):
         return ()
     platforms = parse_platforms([service.text("platform")])

@@ -1,6 +1,6 @@
 """The tree of a YAML or JSON document, in which every node knows its file, line and column. `loader` builds it.
 
-Nothing is turned into a number, date or boolean here, since only the reader of a key knows what it should be (`22:22`
+Nothing is turned into a number, date or boolean here, since only a key's parser knows the expected type (`22:22`
 is a port, not 1342). A tree has no cycles, so its nodes are hidden from the garbage collector, which would otherwise
 walk a large one again and again while it is built.
 """
@@ -16,7 +16,7 @@ EXPANDED_CHARACTERS_MAX = 16 * 1024**2
 """How much a file may grow by expanding aliases. The same limit applies separately to variables."""
 
 ERRORS_MAX = 30
-"""The most errors reported at once. Checking stops after that many."""
+"""The maximum number of errors reported at once. Checking stops after that many."""
 
 _NULLS = frozenset({"", "~", "null", "Null", "NULL"})
 
@@ -73,4 +73,4 @@ def raise_together(errors: Iterable[InvalidStackFile]) -> None:
     reported = list(islice(errors, ERRORS_MAX))
     if reported:
         remedies = dict.fromkeys(error.remedy for error in reported if error.remedy)
-        raise InvalidStackFile("\n".join(c.message for c in reported), remedy="\n".join(remedies))
+        raise InvalidStackFile("\n".join(item.message for item in reported), remedy="\n".join(remedies))

@@ -1,6 +1,6 @@
 r"""Parse variable files as Docker Compose does, for `.env` and a service's `env_file:` (pure).
 
-    NAME=value  # why       white space around the value and a trailing comment are ignored
+    NAME=value  # comment   white space around the value and a trailing comment are ignored
     NAME='as it is'         the only escape is \\'
     NAME="with ${OTHER}"    also \\n, \\t, \\" and the like; \\$ is a dollar sign
     export NAME=value       NAME: value       NAME alone: taken from the environment
@@ -15,10 +15,10 @@ from collections.abc import Mapping
 from pyswarm.cli.compose.document import FilePosition, failure
 from pyswarm.cli.compose.interpolation import Interpolation
 
-_BETWEEN = re.compile(r"(?:\s|#[^\n]*+)*")
-_NAME = re.compile(r"(?:export[^\S\n]+)?(?P<name>[A-Za-z_][A-Za-z0-9_.-]*)[^\S\n]*(?P<gives>[=:]?)[^\S\n]*")
-_SINGLE = re.compile(r"'(?P<text>[^'\\]*+(?:\\.[^'\\]*+)*)'", re.DOTALL)
-_DOUBLE = re.compile(r'"(?P<text>[^"\\]*+(?:\\.[^"\\]*+)*)"', re.DOTALL)
+_BLANKS_AND_COMMENTS = re.compile(r"(?:\s|#[^\n]*+)*")
+_NAME = re.compile(r"(?:export[^\S\n]+)?(?P<name>[A-Za-z_][A-Za-z0-9_.-]*)[^\S\n]*(?P<separator>[=:]?)[^\S\n]*")
+_SINGLE_QUOTED = re.compile(r"'(?P<text>[^'\\]*+(?:\\.[^'\\]*+)*)'", re.DOTALL)
+_DOUBLE_QUOTED = re.compile(r'"(?P<text>[^"\\]*+(?:\\.[^"\\]*+)*)"', re.DOTALL)
 _END = re.compile(r"[^\S\n]*(?:#[^\n]*)?(?:\n|\Z)")
 _LINE = re.compile(r"[^\n]*")
 _COMMENT = re.compile(r"(?:^|\s)#")
@@ -35,24 +35,24 @@ def parse_dot_env(file: str, text: str, environment: Mapping[str, str]) -> dict[
     """
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     values: dict[str, str] = {}
-    known = ChainMap(dict(environment), values)
-    interpolation = Interpolation(known)
+    variables = ChainMap(dict(environment), values)
+    interpolation = Interpolation(variables)
     locations = _Positions(file, text)
-    position = _after(_BETWEEN, text, 0)
+    position = _skip(_BLANKS_AND_COMMENTS, text, 0)
     while position < len(text):
         location = locations.of(position)
         name = _NAME.match(text, position)
-        if name is None or not (name["gives"] or _END.match(text, name.end())):
+        if name is None or not (name["separator"] or _END.match(text, name.end())):
             line = _LINE.match(text, position)
             raise failure(location, f'"{line[0] if line else ""}" is not a variable assignment', "Write NAME=VALUE.")
         position = name.end()
-        if name["gives"]:
+        if name["separator"]:
             value, position = _value(text, position, interpolation, location)
             interpolation.check_required()
             values[name["name"]] = value
         elif name["name"] in environment:
             values[name["name"]] = environment[name["name"]]
-        position = _after(_BETWEEN, text, position)
+        position = _skip(_BLANKS_AND_COMMENTS, text, position)
     return values
 
 
@@ -60,7 +60,7 @@ def _value(text: str, start: int, interpolation: Interpolation, location: FilePo
     """Return the value that begins at `start`, and where it ends."""
     if text[start : start + 1] in ("'", '"'):
         is_double = text[start] == '"'
-        quoted = (_DOUBLE if is_double else _SINGLE).match(text, start)
+        quoted = (_DOUBLE_QUOTED if is_double else _SINGLE_QUOTED).match(text, start)
         if quoted is None:
             raise failure(location, "unterminated quoted value", "Add the closing quote, or remove the opening one.")
         if _END.match(text, quoted.end()) is None:
@@ -69,7 +69,7 @@ def _value(text: str, start: int, interpolation: Interpolation, location: FilePo
             return quoted["text"].replace("\\'", "'"), quoted.end()
         value = interpolation.text(_ESCAPE.sub(_unescape, quoted["text"]), location, is_lenient=True)
         return value.replace(_ESCAPED_DOLLAR, "$"), quoted.end()
-    end = _after(_LINE, text, start)
+    end = _skip(_LINE, text, start)
     return interpolation.text(_COMMENT.split(text[start:end], maxsplit=1)[0].strip(), location, is_lenient=True), end
 
 
@@ -82,7 +82,7 @@ def _unescape(escape: re.Match[str]) -> str:
     return _ESCAPE_VALUES.get(letter, escape[0])
 
 
-def _after(pattern: re.Pattern[str], text: str, position: int) -> int:
+def _skip(pattern: re.Pattern[str], text: str, position: int) -> int:
     match = pattern.match(text, position)
     return position if match is None else match.end()
 

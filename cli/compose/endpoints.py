@@ -37,11 +37,11 @@ class RestrictedPort(Struct, frozen=True):
 def ports_of(service: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
     """Return the service's published ports. Raises InvalidStackFile."""
     entries = _entries(service, warnings)
-    for each in _restricted(service, entries):
+    for item in _restricted(service, entries):
         warnings.add(
-            each.location,
+            item.location,
             f"{service.name('ports')}:",
-            f"the address {each.address} is ignored: the port is published on every address of the node; "
+            f"the address {item.address} is ignored: the port is published on every address of the node; "
             "use a firewall to restrict access",
         )
     # Files list a port twice for IPv4 and IPv6. Each entry without a published number gets a port of its own.
@@ -53,7 +53,7 @@ def restricted_ports_of(service: Section) -> tuple[RestrictedPort, ...]:
 
 
 def _entries(service: Section, warnings: Warnings) -> Sequence[tuple[Node, PortConfig]]:
-    """Return each port with its entry, without those that a later file replaces."""
+    """Return each port with its entry, omitting those that a later file replaces."""
     nodes = [node for node in service.items("ports") if not is_route(node)]
     entries = [(node, (node, port)) for node in nodes for port in _ports(service, node, warnings)]
     return latest(entries, lambda entry: _identity(entry[1]))
@@ -75,7 +75,7 @@ def _ports(service: Section, node: Node, warnings: Warnings) -> tuple[PortConfig
 
 def _restricted(service: Section, entries: Iterable[tuple[Node, PortConfig]]) -> tuple[RestrictedPort, ...]:
     ports = (RestrictedPort(port, _address(service, node), node.location) for node, port in entries)
-    return tuple(each for each in ports if each.address not in ANY_ADDRESSES)
+    return tuple(item for item in ports if item.address not in ANY_ADDRESSES)
 
 
 def _address(service: Section, node: Node) -> str:

@@ -1,15 +1,15 @@
-"""Collect the warnings about a stack's files, and fold those of one kind into one line (pure)."""
+"""Collect the warnings about a stack's files, and merge those of the same kind into one line (pure)."""
 
 from itertools import islice
 from typing import Final, NamedTuple
 
 from pyswarm.cli.compose.document import FilePosition
 
-_OTHERS_NAMED_MAX: Final = 8
+_MAX_OTHER_SUBJECTS: Final = 8
 
 
 class _Kind(NamedTuple):
-    """The words around a warning's subject. Warnings that differ only in their subject are of one kind."""
+    """The words around a warning's subject. Warnings that differ only in their subject are of the same kind."""
 
     noun: str
     predicate: str
@@ -33,10 +33,10 @@ class Warnings:
 
 
 def _line(kind: _Kind, subjects: dict[str, FilePosition]) -> str:
-    first, *others = islice(subjects, 1 + _OTHERS_NAMED_MAX)
+    first, *others = islice(subjects, 1 + _MAX_OTHER_SUBJECTS)
     line = f"{subjects[first]}: {' '.join(filter(None, (kind.noun, first, kind.predicate)))}"
     if not others:
         return line
-    unnamed = len(subjects) - 1 - len(others)
-    named = ", ".join(other.removesuffix(":") for other in others)
-    return f"{line} (also {named}{f' and {unnamed} more' if unnamed else ''})"
+    omitted = len(subjects) - 1 - len(others)
+    names = ", ".join(other.removesuffix(":") for other in others)
+    return f"{line} (also {names}{f' and {omitted} more' if omitted else ''})"

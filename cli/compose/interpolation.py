@@ -2,9 +2,9 @@
 
     $NAME ${NAME}      the value, or nothing with a warning
     ${NAME:-text}      text when unset or empty        ${NAME-text}   text when unset
-    ${NAME:?why}       refused when unset or empty     ${NAME?why}    refused when unset
+    ${NAME:?error}     fails when unset or empty       ${NAME?error}  fails when unset
     ${NAME:+text}      text when set and not empty     ${NAME+text}   text when set; else nothing
-    $$                 a dollar sign; so is one that begins no variable, as in `^a$` or `$(date)`
+    $$                 a literal dollar sign, like any that does not start a variable, as in `^a$` or `$(date)`
 
 Defaults may contain variables. As in Docker, a default is literal if it has a dollar sign that starts no variable
 (`${HASH:-$2y$05$abc}`), and keys are not interpolated.
@@ -52,7 +52,7 @@ class UnreadVariables(Struct, frozen=True):
 
 
 class Interpolation:
-    """Replaces variables from `environment`; collects the places of those that are `unset`, and what is `missing`."""
+    """Substitutes variables from `environment`, and records which ones are unset, or required but missing."""
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         self._environment = environment
@@ -147,11 +147,11 @@ class Interpolation:
         if not rest:
             return self._value_or_warning(name, location)
         value = self._environment.get(name)
-        empty_counts = not rest.startswith(":")
-        operator, argument = rest[: 1 if empty_counts else 2], rest[1 if empty_counts else 2 :]
-        is_given = value is not None and (empty_counts or value != "")
+        allows_empty = not rest.startswith(":")
+        operator, argument = rest[: 1 if allows_empty else 2], rest[1 if allows_empty else 2 :]
+        is_set = value is not None and (allows_empty or value != "")
         if operator in ("-", ":-"):
-            if is_given and value is not None:
+            if is_set and value is not None:
                 return value
             default = self.text(argument, location, depth + 1, is_lenient=True)
             if value is None:
@@ -160,14 +160,12 @@ class Interpolation:
         if operator in ("+", ":+"):
             if value is None:
                 self._defaulted.append((name, location, ""))
-            return self.text(argument, location, depth + 1, is_lenient=True) if is_given else ""
+            return self.text(argument, location, depth + 1, is_lenient=True) if is_set else ""
         if operator in ("?", ":?"):
-            if is_given and value is not None:
+            if is_set and value is not None:
                 return value
-            why = self.text(argument, location, depth + 1, is_lenient=True)
-            message = (
-                f"required variable {name} is {'not set' if value is None else 'empty'}{f': {why}' if why else ''}"
-            )
+            reason = self.text(argument, location, depth + 1, is_lenient=True)
+            message = f"required variable {name} is {'not set' if value is None else 'empty'}{f': {reason}' if reason else ''}"
             self._missing.append(failure(location, message, _UNSET_REMEDY))
             return ""
         raise failure(location, f"invalid interpolation: ${{{expression}}}", _REMEDY)

@@ -15,7 +15,7 @@ from pyswarm.proto.model.spec import SWITCHES
 class KnownKeys:
     """Keys of one section. `ignored` maps to the reason, `refused` to the remedy.
 
-    `harmless` has the values of an ignored or refused key that match the default behaviour. An empty value does too.
+    `harmless` has the values of an ignored or refused key that match the default behaviour. Empty values always do.
     """
 
     supported: frozenset[str]
@@ -28,7 +28,7 @@ class KnownKeys:
         return self.supported | self.ignored.keys() | self.refused.keys()
 
 
-_MODELS = "Run the model as a separate service."
+_MODELS_REMEDY = "Run the model as a separate service."
 _NOT_IMPLEMENTED = "It is not available yet: remove it."
 
 TOP = KnownKeys(
@@ -36,14 +36,14 @@ TOP = KnownKeys(
     ignored={"name": "the stack name comes from the command line"},
     refused={
         "include": "Give every file on the command line: -c A -c B.",
-        "models": _MODELS,
+        "models": _MODELS_REMEDY,
     },
 )
 
 _CLUSTER = "it has no effect in a cluster"
 _COMPOSE_ONLY = "it applies only to docker compose"
 
-_OF_A_CONTAINER = frozenset(
+_CONTAINER_KEYS = frozenset(
     {"image", "command", "entrypoint", "environment", "env_file", "labels", "working_dir"}
     | {"user", "group_add", "volumes", "tmpfs", "secrets", "configs", "read_only"}
     | {"healthcheck", "readiness", "pre_stop", "stop_signal", "init", "tty", "stdin_open", "ulimits", "oom_score_adj"}
@@ -52,7 +52,7 @@ _OF_A_CONTAINER = frozenset(
     | {"cpu_rt_runtime", "cpu_rt_period", "mem_reservation", "mem_swappiness", "oom_kill_disable", "blkio_config"}
     | {"cpus", "mem_limit", "memswap_limit", "pids_limit", *SWITCHES}
 )
-_OF_A_TASK = frozenset(
+_TASK_KEYS = frozenset(
     {"hostname", "domainname", "dns", "dns_opt", "dns_search", "extra_hosts", "sysctls", "shm_size", "logging"}
     | {"networks", "network_mode", "links", "ports", "stop_grace_period", "drain_delay", "restart", "depends_on"}
     | {"deploy", "fs_group", "main_container", "pre_start", "sidecars", "isolation", "credential_spec"}
@@ -60,7 +60,7 @@ _OF_A_TASK = frozenset(
 )
 
 SERVICE = KnownKeys(
-    _OF_A_CONTAINER | _OF_A_TASK,
+    _CONTAINER_KEYS | _TASK_KEYS,
     ignored={
         "attach": _COMPOSE_ONLY,
         "build": "images are pulled from a registry: build and push it first",
@@ -79,7 +79,7 @@ SERVICE = KnownKeys(
         "cpu_percent": "Use deploy.resources.limits.cpus.",
         "extends": "Use a YAML anchor (&name, <<: *name) or a second file (-c A -c B).",
         "label_file": "Write the labels into the file, under labels.",
-        "models": _MODELS,
+        "models": _MODELS_REMEDY,
         "no_new_privileges": "Use security_opt: [no-new-privileges:true].",
         "post_start": "Run it at the start of the service's command.",
         "profiles": "Put such services into a separate file: -c A -c B.",
@@ -104,11 +104,11 @@ SERVICE = KnownKeys(
 )
 
 SIDECAR = KnownKeys(
-    _OF_A_CONTAINER | {"resources"},
+    _CONTAINER_KEYS | {"resources"},
     ignored=SERVICE.ignored,
     refused={
         **{key: remedy.replace("deploy.resources", "resources") for key, remedy in SERVICE.refused.items()},
-        **dict.fromkeys(_OF_A_TASK, "Set it on the service: it applies to all containers of a task."),
+        **dict.fromkeys(_TASK_KEYS, "Set it on the service: it applies to all containers of a task."),
         "deploy": "Set it on the service. For this container's limits and reservations, use resources.",
     },
     harmless=SERVICE.harmless,
@@ -116,7 +116,7 @@ SIDECAR = KnownKeys(
 """An entry of `sidecars`, a pyswarm extension."""
 
 PRE_START = replace(SIDECAR, supported=SIDECAR.supported | {"name", "per_replica", "inherit", "sidecar"})
-"""A step of `pre_start`: an init container, or a sidecar at its place in the order."""
+"""A step of `pre_start`: an init container, or a sidecar that starts at this point in the sequence."""
 
 SECRET_VARIABLE = KnownKeys(frozenset({"secret"}))
 """A value in `environment` that comes from a secret."""
@@ -233,17 +233,19 @@ IPAM = KnownKeys(frozenset({"driver", "config", "options"}))
 SUBNET = KnownKeys(frozenset({"subnet", "ip_range", "gateway", "aux_addresses"}))
 
 _OWN_ADDRESS = "each task is assigned an address, and is reached by its service's name"
-_BY_NAME = "Remove it: a task's interfaces are numbered from eth0, in the order of their networks' names."
+_INTERFACE_ORDER_REMEDY = (
+    "Remove it: a task's interfaces are numbered from eth0, in the order of their networks' names."
+)
 
 NETWORK_USE = KnownKeys(
     frozenset({"aliases", "ready_aliases", "task_aliases", "port_map", "driver_opts"}),
     ignored={"ipv4_address": _OWN_ADDRESS, "ipv6_address": _OWN_ADDRESS},
     refused={
         "gw_priority": "Remove it: the default route always goes through the node's bridge.",
-        "interface_name": _BY_NAME,
+        "interface_name": _INTERFACE_ORDER_REMEDY,
         "link_local_ips": "Remove it: networks are routed, and carry no link-local addresses.",
         "mac_address": "Remove it: networks are routed, so no other container sees the MAC address.",
-        "priority": _BY_NAME,
+        "priority": _INTERFACE_ORDER_REMEDY,
     },
     harmless={"gw_priority": ("0",), "priority": ("0",)},
 )

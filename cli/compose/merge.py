@@ -13,12 +13,21 @@ from pyswarm.cli.compose.document import Node, Scalar, Sequence, Table
 
 T = TypeVar("T")
 
-_REPLACED = frozenset({"command", "entrypoint", "test", "pre_stop", "canary", "config"})
+_REPLACED_KEYS = frozenset({"command", "entrypoint", "test", "pre_stop", "canary", "config"})
 _PAIRS = frozenset({"environment", "labels", "sysctls"})
 _LISTS = frozenset({"env_file", "dns", "dns_search"})
 """Lists that may also be written as a single value."""
-_NAMING = _PAIRS | {"services", "secrets", "configs", "volumes", "depends_on", "networks", "driver_opts", "sidecars"}
-"""Mappings whose keys the author chose: a service may be called `test`, and is merged as any other."""
+_USER_NAMED_MAPPINGS = _PAIRS | {
+    "services",
+    "secrets",
+    "configs",
+    "volumes",
+    "depends_on",
+    "networks",
+    "driver_opts",
+    "sidecars",
+}
+"""Mappings whose keys the author chose: a service may be called `test`, and is merged like any other."""
 
 
 def merge_tables(base: Table, later: Table, *, has_names: bool = False) -> Table:
@@ -37,7 +46,7 @@ def merge_tables(base: Table, later: Table, *, has_names: bool = False) -> Table
 def _merged(key: str, base: Node, later: Node) -> Node:
     if isinstance(later, Scalar) and later.is_null and not isinstance(base, Scalar):
         return base
-    if key in _REPLACED:
+    if key in _REPLACED_KEYS:
         return later
     if key in _PAIRS:
         base, later = _as_table(base), _as_table(later)
@@ -48,7 +57,7 @@ def _merged(key: str, base: Node, later: Node) -> Node:
     if isinstance(base, Table) and isinstance(later, Table):
         if _replaces(key, base, later):
             return later
-        return merge_tables(base, later, has_names=key in _NAMING)
+        return merge_tables(base, later, has_names=key in _USER_NAMED_MAPPINGS)
     if isinstance(base, Sequence) and isinstance(later, Sequence):
         if key == "pre_start":
             return _merged_steps(base, later)
@@ -87,7 +96,7 @@ def _replaces(key: str, base: Table, later: Table) -> bool:
 
 
 def _as_table(node: Node) -> Node:
-    """Return `- NAME=value` lists as mappings, so that both spellings merge; anything else as it is."""
+    """Return a `- NAME=value` list as a mapping, so that both forms merge. Other nodes are returned unchanged."""
     if not isinstance(node, Sequence) or not all(isinstance(item, Scalar) for item in node.items):
         return node
     entries: dict[str, Node] = {}
@@ -104,12 +113,12 @@ def _as_list(node: Node) -> Node:
     return Sequence((node,), node.location) if isinstance(node, Scalar) and not node.is_null else node
 
 
-def latest(found: abc.Sequence[tuple[Node, T]], identity: Callable[[T], Hashable]) -> tuple[T, ...]:
+def latest(entries: abc.Sequence[tuple[Node, T]], identity: Callable[[T], Hashable]) -> tuple[T, ...]:
     """Drop each entry whose identity also appears in a later file. An identity of None matches nothing.
 
     Two such entries in one file are a mistake, and are left for validation to refuse.
     """
-    return latest_of(found, lambda value: () if (key := identity(value)) is None else (key,))
+    return latest_of(entries, lambda value: () if (key := identity(value)) is None else (key,))
 
 
 def latest_of(
@@ -118,7 +127,7 @@ def latest_of(
     *,
     is_replaced: Callable[[Iterable[object]], bool] = any,
 ) -> tuple[T, ...]:
-    """As `latest`, for entries that have several keys, of which `any` or `all` must be in later files."""
+    """Like `latest`, for entries that have several keys, of which `any` or `all` must be in later files."""
     remaining = []
     later: dict[Hashable, set[str]] = {}
     """For each key, the later files that have an entry with it."""

@@ -17,7 +17,7 @@ from pyswarm.proto.model.networks import BRIDGE, ENCRYPTED_OPTION, HOST, NONE, O
 from pyswarm.proto.model.objects import STACK_LABEL
 
 DEFAULT = "default"
-"""The network of the services that name none."""
+"""The network for services that do not list any."""
 
 FOR_DOCKER = {"enable_ipv6": "x-enable-ipv6", "ipam": "x-ipam"}
 """The `x-` keys under which `stack config` writes what `docker stack deploy` would otherwise reject."""
@@ -51,14 +51,14 @@ class DeclaredNetwork(Struct, frozen=True):
 def declared_networks(top: Section, *, stack: str, warnings: Warnings) -> Mapping[str, DeclaredNetwork]:
     """Return the networks by their keys in the file, with `default` among them. Raises InvalidStackFile."""
     node = top.get("networks")
-    is_nothing = isinstance(node, Sequence) and not node.items
-    section = Section(Table({}, {}, top.location), "networks") if is_nothing else top.section("networks")
+    is_empty = isinstance(node, Sequence) and not node.items
+    section = Section(Table({}, {}, top.location), "networks") if is_empty else top.section("networks")
     declared = {}
     for key in dict.fromkeys((*section.table.entries, DEFAULT)):
         entry = section.section(key)
         entry.check_keys(NETWORK, warnings)
-        is_external, older_name = _external(entry, warnings)
-        name = entry.text("name") or older_name or (key if is_external else f"{stack}_{key}")
+        is_external, legacy_name = _external(entry, warnings)
+        name = entry.text("name") or legacy_name or (key if is_external else f"{stack}_{key}")
         declared[key] = DeclaredNetwork(name, is_external, entry, section.table.keys.get(key, top.location))
     return declared
 
@@ -80,7 +80,7 @@ def specs_of(
 ) -> tuple[NetworkSpec, ...]:
     """Return the networks in `used` that the stack creates. Raises InvalidStackFile."""
     specs: dict[str, NetworkSpec] = {}
-    for network in (each for key, each in declared.items() if key in used):
+    for network in (item for key, item in declared.items() if key in used):
         if network.is_external:
             _ignore_definition(network.entry, warnings)
             continue
@@ -92,7 +92,7 @@ def specs_of(
 
 
 def expected_spec(network: DeclaredNetwork) -> NetworkSpec:
-    """Return whether the file expects an external network to be internal or encrypted. Raises InvalidStackFile."""
+    """Return a spec that says if an external network must be internal or encrypted. Raises InvalidStackFile."""
     options = {ENCRYPTED_OPTION: ""} if ENCRYPTED_OPTION in texts_by_name(network.entry, "driver_opts") else {}
     return NetworkSpec(name=network.name, internal=network.entry.flag("internal"), options=options)
 

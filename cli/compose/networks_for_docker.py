@@ -1,4 +1,4 @@
-"""Rewrite the top-level `networks:` so that `docker stack deploy` accepts them and pyswarm reads them the same.
+"""Rewrite the top-level `networks:` so that `docker stack deploy` accepts them and they mean the same to pyswarm.
 
 Docker's schema has fewer network keys than Compose. Keys that it would reject move to `x-` keys, which Docker ignores
 and networks.py reads.
@@ -16,46 +16,50 @@ def with_networks_for_docker(top: Table) -> Table:
     networks = top.entries.get("networks")
     if not isinstance(networks, Table):
         return (
-            _only(top, lambda key: key != "networks") if isinstance(networks, Sequence) and not networks.items else top
+            _filter_keys(top, lambda key: key != "networks")
+            if isinstance(networks, Sequence) and not networks.items
+            else top
         )
     entries = {key: _network(node) if isinstance(node, Table) else node for key, node in networks.entries.items()}
-    return _with(top, {"networks": _with(networks, entries)})
+    return _with_entries(top, {"networks": _with_entries(networks, entries)})
 
 
 def _network(network: Table) -> Table:
-    given = {key: node for key, node in network.entries.items() if not (isinstance(node, Scalar) and node.is_null)}
+    non_null = {key: node for key, node in network.entries.items() if not (isinstance(node, Scalar) and node.is_null)}
     changed: dict[str, Node] = {}
-    if isinstance(driver := given.get("driver"), Scalar) and driver.text == BRIDGE:
+    if isinstance(driver := non_null.get("driver"), Scalar) and driver.text == BRIDGE:
         changed["driver"] = Scalar(OVERLAY, driver.location)
-    if isinstance(options := given.get("driver_opts"), Table):
-        overlay_options = _only(options, lambda name: not name.startswith(BRIDGE_OPTIONS))
+    if isinstance(options := non_null.get("driver_opts"), Table):
+        overlay_options = _filter_keys(options, lambda name: not name.startswith(BRIDGE_OPTIONS))
         empty = {
             name: Scalar("", n.location, False)
             for name, n in overlay_options.entries.items()
             if isinstance(n, Scalar) and n.is_null
         }
-        changed["driver_opts"] = _with(overlay_options, empty)
-    if "enable_ipv6" in given:
-        changed[FOR_DOCKER["enable_ipv6"]] = given["enable_ipv6"]
-    if isinstance(ipam := given.get("ipam"), Table) and (plain := _subnets_alone(ipam)) is not None:
+        changed["driver_opts"] = _with_entries(overlay_options, empty)
+    if "enable_ipv6" in non_null:
+        changed[FOR_DOCKER["enable_ipv6"]] = non_null["enable_ipv6"]
+    if isinstance(ipam := non_null.get("ipam"), Table) and (plain := _docker_ipam(ipam)) is not None:
         changed |= {"ipam": plain, FOR_DOCKER["ipam"]: ipam}
-    return _with(_only(network, lambda key: key in given and not key.startswith("enable_ipv")), changed)
+    return _with_entries(
+        _filter_keys(network, lambda key: key in non_null and not key.startswith("enable_ipv")), changed
+    )
 
 
-def _subnets_alone(ipam: Table) -> Table | None:
+def _docker_ipam(ipam: Table) -> Table | None:
     """Return `ipam` with only the keys that Docker accepts; None if it has no others."""
     config = ipam.entries.get("config")
     items = config.items if isinstance(config, Sequence) else ()
     tables = [item for item in items if isinstance(item, Table)]
     if ipam.entries.keys() <= {"driver", "config"} and all(item.entries.keys() <= {"subnet"} for item in tables):
         return None
-    subnets = Sequence(tuple(_only(item, lambda key: key == "subnet") for item in tables), ipam.location)
-    return _with(_only(ipam, lambda key: key == "driver"), {"config": subnets})
+    subnets = Sequence(tuple(_filter_keys(item, lambda key: key == "subnet") for item in tables), ipam.location)
+    return _with_entries(_filter_keys(ipam, lambda key: key == "driver"), {"config": subnets})
 
 
-def _only(table: Table, is_kept: Callable[[str], bool]) -> Table:
+def _filter_keys(table: Table, is_kept: Callable[[str], bool]) -> Table:
     return Table({key: node for key, node in table.entries.items() if is_kept(key)}, table.keys, table.location)
 
 
-def _with(table: Table, entries: Mapping[str, Node]) -> Table:
+def _with_entries(table: Table, entries: Mapping[str, Node]) -> Table:
     return Table({**table.entries, **entries}, {**dict.fromkeys(entries, table.location), **table.keys}, table.location)

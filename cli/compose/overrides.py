@@ -1,6 +1,6 @@
 """Drop the list entries of a merged tree that a later file overrides.
 
-Whether two ports, mounts, secrets or configs are the same shows only after parsing them, so each section's parser does
+Whether two ports, mounts, secrets or configs match is known only after parsing them, so each section's parser does
 this itself when building services. This module does it on the tree, so that it can be written as one file.
 """
 
@@ -21,10 +21,10 @@ Keys = Iterable[Hashable]
 
 def without_overridden(top: Table) -> Table:
     """Return the merged tree without the overridden entries in the lists of each service and companion."""
-    return map_container_tables(top, lambda section: _service(section.table))
+    return map_container_tables(top, lambda section: _drop_overridden(section.table))
 
 
-def _service(service: Table) -> Table:
+def _drop_overridden(service: Table) -> Table:
     entries = dict(service.entries)
     for key, (keys_of, is_replaced) in _LISTS.items():
         node = entries.get(key)

@@ -47,10 +47,10 @@ _NOTHING_UNREAD = UnreadVariables()
 class StackFile(Struct, frozen=True):
     """The services in file order, the secrets, configs and networks to create, and warnings for the author.
 
-    `external_networks` must already exist; each comes with the position that names it. `implies_networks`: the files
-    have no `networks`. `document` is the merged files, with their positions. `on_default_network` are the services
-    that name no network. `expected_networks` tell which of the external ones must be internal or encrypted.
-    `restricted_ports` are by the services' full names.
+    `external_networks` must already exist; each comes with the position that names it. `implies_networks` is true if
+    the files have no `networks`. `document` is the merged tree, with positions. `on_default_network` has the services
+    that list no network. `expected_networks` says which external networks must be internal or encrypted.
+    `restricted_ports` is keyed by the services' full names.
     """
 
     services: tuple[ServiceSpec, ...]
@@ -97,11 +97,11 @@ def parse_stack(
     try:
         return _stack_of(top, stack, environment, unread, read_text, folder, warnings)
     except InvalidStackFile as error:
-        raise _with_unset(error, interpolation) from error
+        raise _with_unset_hint(error, interpolation) from error
 
 
 def parse_tree(tree: Table, *, stack: str) -> StackFile:
-    """As `parse_stack`, for a tree that was built and not read. It has no variables and refers to no files."""
+    """Like `parse_stack`, for a generated tree, which has no variables and refers to no files."""
     check_stack_name(stack)
     return _stack_of(Section(tree, ""), stack, {}, _NOTHING_UNREAD, _no_file_access, "", Warnings())
 
@@ -146,7 +146,7 @@ def _stack_of(
     )
 
 
-def _with_unset(error: InvalidStackFile, interpolation: Interpolation) -> InvalidStackFile:
+def _with_unset_hint(error: InvalidStackFile, interpolation: Interpolation) -> InvalidStackFile:
     """Mention unset variables, because one of them may have caused the error."""
     names = ", ".join(sorted({name for name, _ in interpolation.unset}))
     if not names:
@@ -166,7 +166,7 @@ def merged_text(
     interpolation = None if environment is None else Interpolation(environment)
     tree = with_networks_for_docker(without_overridden(reduce(merge_tables, _documents(files, interpolation))))
     if environment is not None:
-        tree = map_container_tables(tree, lambda each: with_env_files_inlined(each, environment, read_text))
+        tree = map_container_tables(tree, lambda section: with_env_files_inlined(section, environment, read_text))
     return text_of(tree, has_variables=interpolation is None)
 
 
@@ -189,7 +189,7 @@ def _documents(files: Sequence[tuple[str, str]], interpolation: Interpolation | 
     documents = [parse_document(text, name) for name, text in files]
     if interpolation is None:
         return documents
-    interpolated = [_interpolated(each, interpolation) for each in documents]
+    interpolated = [_interpolated(document, interpolation) for document in documents]
     interpolation.check_required()
     return interpolated
 

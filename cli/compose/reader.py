@@ -112,9 +112,9 @@ class Section:
             return default
         node = self.table.entries[key]
         if not isinstance(node, Scalar) or node.text not in choices:
-            known = ", ".join(choices)
+            expected = ", ".join(choices)
             guess = did_you_mean(node.text, choices) if isinstance(node, Scalar) else ""
-            raise self.type_error(key, node, f"one of {known}", guess)
+            raise self.type_error(key, node, f"one of {expected}", guess)
         return choices[node.text]
 
     def integer(self, key: str, default: int = 0, *, least: int = 0) -> int:
@@ -172,7 +172,7 @@ class Section:
             raise failure(node.location, f"{self.name(key)}: {error.message}", error.remedy) from error
 
     def words(self, key: str) -> tuple[str, ...]:
-        """Return a command: a list as it is, a line split as a shell would."""
+        """Return a command: a list unchanged, or a string split into words as by a shell."""
         node = self.get(key)
         if node is None:
             return ()
@@ -207,7 +207,7 @@ class Section:
         for item in node.items:
             name, equals, value = self.text_of(key, item).partition("=")
             if not name and not equals:
-                continue  # what `${DEBUG:+LEVEL=debug}` leaves
+                continue  # an empty entry, as left by `${DEBUG:+LEVEL=debug}`
             if not name:
                 raise self.type_error(key, item, "NAME=value")
             pairs.append((name, value if equals else None, item.location))
@@ -240,14 +240,14 @@ def describe(node: Node) -> str:
 def did_you_mean(word: str, known: Iterable[str]) -> str:
     """Return a remedy naming the nearest known word, or all of them when none is near and they are few."""
     candidates = sorted(known)
-    near = get_close_matches(word.lower(), candidates, n=1, cutoff=0.6)
-    if near:
-        return f"Did you mean {near[0]}?"
+    matches = get_close_matches(word.lower(), candidates, n=1, cutoff=0.6)
+    if matches:
+        return f"Did you mean {matches[0]}?"
     return f"Valid here: {', '.join(candidates)}." if len(candidates) <= 30 else "Remove it, or check its spelling."
 
 
 def _seconds(duration: str) -> float:
-    """Compose also knows weeks and days, as in `1w2d12h`."""
+    """Parse a duration. Compose also accepts weeks and days, as in `1w2d12h`."""
     match = _WEEKS_AND_DAYS.match(duration)
     if match is None or not match[0]:
         return parse_duration(duration)

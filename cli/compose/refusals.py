@@ -1,4 +1,4 @@
-"""Point the managers' refusals of a stack (common/specs/refusals.py) at the lines of its files (pure)."""
+"""Add file positions to the managers' refusals of a stack (common/specs/refusals.py). Pure."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -49,17 +49,17 @@ def locating_refusals(document: Table | None, stack: str) -> Iterator[None]:
     except PermissionDenied as error:
         if document is None:
             raise
-        lines = (_located(line, document, stack) for line in error.message.splitlines())
+        lines = (_with_position(line, document, stack) for line in error.message.splitlines())
         raise PermissionDenied("\n".join(lines), remedy=error.remedy, reason=error.reason) from error
 
 
-def _located(line: str, document: Table, stack: str) -> str:
+def _with_position(line: str, document: Table, stack: str) -> str:
     refusal = parse_refusal(line)
     section = None if refusal is None else document.entries.get(f"{refusal.kind}s")
     if refusal is None or not isinstance(section, Table):
         return line
     for key, entry in section.entries.items():
-        name = _at(entry, "name")
+        name = _lookup(entry, "name")
         default = stack_service_name(stack, key) if refusal.kind == "service" else f"{stack}_{key}"
         if refusal.name == (name[1].text if name and isinstance(name[1], Scalar) else default):
             position = _companion_position(entry, refusal, stack) or _position(entry, refusal, stack)
@@ -79,7 +79,7 @@ def _companion_position(service: Node, refusal: Refusal, stack: str) -> FilePosi
 def _position(entry: Node, refusal: Refusal, stack: str) -> FilePosition | None:
     """Return the position of the list item that the refusal quotes, or else of the field's key."""
     paths = _KEYS.get(refusal.field, (refusal.field.rpartition(".")[2],))
-    keys = [key for path in paths if (key := _at(entry, path)) is not None]
+    keys = [key for path in paths if (key := _lookup(entry, path)) is not None]
     quoted = {word.partition("/")[0] or word for word in refusal.message.split()}
     items = (item for _, node in keys if isinstance(node, Sequence) for item in node.items)
     for item in items:
@@ -89,12 +89,12 @@ def _position(entry: Node, refusal: Refusal, stack: str) -> FilePosition | None:
     return keys[0][0] if keys else None
 
 
-def _at(node: Node, path: str) -> tuple[FilePosition, Node] | None:
+def _lookup(node: Node, path: str) -> tuple[FilePosition, Node] | None:
     """Return the position of the key at a dotted path, and its value."""
     key, _, rest = path.partition(".")
     if not isinstance(node, Table) or key not in node.entries:
         return None
-    return _at(node.entries[key], rest) if rest else (node.keys[key], node.entries[key])
+    return _lookup(node.entries[key], rest) if rest else (node.keys[key], node.entries[key])
 
 
 def _first_value(item: Node) -> str:

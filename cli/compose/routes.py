@@ -50,7 +50,7 @@ def is_route(node: Node) -> bool:
 
 
 def read_route(node: Node, path: str, warnings: Warnings) -> Route:
-    """Return an entry for which `is_route` holds, with its certificate as the file names it."""
+    """Parse an entry for which `is_route` is true. The certificate keeps its name from the file."""
     if isinstance(node, Table):
         return _long_route(Section(node, path), warnings)
     assert isinstance(node, Scalar)

@@ -43,10 +43,10 @@ class DeclaredPayloads(Struct, frozen=True):
 
 
 def declared_payloads(
-    top: Section, what: PayloadKind, *, stack: str, environment: Mapping[str, str], warnings: Warnings
+    top: Section, kind: PayloadKind, *, stack: str, environment: Mapping[str, str], warnings: Warnings
 ) -> DeclaredPayloads:
     """Return the top-level definitions. Raises InvalidStackFile."""
-    section = top.section(what)
+    section = top.section(kind)
     names, to_create = {}, []
     for key in section.table.entries:
         entry = section.section(key)
@@ -70,7 +70,7 @@ def _external(entry: Section) -> tuple[bool, str]:
 
 
 def _ignore_sources(entry: Section, warnings: Warnings) -> None:
-    """A later file often makes a secret external that the first one reads from a file."""
+    """Warn instead of failing: a later file often marks a secret as external that the first reads from a file."""
     for key in (*_SOURCES, "template_driver"):
         if entry.get(key) is not None:
             entry.ignore(key, "an external one keeps its stored content", warnings)
@@ -78,23 +78,23 @@ def _ignore_sources(entry: Section, warnings: Warnings) -> None:
 
 def _stack_data(entry: Section, name: str, stack: str, environment: Mapping[str, str]) -> StackData:
     labels = {**{label: value or "" for label, value, _ in entry.pairs("labels")}, STACK_LABEL: stack}
-    given = [key for key in _SOURCES if entry.get(key) is not None]
-    if len(given) != 1:
-        problem = "no file, content or environment" if not given else f"both {given[0]} and {given[1]}"
+    sources = [key for key in _SOURCES if entry.get(key) is not None]
+    if len(sources) != 1:
+        problem = "no file, content or environment" if not sources else f"both {sources[0]} and {sources[1]}"
         raise failure(entry.location, f"{entry.path} has {problem}", "Write file: PATH, or external: true.")
-    if given == ["file"]:
+    if sources == ["file"]:
         return StackData(name, labels, entry.location, file=entry.text("file"))
-    if given == ["content"]:
+    if sources == ["content"]:
         return StackData(name, labels, entry.location, content=entry.text("content").encode())
-    if given == ["content_base64"]:
-        return StackData(name, labels, entry.location, content=entry.parsed("content_base64", _decoded, b""))
+    if sources == ["content_base64"]:
+        return StackData(name, labels, entry.location, content=entry.parsed("content_base64", _decode_base64, b""))
     variable = entry.text("environment")
     if variable not in environment:
         raise failure(entry.location, f"{entry.path}: variable {variable} is not set", "Set it, or use file: PATH.")
     return StackData(name, labels, entry.location, content=environment[variable].encode())
 
 
-def _decoded(encoded: str) -> bytes:
+def _decode_base64(encoded: str) -> bytes:
     """Decode base64, which may be wrapped into lines. The error does not quote it, since it may be a secret."""
     try:
         return base64.b64decode("".join(encoded.split()), validate=True)
@@ -116,25 +116,25 @@ def configs_used(service: Section, declared: DeclaredPayloads, warnings: Warning
 
 
 def _uses(
-    service: Section, what: PayloadKind, declared: DeclaredPayloads, warnings: Warnings
+    service: Section, kind: PayloadKind, declared: DeclaredPayloads, warnings: Warnings
 ) -> tuple[tuple[str, FileTarget], ...]:
-    entries = [(node, _use(service, what, node, declared, warnings)) for node in service.items(what)]
+    entries = [(node, _use(service, kind, node, declared, warnings)) for node in service.items(kind)]
     # A later file's entry replaces an earlier one with the same source or the same target.
     return latest_of(entries, lambda use: (("source", use[0]), ("target", use[1].name)))
 
 
 def _use(
-    service: Section, what: PayloadKind, node: Node, declared: DeclaredPayloads, warnings: Warnings
+    service: Section, kind: PayloadKind, node: Node, declared: DeclaredPayloads, warnings: Warnings
 ) -> tuple[str, FileTarget]:
     if not isinstance(node, Table):
-        key = service.text_of(what, node)
+        key = service.text_of(kind, node)
         # The file name is the key in the stack file, not the name in the cluster.
-        return declared_name(service.name(what), what, node, key, declared), FileTarget(name=key)
-    use = Section(node, service.name(what))
+        return declared_name(service.name(kind), kind, node, key, declared), FileTarget(name=key)
+    use = Section(node, service.name(kind))
     use.check_keys(PAYLOAD_USE, warnings)
     key = use.text("source")
     if not key:
-        raise failure(node.location, f"{use.path} has no source", f"Set source to one of the file's {what}.")
+        raise failure(node.location, f"{use.path} has no source", f"Set source to one of the file's {kind}.")
     default = FileTarget()
     target = FileTarget(
         name=use.text("target") or key,
@@ -144,16 +144,16 @@ def _use(
         in_place=use.choice("propagation", {"rolling": False, "in-place": True}, default.in_place),
         signal=use.text("signal"),
     )
-    return declared_name(service.name(what), what, node, key, declared), target
+    return declared_name(service.name(kind), kind, node, key, declared), target
 
 
-def declared_name(path: str, what: PayloadKind, node: Node, key: str, declared: DeclaredPayloads) -> str:
+def declared_name(path: str, kind: PayloadKind, node: Node, key: str, declared: DeclaredPayloads) -> str:
     """Return the name in the cluster of the entry `key`, which `node` at `path` refers to. Raises InvalidStackFile."""
     if key not in declared.names:
         raise failure(
             node.location,
-            f'{path}: "{key}" is not defined in the top-level {what}',
-            did_you_mean(key, declared.names) if declared.names else f"Declare it under {what}: at the top level.",
+            f'{path}: "{key}" is not defined in the top-level {kind}',
+            did_you_mean(key, declared.names) if declared.names else f"Declare it under {kind}: at the top level.",
         )
     return declared.names[key]
 

@@ -53,20 +53,20 @@ _NUMBERS_AND_FLAGS = frozenset(
         for key in ("limits.pids", "reservations.generic_resources.*.discrete_resource_spec.value")
     }
 )
-_WITH_NAMES = frozenset(
+_USER_NAMED_MAPPINGS = frozenset(
     {"services", "networks", "volumes", "secrets", "configs"}
     | {f"{_SERVICE}.{key}" for key in ("ulimits", "networks", "networks.*.port_map", "sidecars")}
     | {f"{_SERVICE}.{key}.headers" for key in ("healthcheck", "readiness")}
 )
-_WRITTEN_AS = {
+_PATH_ALIASES = {
     f"{_SERVICE}.pre_start.*": _SERVICE,
     f"{_SERVICE}.sidecars.*": _SERVICE,
     f"{_SERVICE}.resources": f"{_SERVICE}.deploy.resources",
 }
 """A companion's keys have the types of a service's."""
-_OF_ANY_TYPE = ("environment", "labels", "sysctls", "extra_hosts", "options", "driver_opts", "ports", "expose", "args")
+_UNTYPED = ("environment", "labels", "sysctls", "extra_hosts", "options", "driver_opts", "ports", "expose", "args")
 """Sections and lists whose entries may be texts or numbers."""
-_NOT_FOR_DOCKER = frozenset(
+_REJECTED_BY_DOCKER = frozenset(
     {"name", "version", f"{_SERVICE}.attach", f"{_SERVICE}.develop"}
     | {f"{_SERVICE}.ports.*.{key}" for key in ("app_protocol", "host_ip", "name")}
 )
@@ -74,18 +74,18 @@ _NOT_FOR_DOCKER = frozenset(
 
 
 def text_of(tree: Node, *, has_variables: bool) -> str:
-    """Return the tree as a document of its own, with aliases written out.
+    """Return the tree as a standalone document, with aliases expanded.
 
     After interpolation every dollar sign is literal, so it is doubled.
     """
     dollar = "$" if has_variables else "$$"
-    made: str = yaml.serialize(_node(tree, dollar, ""), Dumper=yaml.SafeDumper, width=120, allow_unicode=True)
-    return made
+    text: str = yaml.serialize(_node(tree, dollar, ""), Dumper=yaml.SafeDumper, width=120, allow_unicode=True)
+    return text
 
 
 def _node(tree: Node, dollar: str, path: str, key: str = "") -> yaml.Node:
     """`path` leads to the node, with a star for each name that the author chose and each index in a list."""
-    path = _WRITTEN_AS.get(path, path)
+    path = _PATH_ALIASES.get(path, path)
     if isinstance(tree, Scalar):
         scalar = _scalar(_typed(tree, path).replace("$", dollar), is_plain=_is_plain(tree, path))
         if scalar.style and "#" in tree.text and key in COMMANDS:
@@ -95,23 +95,23 @@ def _node(tree: Node, dollar: str, path: str, key: str = "") -> yaml.Node:
         items = [_node(item, dollar, f"{path}.*") for item in tree.items]
         return yaml.SequenceNode(_LIST, items, flow_style=False)
     entries = [
-        (_scalar(name, is_plain=False), _node(value, dollar, below, name))
-        for name, value, below in _entries(tree, path)
+        (_scalar(name, is_plain=False), _node(value, dollar, subpath, name))
+        for name, value, subpath in _entries(tree, path)
     ]
     return yaml.MappingNode(_MAP, entries, flow_style=False)
 
 
 def _entries(table: Table, path: str) -> Iterator[tuple[str, Node, str]]:
     """Yield (key, value, path), omitting empty non-string values where Docker requires a string."""
-    has_names = path in _WITH_NAMES
-    is_checked = path.startswith("services.") and path.rpartition(".")[2] not in _OF_ANY_TYPE
+    has_names = path in _USER_NAMED_MAPPINGS
+    is_checked = path.startswith("services.") and path.rpartition(".")[2] not in _UNTYPED
     for key, value in table.entries.items():
-        below = "x" if not path and key.startswith("x-") else f"{path}.{'*' if has_names else key}".lstrip(".")
-        is_nothing = is_checked and not has_names and isinstance(value, Scalar) and value.is_null
-        if below == f"{_SERVICE}.depends_on" and has_conditions(value):
+        subpath = "x" if not path and key.startswith("x-") else f"{path}.{'*' if has_names else key}".lstrip(".")
+        is_omitted = is_checked and not has_names and isinstance(value, Scalar) and value.is_null
+        if subpath == f"{_SERVICE}.depends_on" and has_conditions(value):
             yield CONDITIONS_KEY, value, "x"
-        if not is_nothing and below not in _NOT_FOR_DOCKER:
-            yield key, names_alone(value) if below == f"{_SERVICE}.depends_on" else value, below
+        if not is_omitted and subpath not in _REJECTED_BY_DOCKER:
+            yield key, names_alone(value) if subpath == f"{_SERVICE}.depends_on" else value, subpath
 
 
 def _typed(scalar: Scalar, path: str) -> str:
@@ -135,7 +135,7 @@ def _is_boolean_text(scalar: Scalar, path: str) -> bool:
     return (
         is_boolean(scalar)
         and not path.startswith("x.")
-        and any(part in _OF_ANY_TYPE for part in path.split("."))
+        and any(part in _UNTYPED for part in path.split("."))
         and path not in _NUMBERS_AND_FLAGS
     )
 
@@ -143,8 +143,8 @@ def _is_boolean_text(scalar: Scalar, path: str) -> bool:
 def _is_plain(scalar: Scalar, path: str) -> bool:
     if path in _NUMBERS_AND_FLAGS:
         return "$" not in scalar.text
-    is_free = not path.startswith("services.") or any(part in _OF_ANY_TYPE for part in path.split("."))
-    return scalar.is_plain and (is_free or scalar.is_null) and not _is_boolean_text(scalar, path)
+    is_untyped = not path.startswith("services.") or any(part in _UNTYPED for part in path.split("."))
+    return scalar.is_plain and (is_untyped or scalar.is_null) and not _is_boolean_text(scalar, path)
 
 
 def _scalar(text: str, *, is_plain: bool) -> yaml.ScalarNode:

@@ -1,4 +1,4 @@
-"""Commands for a backup target's contents: `volume target browse|restore` and `volume protect|unprotect|restore-file`."""
+"""`pyswarm volume target browse` and `restore`, and `volume protect`, `unprotect` and `restore-file`."""
 
 import os
 import sys

@@ -14,36 +14,36 @@ from collections.abc import Sequence
 COMMANDS = frozenset({"command", "entrypoint"})
 
 
-def without_comments(text: str, written: Sequence[str]) -> str:
-    """Return a block's text without such lines; `written` has the block's lines as they appear in the file."""
-    if not any(line.lstrip().startswith("#") for line in written):
+def without_comments(text: str, source_lines: Sequence[str]) -> str:
+    """Return a block's text without its comment lines. `source_lines` are its lines as they appear in the file."""
+    if not any(line.lstrip().startswith("#") for line in source_lines):
         return text
     parts = []
     position = 0
     quote = ""
-    for line in map(str.strip, written):
-        at = text.find(line, position)
-        if at < 0:
+    for line in map(str.strip, source_lines):
+        start = text.find(line, position)
+        if start < 0:
             break
         if line.startswith("#") and not quote:
-            parts.append(text[position:at])
+            parts.append(text[position:start])
         else:
-            parts.append(text[position : at + len(line)])
+            parts.append(text[position : start + len(line)])
             quote = _open_quote(line, quote)
-        position = at + len(line)
+        position = start + len(line)
     return "".join((*parts, text[position:]))
 
 
 def _open_quote(line: str, quote: str) -> str:
     """Return the quotation mark that is still open at the end of the line, "" for none."""
     is_escaped = False
-    for letter in line:
+    for char in line:
         if is_escaped:
             is_escaped = False
-        elif letter == "\\" and quote != "'":
+        elif char == "\\" and quote != "'":
             is_escaped = True
         elif quote:
-            quote = "" if letter == quote else quote
-        elif letter in "'\"":
-            quote = letter
+            quote = "" if char == quote else quote
+        elif char in "'\"":
+            quote = char
     return quote

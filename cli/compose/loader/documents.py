@@ -1,6 +1,6 @@
 """Parse the text of a Compose file or of Kubernetes manifests, whether it is YAML or JSON.
 
-The two differ where their own tools do. A Compose file is one document without duplicate keys. Manifests are any number
+Each follows the rules of its own tool. A Compose file is one document without duplicate keys. Manifests are any number
 of documents, and the last of duplicate keys wins, as in kubectl: public charts print such keys.
 """
 
@@ -75,7 +75,7 @@ def _parse(
 
 
 def _check_separated(roots: list[Node], earlier: dict[FilePosition, FilePosition]) -> None:
-    """Refuse two objects in one document, of which the first would be lost. `earlier` is keyed by duplicate keys."""
+    """Refuse two objects in one document: the first would be lost. `earlier` maps duplicates to first positions."""
     for root in roots:
         if isinstance(root, Table) and all(root.keys.get(key) in earlier for key in ("kind", "metadata")):
             kind = root.keys["kind"]

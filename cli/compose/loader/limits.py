@@ -11,7 +11,7 @@ DEPTH_MAX = 64
 VALUES_MAX = 1_500_000
 """The limit for one file, once every alias is expanded."""
 ALIASED_VALUES_MAX = 100_000
-"""What aliases may add to one document."""
+"""The maximum number of values that aliases may add to one document."""
 
 
 def too_large(location: FilePosition, limit: int, unit: str) -> InvalidStackFile:

@@ -55,7 +55,7 @@ class YamlParser:
         """Return each document with the position of its start. Raises InvalidStackFile."""
         text = self._text
         try:
-            # The parser in C: the one in Python takes 20 times as long, and fails on a tab after a value.
+            # Use the C parser: the Python one takes 20 times as long, and fails on a tab after a value.
             loader = yaml.CSafeLoader(text)
         except UnicodeEncodeError as error:
             raise self._unreadable(error.start) from error
@@ -192,18 +192,18 @@ class YamlParser:
         )
 
     def _remedy(self, location: FilePosition, default: str) -> str:
-        near = self._lines[max(location.line - 2, 0) : location.line]
-        line = near[-1] if near else ""
+        nearby = self._lines[max(location.line - 2, 0) : location.line]
+        line = nearby[-1] if nearby else ""
         if "\t" in line[: len(line) - len(line.lstrip())]:
             return "YAML is indented with spaces: replace the tab."
-        # YAML reads it as a value that continues on the next line
-        if any("\N{NO-BREAK SPACE}" in each for each in near):
+        # YAML reads a no-break space as a value that continues on the next line.
+        if any("\N{NO-BREAK SPACE}" in text for text in nearby):
             return "This is a no-break space, not an ASCII space: replace it with a normal space."
         if line.startswith("```"):
             return "Remove the lines with ```: they belong to the page that the file was copied from."
-        if any(each.lstrip().startswith(("//", "/*")) for each in (*self._lines[:1], *near)):
+        if any(text.lstrip().startswith(("//", "/*")) for text in (*self._lines[:1], *nearby)):
             return "Remove the comment: JSON has no comments, and YAML's begin with #."
-        if any("{{" in each and _HELM_ACTION.search(each) for each in near):
+        if any("{{" in text and _HELM_ACTION.search(text) for text in nearby):
             return "If this is a Helm template, render it first: `helm template NAME CHART`."
         return default
 
