@@ -62,7 +62,7 @@ class NodeDaemons:
 
     @property
     def all(self) -> tuple[Daemon, ...]:
-        # A Docker API server that waits for its first client is not missing.
+        # Omit the Docker API server while it waits for its first client, so that it is not reported as missing.
         is_expected = self.engine.process is not None or self.watchdog.problem_of(self.engine)
         engines = (self.engine,) if is_expected else ()
         return (self.runtime, self.worker, self.agent, self.manager, self.names, *engines)
@@ -123,7 +123,7 @@ class NodeDaemons:
         process.signal(signal.SIGUSR1)
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await _first_of(self.has_left, self.worker.has_ended)
+                await _wait_for_any(self.has_left, self.worker.has_ended)
         return self.has_left.is_set()
 
     async def start_and_join(self, record: NodeRecord, report: ReportProgress, *, remedy: str) -> None:
@@ -136,14 +136,14 @@ class NodeDaemons:
         if record.is_manager:
             await self.until_member(report, remedy=remedy)
         await report("waiting for the agent's first session")
-        await self._until_up(self.task_daemon, self.has_session, what="the agent's first session", remedy=remedy)
+        await self._wait_until_up(self.task_daemon, self.has_session, what="the agent's first session", remedy=remedy)
         if is_restarted:
-            await _until_listening(self._paths.runtime_socket)
+            await _wait_until_listening(self._paths.runtime_socket)
 
     async def until_member(self, report: ReportProgress, *, remedy: str = "") -> None:
         """Wait until the manager is a member. Raises Locked when it turns out to be locked."""
         await report("waiting for the manager")
-        await self._until_up(self.manager, self.has_joined, what="the manager", remedy=remedy)
+        await self._wait_until_up(self.manager, self.has_joined, what="the manager", remedy=remedy)
 
     async def unlock(self, key: str, report: ReportProgress) -> None:
         """Start the locked manager with a key, which is kept for its next starts if it is the right one."""
@@ -160,7 +160,7 @@ class NodeDaemons:
         if self.manager.is_supervised and not self.has_joined.is_set():
             with suppress(TimeoutError):
                 async with asyncio.timeout(SETTLE_SECONDS):
-                    await _first_of(self.has_joined, self.manager.locked)
+                    await _wait_for_any(self.has_joined, self.manager.locked)
         if not self.manager.locked.is_set():
             raise FailedPrecondition("swarm is not locked", remedy="Nothing needs to be done.")
 
@@ -191,10 +191,10 @@ class NodeDaemons:
         self.manager.unlock_keys = ()
         shutil.rmtree(self._paths.manager, ignore_errors=True)
 
-    async def _until_up(self, daemon: Daemon, event: asyncio.Event, *, what: str, remedy: str) -> None:
-        """Like `_until_ready`, but report a full disk instead of the daemon's log, which would be truncated."""
+    async def _wait_until_up(self, daemon: Daemon, event: asyncio.Event, *, what: str, remedy: str) -> None:
+        """Like `_wait_until_ready`, but report a full disk instead of the daemon's log, which would be truncated."""
         try:
-            await _until_ready(daemon, event, what=what, remedy=remedy, daemons=self)
+            await _wait_until_ready(daemon, event, what=what, remedy=remedy, daemons=self)
         except Unavailable as error:
             if (full := full_disk(self._paths)) is None:
                 raise
@@ -203,16 +203,16 @@ class NodeDaemons:
     async def _apply_new_settings(self) -> bool:
         """Stop the runtime if `config.toml` has changed since it started; return whether it had."""
         try:
-            is_old = self._paths.config_file.stat().st_mtime_ns > self._paths.settings_in_force.stat().st_mtime_ns
+            is_outdated = self._paths.config_file.stat().st_mtime_ns > self._paths.settings_in_force.stat().st_mtime_ns
         except FileNotFoundError:
-            return False  # there are no settings, or it is just reading them
-        if is_old:
+            return False  # there are no settings, or the runtime is reading them right now
+        if is_outdated:
             await self.engine.reload()
             await self.runtime.stop()
-        return is_old
+        return is_outdated
 
 
-async def _until_listening(socket: Path) -> None:
+async def _wait_until_listening(socket: Path) -> None:
     """Wait for a restarting runtime, for the command that follows `init` or `join`. A timeout is not an error."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_RESTART_SECONDS):
@@ -223,15 +223,17 @@ async def _until_listening(socket: Path) -> None:
                 await asyncio.sleep(POLL_SECONDS)  # the runtime does not notify pyswarmd
 
 
-async def _until_ready(daemon: Daemon, event: asyncio.Event, *, what: str, remedy: str, daemons: NodeDaemons) -> None:
+async def _wait_until_ready(
+    daemon: Daemon, event: asyncio.Event, *, what: str, remedy: str, daemons: NodeDaemons
+) -> None:
     """Wait for `event`. Raises Locked if the daemon is locked, and Unavailable on a timeout or crash loop."""
     async with asyncio.TaskGroup() as group:
-        outcome = group.create_task(_first_of(event, daemon.locked, daemon.fails))
+        outcome = group.create_task(_wait_for_any(event, daemon.locked, daemon.fails))
         timeout = group.create_task(until_idle_timeout(daemons.are_busy))
-        ended, waiting = await asyncio.wait({outcome, timeout}, return_when=asyncio.FIRST_COMPLETED)
-        for each in waiting:
-            each.cancel()
-    if outcome not in ended:
+        done, pending = await asyncio.wait({outcome, timeout}, return_when=asyncio.FIRST_COMPLETED)
+        for task in pending:
+            task.cancel()
+    if outcome not in done:
         problem, problem_remedy = daemons.problem if daemon is daemons.task_daemon else ("", "")
         log_tail = daemon.log_tail().strip()
         reason = problem or (
@@ -245,10 +247,8 @@ async def _until_ready(daemon: Daemon, event: asyncio.Event, *, what: str, remed
         )
     if daemon.fails.is_set() and not event.is_set():
         raise Unavailable(
-            (
-                f"{what} did not come up: {daemon.name} exits right after starting; its log ends "
-                f"with:\n{daemon.log_tail()}"
-            ),
+            f"{what} did not come up: {daemon.name} exits right after starting; its log ends "
+            f"with:\n{daemon.log_tail()}",
             remedy=f"See {daemon.log_file}. {remedy}".rstrip(),
         )
     if daemon.locked.is_set():
@@ -258,7 +258,7 @@ async def _until_ready(daemon: Daemon, event: asyncio.Event, *, what: str, remed
         raise Locked("the unlock key does not open this manager's state", remedy=WRONG_KEY_REMEDY)
 
 
-async def _first_of(*events: asyncio.Event) -> None:
+async def _wait_for_any(*events: asyncio.Event) -> None:
     """Wait until one of the events is set."""
     async with asyncio.TaskGroup() as group:
         waits = [group.create_task(event.wait()) for event in events]

@@ -30,12 +30,12 @@ def one_shot_runner(paths: NodePaths) -> OneShotRunner:
             stderr=asyncio.subprocess.PIPE,
             cwd="/",
         )
-        output, errors_text = await process.communicate(json.dumps(dict(options)).encode())
+        output, stderr = await process.communicate(json.dumps(dict(options)).encode())
         try:
             result: dict[str, Any] = json.loads(output)
         except ValueError as error:
-            text = errors_text.decode(errors="replace").strip().splitlines()
-            raise errors.Internal(f"{module} failed: {text[-1] if text else 'no output'}") from error
+            lines = stderr.decode(errors="replace").strip().splitlines()
+            raise errors.Internal(f"{module} failed: {lines[-1] if lines else 'no output'}") from error
         if not result.get("ok"):
             cls = _ERRORS.get(result.get("code", ""), errors.Internal)
             raise cls(result.get("message", "failed"), remedy=result.get("remedy"))

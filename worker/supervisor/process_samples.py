@@ -36,7 +36,7 @@ def sample_process(pid: int, *, at: float, heartbeat: int | None, socket: Socket
         socket=socket,
         cpu_seconds=stat.cpu_ticks / _TICKS_PER_SECOND,
         run_queue_seconds=sum(int(fields[1]) for fields in schedstats if fields) / 1e9,
-        has_runnable_thread=any(each is not None and each.state == "R" for each in map(read_stat, threads)),
+        has_runnable_thread=any(task is not None and task.state == "R" for task in map(read_stat, threads)),
         voluntary_switches=_counters(f"/proc/{pid}/status").get("voluntary_ctxt_switches", 0),
         disk_bytes=io.get("read_bytes", 0) + io.get("write_bytes", 0),
         resident_bytes=stat.field(_RESIDENT_PAGES_FIELD) * _PAGE_BYTES,

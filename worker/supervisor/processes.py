@@ -32,20 +32,22 @@ class Process:
         """Return the process that a pid file names if it still runs."""
         try:
             stored = json.loads(path.read_text())
-            named = cls(int(stored["pid"]), int(stored["start_ticks"]))
+            process = cls(int(stored["pid"]), int(stored["start_ticks"]))
         except (FileNotFoundError, ValueError, KeyError, TypeError):
             return None
-        return named if named.is_running else None
+        return process if process.is_running else None
 
     @classmethod
     def with_arguments(cls, *alternatives: Sequence[str], besides: "Process | None" = None) -> "Process | None":
         """Return a process of this user whose argument list is exactly one of these."""
-        wanted = [list(arguments) for arguments in alternatives]
-        return next(cls.matching(lambda arguments: arguments in wanted, besides=besides), None)
+        expected = [list(arguments) for arguments in alternatives]
+        return next(cls.matching(lambda arguments: arguments in expected, besides=besides), None)
 
     @classmethod
-    def matching(cls, accepts: Callable[[list[str]], bool], *, besides: "Process | None" = None) -> Iterator["Process"]:
-        """Yield this user's processes whose arguments, without the program, are accepted.
+    def matching(
+        cls, predicate: Callable[[list[str]], bool], *, besides: "Process | None" = None
+    ) -> Iterator["Process"]:
+        """Yield this user's processes whose arguments, without the program, satisfy `predicate`.
 
         Containers' processes are excluded by their namespaces, whatever their arguments.
         """
@@ -56,7 +58,7 @@ class Process:
             try:
                 arguments = os.fsdecode((entry / "cmdline").read_bytes()).split("\0")[1:-1]
                 if (
-                    accepts(arguments)
+                    predicate(arguments)
                     and entry.stat().st_uid == os.geteuid()
                     and (entry / "ns/pid").stat().st_ino == own_namespace
                     and (process := cls.of(int(entry.name))) is not None
@@ -75,7 +77,7 @@ class Process:
 
     @property
     def is_replaced(self) -> bool:
-        """Whether its pid is free or belongs to another process. Unlike `is_running`, a zombie still counts."""
+        """Whether its pid is free or belongs to another process. Unlike in `is_running`, a zombie counts as present."""
         stat = read_stat(self.pid)
         return stat is None or stat.start_ticks != self.start_ticks
 
@@ -147,11 +149,11 @@ async def readable(descriptor: int) -> None:
     loop = asyncio.get_running_loop()
     ready: asyncio.Future[None] = loop.create_future()
 
-    def mark() -> None:
+    def on_readable() -> None:
         if not ready.done():
             ready.set_result(None)
 
-    loop.add_reader(descriptor, mark)
+    loop.add_reader(descriptor, on_readable)
     try:
         await ready
     finally:

@@ -25,9 +25,7 @@ class Status:
 
 @dataclass(frozen=True)
 class NewNodeRequest:
-    """Base of the operations that make this machine a node. `options` is the whole request, from which the one-shot
-    command that creates the node's keys reads the other fields.
-    """
+    """Base of the operations that make this machine a node. `options` is the raw request, for the one-shot helper."""
 
     advertise_addr: str
     listen_addr: str
@@ -38,7 +36,7 @@ class NewNodeRequest:
 
 
 class Init(NewNodeRequest):
-    """Make a cluster."""
+    """Create a new cluster."""
 
 
 class Restore(NewNodeRequest):
@@ -55,7 +53,7 @@ class Join(NewNodeRequest):
 
 @dataclass(frozen=True)
 class ForceNewCluster:
-    """Make this manager the only one of its cluster. Without a `data_path_addr` it keeps the one it has."""
+    """Make this manager the only one of its cluster. An empty `data_path_addr` keeps the current one."""
 
     options: RawRequest
     data_path_addr: str = ""
@@ -91,7 +89,7 @@ class EndTasks:
 
 @dataclass(frozen=True)
 class Joined:
-    """The manager is a member of the consensus group and serves."""
+    """The manager has joined the Raft group and serves requests."""
 
 
 @dataclass(frozen=True)

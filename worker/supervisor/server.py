@@ -79,12 +79,12 @@ class SupervisorServer:
 
         progress = Progress(send_progress, lambda: self._membership.daemons.problem[0])
         async with asyncio.TaskGroup() as group:
-            reminding = group.create_task(progress.remind(), name="progress")
-            response = await self._outcome(line, progress.report)
-            reminding.cancel()
+            reminders = group.create_task(progress.remind(), name="progress")
+            response = await self._execute(line, progress.report)
+            reminders.cancel()
         return response
 
-    async def _outcome(self, line: bytes, report: ReportProgress) -> Response:
+    async def _execute(self, line: bytes, report: ReportProgress) -> Response:
         op = None
         try:
             raw = json.loads(line)

@@ -12,18 +12,18 @@ from pyswarm.common.heartbeat_timing import FIRST_SESSION_SECONDS, STARTUP_SECON
 POLL_SECONDS = 0.25
 
 REMINDER_SECONDS = 15.0
-"""CLI commands give up on a pyswarmd that sends nothing for several times as long."""
+"""Well below the time after which CLI commands give up on a silent pyswarmd."""
 
 
 async def until_idle_timeout(is_busy: Callable[[], bool]) -> float:
     """Return the elapsed seconds once the idle timeout or the overall limit is reached."""
     now = asyncio.get_running_loop().time
-    began, idle_seconds = now(), 0.0
-    while idle_seconds < FIRST_SESSION_SECONDS and now() - began < STARTUP_SECONDS_MAX:
+    started, idle_seconds = now(), 0.0
+    while idle_seconds < FIRST_SESSION_SECONDS and now() - started < STARTUP_SECONDS_MAX:
         await asyncio.sleep(POLL_SECONDS)
         # Count polls, not clock time: if this process is starved of CPU, so are the daemons.
         idle_seconds += 0.0 if is_busy() else POLL_SECONDS
-    return now() - began
+    return now() - started
 
 
 class Progress:
@@ -38,10 +38,10 @@ class Progress:
         await self._send(step)
 
     async def remind(self) -> None:
-        """Run until cancelled."""
+        """Repeat the last progress message periodically, until cancelled."""
         now = asyncio.get_running_loop().time
-        began = now()
+        started = now()
         while True:
             await asyncio.sleep(REMINDER_SECONDS)
             problem = self._problem()
-            await self._send(f"still {self._step} ({now() - began:.0f} s){': ' if problem else ''}{problem}")
+            await self._send(f"still {self._step} ({now() - started:.0f} s){': ' if problem else ''}{problem}")

@@ -70,8 +70,8 @@ def sole_manager(record: NodeRecord, *, advertise_addr: str, raft_id: str) -> No
 
 def readdressed(record: NodeRecord, address: str) -> NodeRecord:
     """The node has a new advertise address."""
-    own = _local_manager(record.node_id, address, record.port)
-    managers = tuple(own if manager.node_id == own.node_id else manager for manager in record.managers)
+    local = _local_manager(record.node_id, address, record.port)
+    managers = tuple(local if manager.node_id == local.node_id else manager for manager in record.managers)
     # A data path address that equalled the old advertise address follows it.
     data_path_addr = address if record.data_path_addr == record.advertise_addr != "" else record.data_path_addr
     return replace(record, advertise_addr=address, data_path_addr=data_path_addr, managers=managers)
@@ -98,7 +98,7 @@ def demoted(record: NodeRecord, promotions: int) -> NodeRecord:
 
 
 def promoted(record: NodeRecord, *, raft_id: str) -> NodeRecord:
-    """The node runs a manager that is to join the others."""
+    """The node runs a manager that will join the other managers."""
     others = [manager.addr for manager in record.managers if manager.node_id != record.node_id]
     return replace(record, role="manager", raft_id=raft_id, bootstrap=Bootstrap("join", others[0] if others else ""))
 

@@ -25,7 +25,7 @@ log = get_logger(__name__)
 LIMIT_FACTOR_MAX = 32.0
 LIMIT_FACTOR_RESET_SECONDS = 600.0
 """Each replacement for too much CPU time or too slow a start doubles those limits, so that a daemon with a lot of real
-work gets through it in the end. A process that runs for this long resets them."""
+work can eventually finish it. A process that runs for this long resets them."""
 
 _FAILED_STARTS_REPORTED = 2
 """The number of consecutive exits before readiness. `Daemon.fails` only notices quick exits."""
@@ -96,7 +96,7 @@ class DaemonMonitor:
 
     @property
     def problem(self) -> str:
-        """It lasts until a process of the daemon has finished starting and responds."""
+        """Why the daemon is unhealthy. It is cleared once a process has finished starting and responds."""
         daemon = self.daemon
         if daemon.unkillable is not None and (self._problem or daemon.fails.is_set()):
             channel = wait_channel(daemon.unkillable.pid) or "an unknown function"
@@ -167,8 +167,7 @@ class DaemonMonitor:
             self._limit_factor = min(2 * self._limit_factor, LIMIT_FACTOR_MAX)
         try:
             if hang is Hang.SOCKET_LOST:
-                # Its loop is running, so it can shut down gracefully: a leader hands over, a worker announces its
-                # restart.
+                # Its loop is running, so stop it gracefully: a leader hands over, and a worker announces its restart.
                 await self.daemon.terminate(process)
                 return
             if observer.has_heartbeat and hang in (Hang.BLOCKED, Hang.SPINNING, Hang.NOT_STARTED):
@@ -223,12 +222,12 @@ class SpawnerMonitor:
         """Search /proc when a new spawner's socket appears. Connecting to it would disconnect the runtime."""
         socket_id = file_id(self._socket_path)
         if socket_id is not None and socket_id != self._socket_id:
-            # More than once, because the socket is bound just before the process is started.
+            # Search more than once, because the socket is bound just before the process is started.
             self._socket_id, self._searches_left = socket_id, _SPAWNER_SEARCHES
         if not self._searches_left:
             return
         self._searches_left -= 1
-        # In a thread: reading the command line of a process that is stuck in the kernel can block.
+        # Use a thread: reading the command line of a process that is stuck in the kernel can block.
         with suppress(TimeoutError):
             async with asyncio.timeout(_SPAWNER_SEARCH_SECONDS):
                 process = await run_in_dedicated_thread(self._search, name="find-spawner")

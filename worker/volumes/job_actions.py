@@ -26,7 +26,7 @@ JOB_SECONDS: Final = 365 * 86400.0
 
 
 class JobActions:
-    """`runtime` is a channel to this node's runtime. `served_jobs` is what `VolumePeerServicer` reads."""
+    """`runtime` is a channel to this node's runtime. `served_jobs` is shared with `VolumePeerServicer`."""
 
     def __init__(
         self, runtime: Any, listener: PeerListener, certificates: Path, served_jobs: dict[str, pb.VolumeJob]

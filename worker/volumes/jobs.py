@@ -17,7 +17,7 @@ log = get_logger(__name__)
 
 REPORT_RETRY_SECONDS: Final = 1.0
 REPORT_REPEAT_SECONDS: Final = 10.0
-"""An accepted result is sent again while its job stays assigned, as it does after managers were restored."""
+"""An accepted result is resent while its job stays assigned, which happens after the managers are restored."""
 
 Perform = Callable[[LatestJob], Awaitable[pb.VolumeJobResult]]
 Report = Callable[[pb.VolumeJobResult], Awaitable[object]]
@@ -101,5 +101,5 @@ def is_pool_job(job: pb.VolumeJob) -> bool:
 
 def _locked_names(job: pb.VolumeJob) -> set[str]:
     """A cluster volume's SERVE and REPLICATE never end, and run beside its other jobs."""
-    is_standing = job.action in (pb.VolumeJob.SERVE, pb.VolumeJob.REPLICATE) and is_pool_job(job)
-    return set() if is_standing else {volume.name for volume in job.volumes}
+    is_continuous = job.action in (pb.VolumeJob.SERVE, pb.VolumeJob.REPLICATE) and is_pool_job(job)
+    return set() if is_continuous else {volume.name for volume in job.volumes}

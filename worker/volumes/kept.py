@@ -1,6 +1,6 @@
 """Record which of this node's volumes hold services' data, as sent by the managers.
 
-Pruning spares them (`common/node/kept_volumes.py`), and those that are required are not created again empty
+Pruning spares them (`common/node/kept_volumes.py`), and required volumes are never recreated empty
 (`common/node/required_volumes.py`). Both files are also read while neither agent nor managers run.
 """
 
@@ -19,33 +19,33 @@ HeldVolume = str | RequiredVolume
 
 
 class KeptVolumes:
-    """By name."""
+    """The volumes to keep, by name."""
 
     def __init__(self, file: Path, required: RequiredVolumes | None = None) -> None:
         self._file = file
         self._required = required
-        self._kept: dict[str, HeldVolume] = {**read_kept_volumes(file), **(required.read() if required else {})}
+        self._volumes: dict[str, HeldVolume] = {**read_kept_volumes(file), **(required.read() if required else {})}
 
     def take(self, volumes: Mapping[str, HeldVolume]) -> None:
-        self._store({**self._kept, **volumes})
+        self._store({**self._volumes, **volumes})
 
     def keep_only(self, volumes: Mapping[str, HeldVolume]) -> None:
         self._store(dict(volumes))
 
     def forget(self, names: Iterable[str]) -> None:
-        gone = set(names)
-        self._store({name: held for name, held in self._kept.items() if name not in gone})
+        removed = set(names)
+        self._store({name: entry for name, entry in self._volumes.items() if name not in removed})
 
     def _store(self, kept: dict[str, HeldVolume]) -> None:
-        if kept == self._kept:
+        if kept == self._volumes:
             return
-        self._kept = kept
-        required = {name: held for name, held in kept.items() if isinstance(held, RequiredVolume)}
-        services = {name: held if isinstance(held, str) else held.service for name, held in kept.items()}
+        self._volumes = kept
+        required = {name: entry for name, entry in kept.items() if isinstance(entry, RequiredVolume)}
+        services = {name: entry if isinstance(entry, str) else entry.service for name, entry in kept.items()}
         try:
             if self._required is not None and required != self._required.read():
                 self._required.write(required)
             write_kept_volumes(self._file, services)
         except OSError as error:
-            # They are written with the next change, and after a restart of the agent.
+            # The files are written again at the next change, and after a restart of the agent.
             log.warning("failed to write the list of volumes that hold service data", file=self._file, reason=error)

@@ -31,11 +31,11 @@ class VolumePeerServicer(pb_grpc.VolumePeerServicer):
 
     async def ReadVolume(self, request: pb.ExportVolumeRequest, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
         caller_id = current_caller().node_id
-        self._check(request, caller_id)
+        self._authorize(request, caller_id)
         call = self._runtime.ExportVolume(request)
         try:
             async for chunk in call:
-                self._check(request, caller_id)  # the job may be withdrawn while the port stays open for images
+                self._authorize(request, caller_id)  # the job may be withdrawn while the port stays open for images
                 yield chunk
         finally:
             call.cancel()
@@ -57,7 +57,7 @@ class VolumePeerServicer(pb_grpc.VolumePeerServicer):
     async def WaitForShutdown(self, request: pb.ShutdownWait, _context: Any) -> pb.ShutdownNotice:
         return await self._snapshots().wait_for_shutdown(request, current_caller().node_id)
 
-    def _check(self, request: pb.ExportVolumeRequest, caller_id: str) -> None:
+    def _authorize(self, request: pb.ExportVolumeRequest, caller_id: str) -> None:
         job = self._served_jobs.get(request.operation_id)
         if job is None:
             raise Unavailable(

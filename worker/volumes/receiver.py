@@ -94,7 +94,7 @@ class VolumeReceiver:
         source_errors: list[SwarmError] = []
 
         async def requests() -> AsyncIterator[pb.VolumeChunk]:
-            """On an error, end without a digest so that the runtime rejects the data. gRPC would swallow a raise."""
+            """On an error, end without a digest so that the runtime rejects the data: gRPC would hide an exception."""
             chunk = first
             yield chunk
             while not chunk.HasField("digest"):

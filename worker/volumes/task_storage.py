@@ -24,11 +24,11 @@ def add_task_storage(config: pb.ContainerConfig, task: TaskSpec, directory: str)
         config.groups.append(task.fs_group)
     if directory:
         config.task_directory = directory
-    if task.companions and not _chooses_shared_memory(config):
+    if task.companions and not _has_custom_shm(config):
         config.mounts.add(type=types.TMPFS, is_task_volume=True, source=SHARED_MEMORY, target=_SHM_TARGET)
 
 
-def _chooses_shared_memory(config: pb.ContainerConfig) -> bool:
+def _has_custom_shm(config: pb.ContainerConfig) -> bool:
     mode = config.confinement.ipc_namespace
     if mode in (OF_THE_NODE, "none") or mode.startswith(OF_CONTAINER):
         return True

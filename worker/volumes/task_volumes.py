@@ -25,7 +25,7 @@ REMOVE_SECONDS_MAX: Final = 600.0
 
 
 class _Volume(NamedTuple):
-    """`size_bytes` 0 is the kernel's default for a tmpfs, half of the memory. `group` -1 is none."""
+    """A `size_bytes` of 0 selects the tmpfs default, half of the memory. A `group` of -1 means no group."""
 
     name: str
     mode: int
@@ -58,15 +58,15 @@ class TaskVolumes:
         directory = f"{self._root}/{task_id}"
         if not os.access(directory, os.F_OK):
             return
-        if points := [str(path) for path in Path(directory).iterdir() if path.is_mount()]:
-            await run_command("umount", "--lazy", *points, seconds=REMOVE_SECONDS_MAX)
+        if mount_points := [str(path) for path in Path(directory).iterdir() if path.is_mount()]:
+            await run_command("umount", "--lazy", *mount_points, seconds=REMOVE_SECONDS_MAX)
         # Unlike shutil.rmtree, rm copes with any depth, and does not compete for the GIL.
         await run_command("rm", "-rf", "--one-file-system", "--", directory, seconds=REMOVE_SECONDS_MAX)
 
     async def keep_only(self, task_ids: Collection[str]) -> None:
         """Remove the volumes of all other tasks, such as those that the journal lost in a power failure."""
-        present = os.listdir(self._root) if is_directory(self._root) else []
-        for task_id in sorted(set(present) - set(task_ids)):
+        existing = os.listdir(self._root) if is_directory(self._root) else []
+        for task_id in sorted(set(existing) - set(task_ids)):
             try:
                 await self.remove(task_id)
             except OSError as error:
@@ -82,7 +82,7 @@ def _volumes_of(task: TaskSpec) -> Iterator[_Volume]:
         if mount.type is MountType.TASK:
             yield _Volume(mount.source, mode, group, mount.in_memory, mount.tmpfs_size_bytes or _memory_limit(task))
     if task.companions:
-        sizes = (each.confinement.shm_size_bytes for each in containers_of(task) if each.confinement)
+        sizes = (spec.confinement.shm_size_bytes for spec in containers_of(task) if spec.confinement)
         yield _Volume(SHARED_MEMORY, 0o1777, in_memory=True, size_bytes=max(sizes, default=0) or SHARED_MEMORY_BYTES)
 
 
@@ -91,7 +91,7 @@ def _memory_limit(task: TaskSpec) -> int:
 
     Those limits alone do not bound a tmpfs: a restarted sidecar is not charged for the files of its earlier runs.
     """
-    limits = [task.resources.limits.memory_bytes, *(each.resources.limits.memory_bytes for each in task.companions)]
+    limits = [task.resources.limits.memory_bytes, *(other.resources.limits.memory_bytes for other in task.companions)]
     return sum(limits) if all(limits) else 0
 
 

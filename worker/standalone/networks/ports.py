@@ -42,7 +42,7 @@ def requested_ports(spec: StandaloneSpec, exposed: Iterable[str]) -> list[PortBi
     """Return the ports to publish. With `publish_all`, this includes the `exposed` ones ("80/tcp", "80-90")."""
     ports = list(dict.fromkeys(map(checked, spec.ports)))
     published = {(port.protocol, port.target_port) for port in ports}
-    others = {each for text in (*spec.exposed_ports, *exposed) for each in exposed_in(text)} if spec.publish_all else ()
+    others = {key for text in (*spec.exposed_ports, *exposed) for key in exposed_in(text)} if spec.publish_all else ()
     return ports + [checked(PortBinding(protocol, number)) for protocol, number in sorted(set(others) - published)]
 
 

@@ -48,7 +48,7 @@ class SnapshotPipes:
             await anext(responses, None)
 
     async def receive(self, transfer: pb.SnapshotTransfer, chunks: AsyncIterator[pb.VolumeChunk]) -> None:
-        """Return once the snapshot is durable. An error of `chunks` is raised as it is."""
+        """Return once the snapshot is durable. Errors from `chunks` propagate unchanged."""
         async with self._connected(self._runtime.ReceiveSnapshot, transfer, to_write=True) as (pipe, _, responses):
             try:
                 async with asyncio.TaskGroup() as group:
@@ -69,18 +69,18 @@ class SnapshotPipes:
             os.mkfifo(path, 0o600)
             try:
                 # Both ends stay open until the runtime has its own, so that neither side sees an early end.
-                reading = stack.enter_context(os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", 0))
-                writing = stack.enter_context(os.fdopen(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", 0))
+                read_end = stack.enter_context(os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", 0))
+                write_end = stack.enter_context(os.fdopen(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", 0))
                 with suppress(PermissionError):  # the host's limit is lower
-                    fcntl.fcntl(reading, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
+                    fcntl.fcntl(read_end, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
                 call = start(transfer)
                 stack.callback(call.cancel)
                 responses = aiter(call)
                 first = await anext(responses)
             finally:
                 path.unlink()
-            (reading if to_write else writing).close()
-            yield writing if to_write else reading, first, responses
+            (read_end if to_write else write_end).close()
+            yield write_end if to_write else read_end, first, responses
 
 
 async def next_chunk(chunks: AsyncIterator[pb.VolumeChunk]) -> pb.VolumeChunk | None:

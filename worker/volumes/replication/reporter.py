@@ -17,7 +17,7 @@ RETRY_SECONDS: Final = 0.5
 """After a boot the runtime starts later than the agent. Until the first report, the managers use a stale one."""
 GAP_SECONDS_MIN: Final = 0.2
 SEND_SECONDS_MAX: Final = 5.0
-"""The leader counts an age from a report's arrival, so a late report would understate it."""
+"""The leader measures a standby's age from the report's arrival, so a late report would understate it."""
 
 
 class PoolReporter:
@@ -69,6 +69,6 @@ class PoolReporter:
             entry.standby_error = errors.pop(entry.volume_id, "")
             if entry.HasField("standby_age_seconds"):
                 entry.standby_age_seconds += now() - began_at
-        for volume_id, error in errors.items():  # not even the pool could be created
+        for volume_id, error in errors.items():  # the pool itself could not be created
             report.volumes.add(volume_id=volume_id, standby_error=error)
         return report

@@ -1,4 +1,4 @@
-"""One attempt to pull a set's snapshots from its primary, or to compare them. `puller.py` repeats and retries."""
+"""One attempt to pull a volume set's snapshots from its primary, or to compare them. `puller.py` retries."""
 
 from collections.abc import AsyncIterator, Collection
 from contextlib import ExitStack
@@ -91,7 +91,7 @@ class PeerRounds:
         return pb.VolumeJob(operation_id=job.operation_id, volumes=map(_for_peer, job.volumes))
 
     async def _fetch_named(self, volume: pb.JobVolume, offered: pb.OfferedVolume, known_uuids: Collection[str]) -> None:
-        """Newest first, each as the difference from its successor, so that they share their space as on the source."""
+        """Fetch named snapshots newest first, each as a diff from its successor, so that they share disk space."""
         parent_uuid = offered.uuid
         for snapshot_id in reversed(volume.pool.snapshot_ids):
             if uuid := offered.named_uuids.get(snapshot_id):

@@ -1,4 +1,4 @@
-"""The job SERVE for cluster volumes: answer the one peer that each job names, about that job's volumes only."""
+"""The SERVE job for cluster volumes: each job lets one peer read that job's volumes, and nothing else."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Mapping
@@ -38,7 +38,7 @@ class SnapshotSource:
         self._is_shutting_down = asyncio.Event()
 
     async def serve(self, latest: LatestJob) -> NoReturn:
-        """Serve until cancelled. Only an operation's job fails if the port is taken."""
+        """Serve until cancelled. If the port is in use, an operation's job fails and a standby's job retries."""
         served = _ServedJob(latest)
         self._served.add(served)
         try:
@@ -61,7 +61,7 @@ class SnapshotSource:
         self._is_shutting_down.set()
         try:
             async with asyncio.timeout(LAST_ROUND_SECONDS_MAX):
-                for served in [each for each in self._served if each.has_contact and not each.latest().operation_id]:
+                for served in [job for job in self._served if job.has_contact and not job.latest().operation_id]:
                     await served.last_round_done.wait()
         except TimeoutError:
             log.warning("shutting down before every standby has the last writes")
@@ -108,9 +108,9 @@ class SnapshotSource:
         self, request: pb.SnapshotTransfer, caller_id: str
     ) -> tuple[_ServedJob, pb.SnapshotTransfer]:
         """Only the UUIDs in the peer's request are passed to the runtime."""
-        wanted = request.volume.pool
-        served = self._authorize(caller_id, request.operation_id, {wanted.volume_id: wanted.epoch})
-        volume = next(each for each in served.latest().volumes if each.pool.volume_id == wanted.volume_id)
+        requested = request.volume.pool
+        served = self._authorize(caller_id, request.operation_id, {requested.volume_id: requested.epoch})
+        volume = next(item for item in served.latest().volumes if item.pool.volume_id == requested.volume_id)
         return served, pb.SnapshotTransfer(volume=volume, uuid=request.uuid, parent_uuid=request.parent_uuid)
 
     def _authorize(self, caller_id: str, operation_id: str, epochs: Mapping[str, int]) -> _ServedJob:
