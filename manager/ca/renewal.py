@@ -31,7 +31,7 @@ def renewal(snapshot: Snapshot, caller: Caller, role: Role, *, now: float) -> Pl
         NotFound, PermissionDenied: the node may no longer have such a certificate.
     """
     node = certified_node(snapshot, caller.node_id)
-    certified_role(node, role, shown=caller.role)
+    certified_role(node, role, presented=caller.role)
     # Certificates store whole seconds; round down so that the new one does not appear older than this time.
     issued_at = float(int(now - BACKDATE_SECONDS))
     since = caller.issued_at
@@ -55,7 +55,7 @@ def certified_node(snapshot: Snapshot, node_id: str) -> Node:
     return node
 
 
-def certified_role(node: Node, requested: Role, *, shown: Role) -> Role:
+def certified_role(node: Node, requested: Role, *, presented: Role) -> Role:
     """Return the role for the node's next certificate.
 
     A manager certificate requires the node's stored role, not the desired role in its spec. The role manager changes
@@ -65,7 +65,7 @@ def certified_role(node: Node, requested: Role, *, shown: Role) -> Role:
 
     Args:
         requested: the role that the node requests; unset by older nodes, which have a single certificate.
-        shown: the role of the certificate that the node presents.
+        presented: the role of the certificate that the node presents.
 
     Raises:
         PermissionDenied: a manager certificate is requested, but not allowed for this node or certificate.
@@ -79,7 +79,7 @@ def certified_role(node: Node, requested: Role, *, shown: Role) -> Role:
         )
     if node.role is not Role.MANAGER:
         raise PermissionDenied(f"node {node.id} is not a manager", remedy="Promote it first: `pyswarm node promote`.")
-    if shown is not Role.MANAGER and node.manager_status is not None:
+    if presented is not Role.MANAGER and node.manager_status is not None:
         raise PermissionDenied(
             f"node {node.id} is a manager already, but presented a worker's certificate", remedy=RESET_MANAGER_REMEDY
         )

@@ -97,7 +97,7 @@ class Liveness:
         return self._timed_out_at
 
     def expect(self, node_ids: Collection[str], *, now: float, after_outage: Collection[str] = ()) -> None:
-        """Give nodes that a new leader has not yet heard from time to reconnect, as UNKNOWN (swarm mistake 46).
+        """Give the nodes that a new leader has not heard from yet some time to reconnect (swarm-pitfalls.md, 46).
 
         `after_outage`: those of them that had no manager to connect to. They get longer.
         """
@@ -123,7 +123,7 @@ class Liveness:
             self._schedule_check(node_id)
 
     def register(self, node_id: str, session_id: str, *, now: float) -> None:
-        """A node opened a session, which invalidates its previous one (swarm mistake 47)."""
+        """A node opened a session, which invalidates its previous one (swarm-pitfalls.md, 47)."""
         self.mark_alive(node_id, now=now)
         self._nodes[node_id] = _HeartbeatState(session_id, now, self.period_seconds, self.stalled_seconds)
         self._schedule_check(node_id)

@@ -25,6 +25,6 @@ class PlacementPressure:
         )
 
     def factor(self, *, now: float, sessions: int) -> float:
-        """Return what to multiply the interval by. One message to every node, as for a global service, leaves it 1."""
+        """Return the multiplier of the interval. It stays 1 after one message to each node, as for a global service."""
         excess = (self._empty_at - now) * MESSAGES_PER_SECOND / max(1, sessions) - 1
         return 1 + (FACTOR_MAX - 1) * min(1.0, max(0.0, excess))

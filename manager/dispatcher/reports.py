@@ -1,7 +1,7 @@
 """Fold agents' task status reports into store changes (pure).
 
 Only the node that a task is assigned to may report on it, a state is never lowered, and reports that do not advance the
-task are dropped (swarm mistakes 1, 2). Changes are stamped with the manager's clock, so that decisions compare
+task are dropped (swarm-pitfalls.md, 1 and 2). Changes get the manager's timestamp, so that decisions compare
 timestamps of one clock. Reported texts are truncated: managers rewrite them with each of their own changes, and one
 task too large for a Raft entry would block all of those.
 """
@@ -44,8 +44,8 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
         task = snapshot.task(report.task_id)
         if task is None or task.node_id != report.node_id:
             continue
-        known = furthest.get(report.task_id)
-        if known is None or report.status.state >= known.status.state:
+        previous = furthest.get(report.task_id)
+        if previous is None or report.status.state >= previous.status.state:
             furthest[report.task_id] = report
     changes = []
     for task_id in sorted(furthest):
@@ -68,7 +68,7 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
             status = replace(status, reason=storable(snapshot, _bounded(status.reason)))
         if not may_change(task.state, status.state, Actor.AGENT):
             continue
-        if status.state == task.state and _same(status, task.status):
+        if status.state == task.state and _same_except_timestamp(status, task.status):
             continue
         # Within RUNNING only details change, so the timestamp stays.
         timestamp = task.status.timestamp if status.state == task.state else now
@@ -78,7 +78,7 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
 
 
 def withdrawal_reports(snapshot: Snapshot, node_id: str) -> list[Report]:
-    """Return the reports of a node that wants no new connections for the tasks that it runs."""
+    """Return reports that take all of a node's running tasks out of load balancing."""
     running = [task for task in snapshot.tasks_of_node(node_id) if task.state is TaskState.RUNNING]
     return [Report(node_id, task.id, replace(task.status, is_shut=True)) for task in running]
 
@@ -109,13 +109,13 @@ def _bounded(reason: StateReason) -> StateReason | None:
     """Return a reported reason with only its own arguments, truncated; None unless it is one that agents report."""
     if reason.code not in AGENT_CODES:
         return None
-    args, room = {}, TEXT_MAX
+    args, remaining = {}, TEXT_MAX
     for name in filter(reason.args.__contains__, ReasonCode(reason.code).parameters):
-        args[name] = reason.args[name][:room]
-        room -= len(args[name])
+        args[name] = reason.args[name][:remaining]
+        remaining -= len(args[name])
     bounded = StateReason(reason.code, args)
     return bounded if bounded.is_known else None
 
 
-def _same(one: TaskStatus, other: TaskStatus) -> bool:
-    return replace(one, timestamp=0.0) == replace(other, timestamp=0.0)
+def _same_except_timestamp(first: TaskStatus, second: TaskStatus) -> bool:
+    return replace(first, timestamp=0.0) == replace(second, timestamp=0.0)

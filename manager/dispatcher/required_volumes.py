@@ -24,7 +24,7 @@ from pyswarm.proto.model.objects import Node, Service, VolumeHome
 
 
 def required_volumes_on(snapshot: Snapshot, node_id: str) -> dict[str, RequiredVolume]:
-    """Return them by name."""
+    """Return the node's required volumes, by name."""
     node, required = snapshot.node(node_id), dict[str, RequiredVolume]()
     for home in _homes_on(snapshot, node) if node is not None else ():
         service_name, _, slot = home.id.rpartition(".")

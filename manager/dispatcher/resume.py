@@ -21,21 +21,23 @@ _NO_STATUS = TaskStatus()
 def digests_of(changed: AssignmentDiff) -> dict[str, int]:
     """Return the digest of each task and dependency that `changed` assigns, by `item_key`."""
     digests = {item_key("task", assigned.task.id): _task_digest(assigned) for assigned in changed.update}
-    for needed in changed.needs:
-        digests[item_key(needed.kind, needed.id)] = _dependency_digest(needed)
+    for dependency in changed.needs:
+        digests[item_key(dependency.kind, dependency.id)] = _dependency_digest(dependency)
     return digests
 
 
 def without_held(complete: AssignmentDiff, held: Mapping[str, int]) -> AssignmentDiff:
     """Return the difference that gives the `complete` set to an agent that holds the items with these digests."""
     digests = digests_of(complete)
-    same = {key for key, digest in digests.items() if held.get(key) == digest}
-    gone = [key.partition("/")[::2] for key in sorted(held.keys() - digests.keys())]
+    unchanged = {key for key, digest in digests.items() if held.get(key) == digest}
+    removed = [key.partition("/")[::2] for key in sorted(held.keys() - digests.keys())]
     return AssignmentDiff(
-        update=tuple([assigned for assigned in complete.update if item_key("task", assigned.task.id) not in same]),
-        remove=tuple([id for kind, id in gone if kind == "task"]),
-        needs=tuple([needed for needed in complete.needs if item_key(needed.kind, needed.id) not in same]),
-        remove_needs=tuple([(kind, id) for kind, id in gone if kind != "task" and kind not in NETWORK_KINDS]),
+        update=tuple([assigned for assigned in complete.update if item_key("task", assigned.task.id) not in unchanged]),
+        remove=tuple([id for kind, id in removed if kind == "task"]),
+        needs=tuple(
+            [dependency for dependency in complete.needs if item_key(dependency.kind, dependency.id) not in unchanged]
+        ),
+        remove_needs=tuple([(kind, id) for kind, id in removed if kind != "task" and kind not in NETWORK_KINDS]),
     )
 
 
@@ -45,13 +47,13 @@ def stored_statuses(tasks: Iterable[AssignedTask]) -> tuple[int, ...]:
 
 
 def _task_digest(assigned: AssignedTask) -> int:
-    """Of the status, only whether it is terminal counts: an agent ignores a new task that has already ended."""
+    """Only whether the status is terminal matters: an agent ignores a new task that has already ended."""
     task, revision = assigned.task, assigned.revision
     decided = replace(task, version=0, updated_at=0.0, status=_NO_STATUS)
     return digest_of((decided, task.state.is_terminal, revision.task_template, revision.ports, revision.service_name))
 
 
-def _dependency_digest(needed: Dependency) -> int:
-    if isinstance(needed.held, Secret | Config):
-        return digest_of((needed.id, needed.held.created_at))  # its data is immutable, and may be large
-    return digest_of(needed.held)
+def _dependency_digest(dependency: Dependency) -> int:
+    if isinstance(dependency.held, Secret | Config):
+        return digest_of((dependency.id, dependency.held.created_at))  # its data is immutable, and may be large
+    return digest_of(dependency.held)

@@ -113,7 +113,7 @@ class RegistryLoginMethods:
 
     @asynccontextmanager
     async def _runtime(self, registry: str) -> AsyncIterator["RuntimeAsyncStub"]:
-        """Yield a stub of this node's runtime. Connection errors are reworded so that they do not mislead the caller."""
+        """Yield a stub of this node's runtime. Connection errors are reworded so as not to mislead the caller."""
         from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeStub
 
         no_runtime = _NoRuntime(f"cannot query registry {registry}: the leader's runtime is not running")

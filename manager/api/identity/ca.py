@@ -101,7 +101,7 @@ class _Issuer:
         self._check_time()
         try:
             node = certified_node(self._store.view, caller.node_id)
-            role = certified_role(node, Role(request.role), shown=caller.role)
+            role = certified_role(node, Role(request.role), presented=caller.role)
             certificate = await self._certify_node(request.csr_pem, caller.node_id, role)
             issued_at = certificate.not_valid_before_utc.timestamp()
             # A deposed leader that has not noticed yet must not hand out a role that has since been revoked.

@@ -1,6 +1,6 @@
 """The DNS names of a task: its host name, and the ready aliases and task aliases of its networks (pure).
 
-All of them go into the aliases of its endpoints, so that agents which know neither kind of alias still resolve them.
+All of them go into the aliases of its endpoints, so that agents that know neither kind of alias still resolve them.
 slot_names.py keeps a waiting replacement from sharing its slot's names with the old task.
 """
 

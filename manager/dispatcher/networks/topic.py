@@ -91,7 +91,7 @@ _VERSION: Final = attrgetter("version")
 
 
 class Topic:
-    """Without `settings` it is the mesh."""
+    """The topic of one network or, without `settings`, of the mesh."""
 
     def __init__(self, id: str, settings: NetworkSettings | None) -> None:
         self.id = id
@@ -103,9 +103,7 @@ class Topic:
         """The nodes that were sent the last change. The others will check anyway and need not be woken."""
         self._entries: dict[Key, Entry] = {}
         self._changed: dict[Key, Entry | None] = {}
-        """The entries that changed since `_read_at`, the version of the last read, with their values at
-        that version.
-        """
+        """The previous values of the entries that have changed since `_read_at`, the version of the last read."""
         self._read_at = 0
         self._digest = digest_of(settings)
         """The digest of the content at `_read_at`."""
@@ -158,7 +156,7 @@ class Topic:
     def full_state(self) -> tuple[Chunk, ...]:
         """Return the chunks for a node that knows nothing of the topic. The node must apply them atomically."""
         self.end_step()
-        if self._full_state is None or self._full_state[0] < self._known_from:
+        if self._full_state is None or self._full_state[0] < self._oldest_version:
             self._full_state = (self.version, tuple(self._chunks({}, self._entries, is_whole=True)))
         self._was_full_state_read = True
         version, chunks = self._full_state
@@ -177,7 +175,7 @@ class Topic:
         """Return the chunks for a node that was last sent the topic at `version`."""
         if version == self.version:
             return ()
-        if version < self._known_from:
+        if version < self._oldest_version:
             return self.full_state()
         self.end_step()
         return self._from_step(bisect_left(self._steps, version, key=_VERSION))
@@ -204,15 +202,15 @@ class Topic:
         self._changed, self._read_at = {}, self.version
 
     @property
-    def _known_from(self) -> int:
+    def _oldest_version(self) -> int:
         return self._steps[0].version if self._steps else self._read_at
 
     def _from_step(self, index: int) -> tuple[Chunk, ...]:
         """Return the chunks of the largest aligned blocks that cover the steps from `index` on."""
         chunks: list[Chunk] = []
-        while (left := len(self._steps) - index) > 0:
+        while (remaining := len(self._steps) - index) > 0:
             position, size = self._dropped_steps + index, 1
-            while (larger := size * MERGE_FACTOR) <= left and not position % larger:
+            while (larger := size * MERGE_FACTOR) <= remaining and not position % larger:
                 size = larger
             blocks = self._steps[index].blocks
             if size not in blocks:
@@ -245,12 +243,12 @@ class Topic:
         fields: dict[str, list[Any]] = {}
         size = 0
         for key, entry in after.items():
-            if (known := before.get(key)) == entry:
+            if (old_entry := before.get(key)) == entry:
                 continue
             if size >= ENTRIES_PER_CHUNK:
                 yield self._chunk(fields, is_whole=is_whole)
                 fields, size, is_whole = {}, 0, False
-            field_name, value = _changed_to(entry, known) if entry is not None else _removal(key)
+            field_name, value = _changed_to(entry, old_entry) if entry is not None else _removal(key)
             fields.setdefault(field_name, []).append(value)
             size += 1 + len(getattr(entry, "aliases", ()))
         if fields or is_whole:

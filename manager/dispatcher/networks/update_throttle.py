@@ -13,9 +13,7 @@ fifty nodes.
 """
 
 UPDATE_BURST: Final = 5_000
-"""Messages sent without delay after an idle period, so that one change reaches all nodes of a large cluster
-unthrottled.
-"""
+"""Messages sent without delay after an idle period, so that one change reaches a large cluster unthrottled."""
 
 
 class UpdateThrottle:

@@ -129,12 +129,12 @@ def reachable_peer(node: Node | None) -> Peer | None:
 
 
 def is_placed(task: Task) -> bool:
-    """Whether a task has its node and has not ended."""
+    """Whether a task is assigned to a node and has not ended."""
     return TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
 
 
 def is_serving(task: Task) -> bool:
-    """Whether a task is to get new connections."""
+    """Whether a task should get new connections."""
     return task.status.state is TaskState.RUNNING and task.is_wanted and not task.status.is_shut
 
 
@@ -185,19 +185,19 @@ def attached_endpoint(attachment: Attachment, node_number: int) -> Endpoint:
 
 def services_on(service: Service) -> dict[str, NetworkService]:
     """Return a service's entry for each of its networks, by network id."""
-    virtual = {each.network_id: each.address for each in service.virtual_addresses}
+    virtual = {vip.network_id: vip.address for vip in service.virtual_addresses}
     return {
-        on.network_id: NetworkService(
+        net.network_id: NetworkService(
             service.id,
             service.spec.name,
             service.stack,
-            on.aliases,
-            virtual.get(on.network_id, ""),
-            on.ready_aliases,
-            alias_patterns(service, on),
-            _routed_ports(service) if on.network_id == PROXY_NETWORK_ID else (),
+            net.aliases,
+            virtual.get(net.network_id, ""),
+            net.ready_aliases,
+            alias_patterns(service, net),
+            _routed_ports(service) if net.network_id == PROXY_NETWORK_ID else (),
         )
-        for on in service.spec.task_template.networks
+        for net in service.spec.task_template.networks
     }
 
 

@@ -43,7 +43,7 @@ class WideServices:
         return frozenset() if wide is None else wide.replica_only
 
     def count(self, node_id: str, service_id: str, delta: int) -> Set[str]:
-        """Follow a change of a node's references; `service_id` is "" unless it is a task's.
+        """Apply a change in a node's references. `service_id` is "" unless a task caused the change.
 
         Return the nodes to wake because their updates may no longer be deferred.
         """

@@ -22,7 +22,7 @@ from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
 
 class Assigner:
-    """Create it after the session is registered."""
+    """Sends the assignments of one session. Create it after the session is registered."""
 
     def __init__(
         self,
@@ -64,8 +64,12 @@ class Assigner:
         with self.listening():
             while True:
                 async with dispatcher.assigner_slots:
-                    due = self.next_message()
-                    parts = assignments_messages(due, dispatcher.specs, self._kinds) if due is not None else iter(())
+                    message = self.next_message()
+                    parts = (
+                        assignments_messages(message, dispatcher.specs, self._kinds)
+                        if message is not None
+                        else iter(())
+                    )
                     part = next(parts, None)
                     await asyncio.sleep(0)
                 while part is not None and part.assignments.is_continued:
@@ -75,7 +79,7 @@ class Assigner:
                         await asyncio.sleep(0)
                 if part is not None:
                     await send(part, True)
-                    del due, parts, part  # thousands of sessions wait here
+                    del message, parts, part  # thousands of sessions wait here
                     await self._pause(dispatcher.assignment_interval_seconds)
                 await self.woken.wait()
                 await self._throttle()
@@ -125,19 +129,23 @@ class Assigner:
         if self._sequence and not (changed or network_update or wants_receipt):
             return None
         self._sequence += 1
-        due = PendingMessage(self._sequence, changed, network_update, wants_receipt)
+        message = PendingMessage(self._sequence, changed, network_update, wants_receipt)
         if self._held:
-            due = replace(
-                due,
+            message = replace(
+                message,
                 changed=without_held(changed, self._held),
                 is_resumed=True,
                 stored_statuses=stored_statuses(self.sent.tasks.values()),
             )
             self._held = {}
-        return replace(due, digests=digests_of(due.changed)) if self._held is not None and due.changed else due
+        return (
+            replace(message, digests=digests_of(message.changed))
+            if self._held is not None and message.changed
+            else message
+        )
 
     def received(self, sequence: int) -> None:
-        """Take the agent's receipt."""
+        """Record the agent's receipt for all messages up to `sequence`."""
         networks = self._dispatcher.networks
         networks.release(networks.releases.received(self._node_id, self._session_id, sequence))
 
@@ -156,9 +164,9 @@ class Assigner:
         the updates; the time spent waiting for it to pass counts towards the next.
         """
         now = asyncio.get_running_loop().time
-        began = now()
+        started_at = now()
         if not await self._is_due_by(self._slot_at):
-            waited = now() - began
+            waited = now() - started_at
             self._slot_at = self._dispatcher.networks.throttle.reserve_slot(now=now())
             await self._is_due_by(self._slot_at - waited)
 

@@ -16,7 +16,7 @@ from pyswarm.proto.model.conditions import CLOCK_SKEW
 
 
 class ClockWatch:
-    """Lives while this manager leads."""
+    """Exists only while this manager is the leader."""
 
     def __init__(self, *, store: Store, node_writer: NodeWriter, clock: Clock) -> None:
         self._node_writer = node_writer
@@ -24,13 +24,13 @@ class ClockWatch:
         self.offsets: dict[str, float] = {}
         """By node with a session: its wall time minus this manager's monotonic time."""
         self._tracker = SkewTracker(
-            node.id for node in store.view.nodes() if any(each.type == CLOCK_SKEW for each in node.status.conditions)
+            node.id for node in store.view.nodes() if any(c.type == CLOCK_SKEW for c in node.status.conditions)
         )
         self._managers: Mapping[str, float] = {}
         self._own_skew = 0.0
         """How far this machine's system clock is from the cluster time."""
         self._certificates: dict[str, tuple[float, float]] = {}
-        """By node: from when to when the certificate of its last session is valid."""
+        """The validity period of the certificate of each node's last session."""
         self._excused_until: dict[str, float] = {}
 
     @property
@@ -66,7 +66,7 @@ class ClockWatch:
         self._excused_until.pop(node_id, None)
 
     def evaluate(self, reference: float | None, managers: Mapping[str, float], *, own_offset: float) -> None:
-        """Update the conditions, unless `reference` is None. `managers`: the offsets of those that Raft hears."""
+        """Update the conditions, unless `reference` is None. `managers` has the offsets that Raft has reported."""
         now = self._clock.monotonic()
         self._managers, self._own_skew = managers, now + own_offset - self._clock.now()
         if reference is not None:

@@ -14,7 +14,7 @@ from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.v1 import ca_pb2, dispatcher_pb2
 
 DESCRIPTION_BYTES_MAX: Final = 64 * 1024
-"""Managers rewrite it with each change of the node, so one too large for a Raft entry would bring down every leader."""
+"""Every node change rewrites the description, so one too large for a Raft entry would bring down every leader."""
 
 _NEWER_FIELDS: Final = tuple(
     (field.name, since, getattr(NodeDescription(), field.name))

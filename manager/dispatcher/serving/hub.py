@@ -75,7 +75,7 @@ larger batches.
 
 
 class Dispatcher:
-    """Everything of the dispatcher that lives while this manager leads."""
+    """The dispatcher's state and loops, which exist only while this manager is the leader."""
 
     def __init__(
         self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy, after_outage: bool = False
@@ -108,7 +108,7 @@ class Dispatcher:
         return self._managers
 
     async def run(self) -> None:
-        """Run until cancelled; ends every session then."""
+        """Run until cancelled, and then end every session."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.nodes.run(), name="node-watch")
@@ -227,11 +227,11 @@ class Dispatcher:
 
     def listen(self, node_id: str, callback: Callable[[WakeReason], None]) -> Callable[[], None]:
         """Call `callback` whenever the node's assignments may have changed; return a function that unsubscribes."""
-        return _add(self._by_node, node_id, callback)
+        return _add_listener(self._by_node, node_id, callback)
 
     def listen_to_session_updates(self, node_id: str, callback: Callable[[], None]) -> Callable[[], None]:
         """Call `callback` when the managers, the roots or the node's role change; return a function to unsubscribe."""
-        return _add(self._session_listeners, node_id, callback)
+        return _add_listener(self._session_listeners, node_id, callback)
 
     @property
     def assignment_interval_seconds(self) -> float:
@@ -311,14 +311,14 @@ def _ticket_key(cluster: object) -> str:
     return cluster.root_ca.ticket_key_pem if isinstance(cluster, Cluster) else ""
 
 
-def _add(listening: dict[str, set[T]], node_id: str, listener: T) -> Callable[[], None]:
+def _add_listener(registry: dict[str, set[T]], node_id: str, listener: T) -> Callable[[], None]:
     """Add a listener for a node; return a function that removes it."""
-    listeners = listening.setdefault(node_id, set())
+    listeners = registry.setdefault(node_id, set())
     listeners.add(listener)
 
     def stop() -> None:
         listeners.discard(listener)
-        if not listeners and listening.get(node_id) is listeners:
-            del listening[node_id]
+        if not listeners and registry.get(node_id) is listeners:
+            del registry[node_id]
 
     return stop

@@ -1,6 +1,6 @@
 """Keep a node's session with the machine that has it, and refuse machines that run a copy of its disk.
 
-Does the waiting for manager/dispatcher/duplicates.py, which decides, and keeps the DuplicateIdentity condition.
+manager/dispatcher/duplicates.py decides. This module does the waiting, and maintains the DuplicateIdentity condition.
 """
 
 import asyncio
@@ -45,7 +45,7 @@ FORGET_OLDER_AGENT_SECONDS: Final = REFUSED_BACKOFF.cap_seconds + FORGET_SECONDS
 DUPLICATES_MAX: Final = 64
 """Addresses that are remembered for one node."""
 
-SHOWN_MAX: Final = 3
+LISTED_SOURCES_MAX: Final = 3
 
 
 class DuplicateIdentity(PermissionDenied):
@@ -55,7 +55,7 @@ class DuplicateIdentity(PermissionDenied):
 
 
 class IdentityGuard:
-    """Lives while this manager leads."""
+    """Exists only while this manager is the leader."""
 
     def __init__(self, *, store: Store, node_writer: NodeWriter, clock: Clock) -> None:
         self._store = store
@@ -72,7 +72,7 @@ class IdentityGuard:
         """Clear the condition of nodes whose duplicates are gone. Runs until cancelled."""
         for node in self._store.view.nodes():
             if any(condition.type == DUPLICATE_IDENTITY for condition in node.status.conditions):
-                # An earlier leader's finding, of which the address is not known here.
+                # An earlier leader found this duplicate, so its address is unknown.
                 self._duplicates.setdefault(node.id, {"": self._clock.monotonic() + FORGET_SECONDS})
         while True:
             if not self._duplicates:
@@ -184,7 +184,7 @@ class IdentityGuard:
     # -- duplicates
 
     def check_caller(self, caller: Caller) -> None:
-        """Refuse a call from a machine that is, or may turn out to be, a copy of the node whose certificate it shows.
+        """Refuse a call from a machine that is, or may turn out to be, a copy of the node whose certificate it has.
 
         Raises DuplicateIdentity or Unavailable.
         """
@@ -229,7 +229,7 @@ class IdentityGuard:
     def _update_condition(self, node_id: str) -> None:
         condition = None
         if duplicates := self._duplicates[node_id]:
-            sources = ", ".join(sorted(filter(None, duplicates))[:SHOWN_MAX]) or "another address"
+            sources = ", ".join(sorted(filter(None, duplicates))[:LISTED_SOURCES_MAX]) or "another address"
             message = f"a machine at {sources} runs a copy of this node's disk and is refused"
             condition = NodeCondition(DUPLICATE_IDENTITY, message, DUPLICATE_REMEDY)
         else:
@@ -249,8 +249,8 @@ class DuplicateFilter(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         handler = await continuation(details)
         if handler is None or handler.unary_unary is None:
             return handler
-        known, wrapped = self._wrapped.get(details.method, (None, None))
-        if known is not handler:
+        original, wrapped = self._wrapped.get(details.method, (None, None))
+        if original is not handler:
             wrapped = self._filtered(handler)
             self._wrapped[details.method] = (handler, wrapped)
         return wrapped

@@ -60,8 +60,8 @@ class ImageWatch:
         self.legacy_nodes: set[str] = set()
         """Nodes whose last session did not support image assignments."""
         self._trees: dict[tuple[str, str], SourceTree] = {}
-        self._wanting: set[ImageSession] = set()
-        self._is_wanted = asyncio.Event()
+        self._fetching: set[ImageSession] = set()
+        self._has_fetching = asyncio.Event()
         self._holders_dirty = asyncio.Event()
 
     async def run(self) -> None:
@@ -81,12 +81,12 @@ class ImageWatch:
     # -- sessions
 
     def opened(self, node_id: str, port: int) -> ImageSession:
-        if (before := self._sessions.get(node_id)) is not None:
-            self.closed(before)
+        if (previous := self._sessions.get(node_id)) is not None:
+            self.closed(previous)
         node = self._store.view.node(node_id)
-        is_reached = node is not None and bool(node.status.addr) and 0 < port < 1 << 16
+        is_reachable = node is not None and bool(node.status.addr) and 0 < port < 1 << 16
         architecture = node.description.platform.architecture if node is not None else ""
-        is_source = is_reached and _verifies_tickets(self._store.view, node_id)
+        is_source = is_reachable and _verifies_tickets(self._store.view, node_id)
         self._sessions[node_id] = session = ImageSession(node_id, port if is_source else 0, architecture)
         self.legacy_nodes.discard(node_id)
         self.recheck_holders()
@@ -95,7 +95,7 @@ class ImageWatch:
     def closed(self, session: ImageSession) -> None:
         if self._sessions.get(session.node_id) is session:
             del self._sessions[session.node_id]
-            self._wanting.discard(session)
+            self._fetching.discard(session)
             for key in session.sent:
                 self._leave(session, key)
 
@@ -112,16 +112,16 @@ class ImageWatch:
         is_due, session.is_due = session.is_due, False
         ticket_key = public_ticket_key(snapshot.cluster.root_ca.ticket_key_pem) if snapshot.cluster else b""
         has_key, session.ticket_key = session.ticket_key == ticket_key, ticket_key
-        updates, before, session.sent = [], session.sent, {}
+        updates, previous, session.sent = [], session.sent, {}
         for key, need in sorted(needs.items()):
             current = session.sent[key] = (
                 need,
                 is_shared and is_digest(key) and need.presence is not NodeImageState.UNKNOWN,
             )
-            is_wanted = need.presence is NodeImageState.NEEDED and is_digest(key) and snapshot.count("node") > 1
-            if has_key and current == before.get(key) and not (is_due and is_wanted):
+            must_fetch = need.presence is NodeImageState.NEEDED and is_digest(key) and snapshot.count("node") > 1
+            if has_key and current == previous.get(key) and not (is_due and must_fetch):
                 continue
-            if is_wanted:
+            if must_fetch:
                 updates.append(self._with_sources(session, snapshot, key, _message(key, *current)))
                 continue
             if current[1]:
@@ -129,17 +129,15 @@ class ImageWatch:
             else:
                 self._leave(session, key)
             # A node need not be informed that its own task has got its image.
-            if not has_key or key not in before or _sent_fields(*before[key]) != _sent_fields(*current):
+            if not has_key or key not in previous or _sent_fields(*previous[key]) != _sent_fields(*current):
                 updates.append(_message(key, *current))
         for update in updates:
             if update.may_be_asked_for:
                 update.ticket_key = ticket_key
-        gone = sorted(before.keys() - needs.keys())
-        for key in gone:
+        removed = sorted(previous.keys() - needs.keys())
+        for key in removed:
             self._leave(session, key)
-        return [Dependency("image", each.id, each.SerializeToString()) for each in updates], [
-            ("image", key) for key in gone
-        ]
+        return [Dependency("image", u.id, u.SerializeToString()) for u in updates], [("image", key) for key in removed]
 
     def _with_sources(
         self, session: ImageSession, snapshot: Snapshot, digest: str, assignment: pb.AssignedImage
@@ -162,11 +160,11 @@ class ImageWatch:
                     is_new=node_id in holders or not tree.has_it(node_id),
                 )
         assignment.is_of_cluster = bool(cluster_images)
-        assert snapshot.cluster is not None, "nodes are of a cluster"
+        assert snapshot.cluster is not None, "a node implies a cluster"
         ticket = sign_ticket(snapshot.cluster.root_ca, digest, session.node_id, now=self._clock.now())
         assignment.ticket.CopyFrom(ticket)
-        self._wanting.add(session)
-        self._is_wanted.set()
+        self._fetching.add(session)
+        self._has_fetching.set()
         return assignment
 
     def _tree(self, session: ImageSession, digest: str) -> SourceTree:
@@ -184,11 +182,11 @@ class ImageWatch:
 
     async def _reassign_sources(self) -> None:
         while True:
-            await self._is_wanted.wait()
+            await self._has_fetching.wait()
             await asyncio.sleep(REASSIGN_SECONDS)
-            self._is_wanted.clear()
-            wanting, self._wanting = self._wanting, set()
-            for session in sorted(wanting, key=lambda each: each.node_id):
+            self._has_fetching.clear()
+            sessions, self._fetching = self._fetching, set()
+            for session in sorted(sessions, key=lambda s: s.node_id):
                 session.is_due = True
                 self._wake(session.node_id)
 

@@ -26,7 +26,7 @@ SPEC_CACHE_SIZE = 1_024
 
 TASKS_PER_PART = 100
 DEPENDENCY_BYTES_PER_PART = 256 * 1024
-"""The most dependency data sent before another message may pass. A secret or config is never split."""
+"""The maximum dependency data in one part of a message. A secret or config is never split."""
 
 NETWORK_BYTES_PER_PART = 32 * 1024
 """The same for network updates that are not encoded yet, which takes a few milliseconds. Cached ones count as
@@ -34,8 +34,8 @@ dependency data.
 """
 
 PACKED_FROM_BYTES = 512
-"""Updates of this size are compressed: that is done once, while they are copied, encrypted and buffered for each of up
-to thousands of nodes.
+"""Updates from this size on are compressed. That is done once, whereas they are copied, encrypted and buffered for each
+of up to thousands of nodes.
 """
 
 
@@ -59,13 +59,13 @@ class PendingMessage(Struct, frozen=True):
 
 
 class EncodedSpecs:
-    """What is the same for all tasks of a revision, encoded once."""
+    """Caches the encoded fields that all tasks of a revision share."""
 
     def __init__(self) -> None:
         self._cache: dict[tuple[str, int, tuple[str, ...]], pb.TaskAssignment] = {}
 
     def of(self, assigned: AssignedTask) -> pb.TaskAssignment:
-        """Return an assignment without its task. Not to be changed."""
+        """Return an assignment without its task. The caller must not modify it."""
         revision = assigned.revision
         key = (revision.id, revision.version, assigned.in_place)
         encoded = self._cache.get(key)
@@ -115,29 +115,27 @@ ENCODERS: Final[Mapping[str, Callable[[str, Any], Message]]] = {
 
 
 def assignments_messages(
-    due: PendingMessage, specs: EncodedSpecs, kinds: Collection[str]
+    pending: PendingMessage, specs: EncodedSpecs, kinds: Collection[str]
 ) -> Iterator[pb.SessionResponse]:
     """Yield the parts of a message, encoding each on demand.
 
     `kinds` are the assignment kinds that the agent supports; empty for an older agent.
     """
-    for part in _parts(due, specs, _AssignmentWriter(frozenset(kinds)) if kinds else _LegacyAssignmentWriter()):
+    for part in _parts(pending, specs, _AssignmentWriter(frozenset(kinds)) if kinds else _LegacyAssignmentWriter()):
         message = part.assignments
-        message.type = pb.AssignmentsMessage.COMPLETE if due.is_complete else pb.AssignmentsMessage.INCREMENTAL
-        message.applies_to, message.results_in = due.sequence - 1, due.sequence
-        message.wants_receipt = due.wants_receipt
+        message.type = pb.AssignmentsMessage.COMPLETE if pending.is_complete else pb.AssignmentsMessage.INCREMENTAL
+        message.applies_to, message.results_in = pending.sequence - 1, pending.sequence
+        message.wants_receipt = pending.wants_receipt
         if not message.is_continued:
             digests = message.digests
-            for key, digest in (*due.digests.items(), *due.networks.digests.items()):
+            for key, digest in (*pending.digests.items(), *pending.networks.digests.items()):
                 digests[key] = digest
-            message.stored_statuses.extend(due.stored_statuses)
+            message.stored_statuses.extend(pending.stored_statuses)
         yield part
 
 
 def _encode_network_update(update: NetworkViewUpdate | MeshViewUpdate, *, may_pack: bool = True) -> bytes:
-    """Return a serialized message with only this update. Concatenated, such messages parse as one that has all the
-    updates.
-    """
+    """Return a serialized message with only this update. Concatenated messages parse as one with all updates."""
     if isinstance(update, MeshViewUpdate):
         assignment = pb.Assignment(mesh=to_message(update, networks_pb2.MeshViewUpdate))
     else:
@@ -162,7 +160,7 @@ class _AssignmentWriter:
 
 
 class _LegacyAssignmentWriter:
-    """The same for an agent that knows no `Assignment`."""
+    """Writes into messages for an older agent that does not support `Assignment`."""
 
     kinds: Collection[str] = ("task", "payload")
 
@@ -179,9 +177,9 @@ def _continued(part: pb.SessionResponse) -> pb.SessionResponse:
 
 
 def _parts(
-    due: PendingMessage, specs: EncodedSpecs, agent: _AssignmentWriter | _LegacyAssignmentWriter
+    pending: PendingMessage, specs: EncodedSpecs, agent: _AssignmentWriter | _LegacyAssignmentWriter
 ) -> Iterator[pb.SessionResponse]:
-    changed, networks = due.changed, due.networks
+    changed, networks = pending.changed, pending.networks
     part, tasks = pb.SessionResponse(), 0
     if networks.place is not None:
         agent.add(part.assignments, "place").CopyFrom(to_message(networks.place, networks_pb2.LocalNodeInfo))
@@ -204,14 +202,14 @@ def _parts(
         size += len(update)
         fresh_bytes += 0 if is_cached else len(update)
     part.assignments.MergeFromString(b"".join(updates))
-    for needed in changed.needs:
-        if needed.kind not in agent.kinds:
+    for dependency in changed.needs:
+        if dependency.kind not in agent.kinds:
             continue
-        encoded = ENCODERS[needed.kind](needed.id, needed.held)
+        encoded = ENCODERS[dependency.kind](dependency.id, dependency.held)
         if size and size + encoded.ByteSize() > DEPENDENCY_BYTES_PER_PART:
             yield _continued(part)
             part, size = pb.SessionResponse(), 0
-        agent.add(part.assignments, needed.kind).CopyFrom(encoded)
+        agent.add(part.assignments, dependency.kind).CopyFrom(encoded)
         size += encoded.ByteSize()
     for assigned in changed.update:
         if tasks == TASKS_PER_PART:

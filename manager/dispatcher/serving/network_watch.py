@@ -58,9 +58,7 @@ class WakeReason(Enum):
 
 
 class NetworkWatch:
-    """Sessions read tasks and networks from `table.snapshot`, so that a task never overtakes its network or
-    its hold.
-    """
+    """Sessions read tasks and networks from `table.snapshot`, so a task never overtakes its network or its hold."""
 
     def __init__(self, *, clock: Clock, wake: Callable[[str, WakeReason], None]) -> None:
         self.table = NetworkTable()
@@ -98,7 +96,7 @@ class NetworkWatch:
         for stop in stops:
             by_timestamp.setdefault(stop.task.updated_at, []).append(stop)
         for timestamp, group in sorted(by_timestamp.items()):
-            # The leader before may have had a clock that is ahead.
+            # The previous leader's clock may have been ahead.
             self._hold_stops(group, age_seconds=max(0.0, self._clock.now() - timestamp))
         self._notify_advanced()
 
@@ -121,7 +119,7 @@ class NetworkWatch:
         while self.table.snapshot.version < version:
             await self._advanced.wait()
         contributions = filter(None, (of_task(snapshot, task.id) for task in tasks))
-        scopes = {(each.topics, each.service_id) for each in contributions}
+        scopes = {(c.topics, c.service_id) for c in contributions}
         hold = self._hold((), set().union(*(self.table.callers(*scope) for scope in scopes)))
         if hold is not None:
             ended = self._ends[hold] = asyncio.Event()

@@ -88,7 +88,7 @@ class NodeWatch:
         self._writer = writer
         self._clock = clock
         self._entropy = entropy
-        self._liveness = Liveness(self._wanted_period())
+        self._liveness = Liveness(self._configured_period())
         self.node_writer = NodeWriter(store=store, writer=writer, clock=clock)
         self.identities = IdentityGuard(store=store, node_writer=self.node_writer, clock=clock)
         self.clocks = ClockWatch(store=store, node_writer=self.node_writer, clock=clock)
@@ -102,7 +102,7 @@ class NodeWatch:
         self._evictions = EvictionQueue()
         self._review_at = -math.inf
         self._hold_reason = ""
-        """The last one that was logged."""
+        """The last hold reason that was logged."""
         self._after_outage = after_outage
         self._may_open = asyncio.Event()
         """Set once the nodes are stored as UNKNOWN after an outage. A live node must register after that write."""
@@ -158,7 +158,7 @@ class NodeWatch:
     async def _detect_timeouts(self) -> None:
         while True:
             self._changed.clear()
-            self._liveness.set_period(self._wanted_period())
+            self._liveness.set_period(self._configured_period())
             deadline = self._liveness.next_deadline()
             wait = STALL_CHECK_SECONDS if deadline is None else min(deadline - self._now(), STALL_CHECK_SECONDS)
             if await self._wait_and_detect_stall(max(wait, WAIT_SECONDS_MIN)):
@@ -219,7 +219,7 @@ class NodeWatch:
             log.warning("node is down: no heartbeat", node=node_id)
             self._states.set(node_id, NodeState.DOWN)
 
-    def _wanted_period(self) -> float:
+    def _configured_period(self) -> float:
         cluster = self._store.view.cluster
         return (cluster.spec if cluster is not None else ClusterSpec()).heartbeat_period_seconds
 
@@ -260,8 +260,8 @@ class NodeWatch:
         self.end(node_id)
         self._states.cancel(node_id)
         end = self._ends[node_id] = SessionEnd()
-        began = self._now()
-        self._liveness.register(node_id, session_id, now=began)
+        started_at = self._now()
+        self._liveness.register(node_id, session_id, now=started_at)
         self._changed.set()
         self.node_writer.opened(node_id, description, conditions)
         await self._may_open.wait()
@@ -271,7 +271,7 @@ class NodeWatch:
             )
         # The agent's period begins only with the response.
         self._liveness.mark_alive(node_id, now=self._now())
-        self._liveness.note_delay(node_id, self._now() - began, now=self._now())
+        self._liveness.note_delay(node_id, self._now() - started_at, now=self._now())
         self.node_writer.mark_dirty(node_id)  # the format or a condition may have changed during the write
         log.info("session opened", node=node_id, session=session_id, addr=addr)
         return session_id, end
@@ -296,8 +296,8 @@ class NodeWatch:
 
     def admitted(self, node: Node) -> None:
         """Expect a node's first session, so that a node that never connects becomes DOWN and can be removed."""
-        present = self._store.view.node(node.id)
-        if present is not None and present.status.state is NodeState.UNKNOWN:
+        stored = self._store.view.node(node.id)
+        if stored is not None and stored.status.state is NodeState.UNKNOWN:
             self._liveness.admit(node.id, now=self._now())
 
     def removed(self, node_id: str) -> None:
@@ -352,7 +352,7 @@ class NodeWatch:
         return Plan((Update(left),), why="the node reported that it has left")
 
     async def pause(self, node_id: str, session_id: str) -> None:
-        """The node's agent is being restarted, and its tasks run on: wait for it. Raises SessionOver."""
+        """Wait longer for a node whose agent is restarting while its tasks keep running. Raises SessionOver."""
         self.check(node_id, session_id)
         self._liveness.pause(node_id, now=self._now())
         self.identities.restarts(node_id)
