@@ -140,9 +140,8 @@ class Topic:
                 self._drop_step()
             else:
                 self._forget_changes()
-        if self._full_state is not None and (self.version - self._full_state[0]) * FULL_STATE_REUSE_RATIO > len(
-            self._entries
-        ):
+        cached = self._full_state
+        if cached is not None and (self.version - cached[0]) * FULL_STATE_REUSE_RATIO > len(self._entries):
             self._full_state = None
         return True
 

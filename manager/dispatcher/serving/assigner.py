@@ -179,12 +179,8 @@ class Assigner:
 
     async def _pause(self, seconds: float) -> None:
         """Wait up to `seconds` to batch more changes, unless a task is waiting to stop."""
-        await _until(self._is_urgent, seconds_max=seconds)
-
-
-async def _until(event: asyncio.Event, *, seconds_max: float) -> None:
-    timer = asyncio.get_running_loop().call_later(seconds_max, event.set)
-    try:
-        await event.wait()
-    finally:
-        timer.cancel()
+        timer = asyncio.get_running_loop().call_later(seconds, self._is_urgent.set)
+        try:
+            await self._is_urgent.wait()
+        finally:
+            timer.cancel()

@@ -105,26 +105,22 @@ class ImageWatch:
         """Return the image assignments to send to a node and those to withdraw; record them as sent."""
         if self._sessions.get(session.node_id) is not session:
             return [], []
-        needs, is_shared = (
-            image_needs(snapshot, session.node_id, tasks),
-            bool(session.port) and snapshot.count("node") > 1,
-        )
+        needs = image_needs(snapshot, session.node_id, tasks)
+        is_shared = bool(session.port) and snapshot.count("node") > 1
         is_due, session.is_due = session.is_due, False
         ticket_key = public_ticket_key(snapshot.cluster.root_ca.ticket_key_pem) if snapshot.cluster else b""
         has_key, session.ticket_key = session.ticket_key == ticket_key, ticket_key
         updates, previous, session.sent = [], session.sent, {}
         for key, need in sorted(needs.items()):
-            current = session.sent[key] = (
-                need,
-                is_shared and is_digest(key) and need.presence is not NodeImageState.UNKNOWN,
-            )
+            is_served = is_shared and is_digest(key) and need.presence is not NodeImageState.UNKNOWN
+            current = session.sent[key] = (need, is_served)
             must_fetch = need.presence is NodeImageState.NEEDED and is_digest(key) and snapshot.count("node") > 1
             if has_key and current == previous.get(key) and not (is_due and must_fetch):
                 continue
             if must_fetch:
                 updates.append(self._with_sources(session, snapshot, key, _message(key, *current)))
                 continue
-            if current[1]:
+            if is_served:
                 self._tree(session, key).add_holder(session.node_id, serves=True)
             else:
                 self._leave(session, key)

@@ -193,11 +193,10 @@ def _parts(
             part = pb.SessionResponse()
         is_cached = may_pack and chunk.is_encoded
         # Only the packed form is cached: no released agent takes network updates but cannot unpack them.
-        update = (
-            chunk.encoded(_encode_network_update)
-            if may_pack
-            else _encode_network_update(chunk.build_update(), may_pack=False)
-        )
+        if may_pack:
+            update = chunk.encoded(_encode_network_update)
+        else:
+            update = _encode_network_update(chunk.build_update(), may_pack=False)
         updates.append(update)
         size += len(update)
         fresh_bytes += 0 if is_cached else len(update)
