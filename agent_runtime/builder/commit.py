@@ -12,7 +12,7 @@ from typing import Any
 from pyswarm.agent_runtime.builder.directories import BuildDirectories
 from pyswarm.agent_runtime.builder.files.copying import is_archive
 from pyswarm.agent_runtime.builder.files.download import download, spool
-from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, closing_descriptor
+from pyswarm.agent_runtime.builder.files.trees import DIRECTORY
 from pyswarm.agent_runtime.builder.layer_writer import LayerWriter, flattened
 from pyswarm.agent_runtime.builder.markers import PAUSED
 from pyswarm.agent_runtime.builder.mount_points import mount_points
@@ -34,6 +34,7 @@ from pyswarm.agent_runtime.image.layers.pack_layer import packed
 from pyswarm.agent_runtime.image.manifest import read_json, this_architecture
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.image.writer import image_name
+from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.clock import Clock
 from pyswarm.common.dockerfile.flags import Platform, parse_platform

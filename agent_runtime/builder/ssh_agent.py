@@ -8,8 +8,9 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, closing_descriptor
+from pyswarm.agent_runtime.builder.files.trees import DIRECTORY
 from pyswarm.agent_runtime.builder.session import BuildSession, ClientRequest
+from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.common.dedicated_task import run_in_dedicated_task
 from pyswarm.common.exception_groups import first_error
 from pyswarm.common.log import get_logger

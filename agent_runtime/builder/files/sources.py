@@ -18,14 +18,7 @@ from pyswarm.agent_runtime.builder.files.copying import is_archive
 from pyswarm.agent_runtime.builder.files.download import download, spool
 from pyswarm.agent_runtime.builder.files.git import AGENT, NOBODY, Git
 from pyswarm.agent_runtime.builder.files.mirror import sync_context
-from pyswarm.agent_runtime.builder.files.trees import (
-    DIRECTORY,
-    IN_ROOT,
-    Tree,
-    chown_to_root,
-    closing_descriptor,
-    link_tree,
-)
+from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, IN_ROOT, Tree, chown_to_root, link_tree
 from pyswarm.agent_runtime.builder.plan import git_login
 from pyswarm.agent_runtime.builder.session import BuildSession, ClientRequest
 from pyswarm.agent_runtime.builder.ssh_agent import forwarded_agent
@@ -36,6 +29,7 @@ from pyswarm.agent_runtime.image.registry.pull import KeyedLocks
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links
 from pyswarm.agent_runtime.kernel.syscalls import openat2
+from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.dockerfile.lines import BYTES_MAX
 from pyswarm.common.dockerfile.patterns import ignore_patterns

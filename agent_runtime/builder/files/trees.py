@@ -15,6 +15,7 @@ from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_attributes
 from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, syscall, unshare
+from pyswarm.agent_runtime.kernel.trees import closing_descriptor
 from pyswarm.common.dockerfile.patterns import walk
 
 T = TypeVar("T")
@@ -35,14 +36,6 @@ class Tree(NamedTuple):
     identity: str = ""
     remembers: bool = False
     is_overlay: bool = False
-
-
-@contextmanager
-def closing_descriptor(descriptor: int) -> Iterator[int]:
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)
 
 
 def overlay(layers: Sequence[str], scratch: Path, upper: Path | None = None) -> int:
