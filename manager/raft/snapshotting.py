@@ -84,11 +84,11 @@ class Snapshotting:
         """Take a snapshot as soon as there is a new applied entry."""
         self._requested_beyond = self.applied_index
 
-    def replace(self, why: Exception) -> None:
+    def replace(self, error: Exception) -> None:
         """Take another snapshot because the newest is unreadable, and a restart from it would fail."""
         header = self._state.header
         if header is not None and header.index > self._requested_beyond:
-            log.error("failed to read raft snapshot; writing a new one", index=header.index, reason=str(why))
+            log.error("failed to read raft snapshot; writing a new one", index=header.index, reason=str(error))
             self.request()
 
     def begin_if_due(self) -> None:

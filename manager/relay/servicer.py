@@ -104,7 +104,7 @@ class RelayServicer:
         return pb.SendRelayOutputResponse().SerializeToString()
 
     async def _ask_leader(self, context: Any, stream_id: str, request: pb.RelayRequest) -> pb.RelayedTask:
-        """Have the leader authorize a stream. The agent gets the request only afterwards, so a failure starts nothing."""
+        """Have the leader authorize a stream. The agent gets the request only later, so a failure starts nothing."""
         note_request(request)
         encoded = pb.AuthorizeRelayRequest(stream_id=stream_id, request=request).SerializeToString()
         try:

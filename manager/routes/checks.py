@@ -32,8 +32,8 @@ HOSTS_MAX: Final = 1000
 def check_routes(snapshot: Snapshot, changes: Sequence[Change]) -> tuple[Change, ...]:
     """Raise if `changes` break a rule. Return the proxy's removal if they take its ports and leave no route."""
     written = [change.object for change in changes if isinstance(change, Create | Update)]
-    services = {each.id: each for each in written if isinstance(each, Service) and _affects_routes(snapshot, each)}
-    secret_ids = {each.id for each in written if isinstance(each, Secret)}
+    services = {obj.id: obj for obj in written if isinstance(obj, Service) and _affects_routes(snapshot, obj)}
+    secret_ids = {obj.id for obj in written if isinstance(obj, Secret)}
     if not services and not secret_ids:
         return ()
     after = snapshot.with_changes(changes, version=snapshot.version + 1)
@@ -54,8 +54,8 @@ def check_routes(snapshot: Snapshot, changes: Sequence[Change]) -> tuple[Change,
 
 def check_proxy_can_run(snapshot: Snapshot) -> None:
     """Raise AlreadyExists if a user's service has the proxy's name or one of its ports."""
-    namesake = snapshot.service_by_name(PROXY_NAME)
-    if namesake is not None and not is_managed(namesake.spec):
+    existing = snapshot.service_by_name(PROXY_NAME)
+    if existing is not None and not is_managed(existing.spec):
         raise AlreadyExists(
             f"routes need the service name {PROXY_NAME} for their proxy, so no other service can have it",
             remedy="Create that service under another name.",
@@ -71,7 +71,7 @@ def check_proxy_can_run(snapshot: Snapshot) -> None:
 def encrypted_network_of(snapshot: Snapshot, service: Service) -> Network | None:
     """Return one of the encrypted networks that the user has put a service on."""
     networks = networks_of(snapshot, service.spec.task_template)
-    return next((each for each in networks if each.spec.is_encrypted and each.id != PROXY_NETWORK_ID), None)
+    return next((n for n in networks if n.spec.is_encrypted and n.id != PROXY_NETWORK_ID), None)
 
 
 def _affects_routes(snapshot: Snapshot, service: Service) -> bool:
@@ -97,19 +97,19 @@ def _port_holder(snapshot: Snapshot) -> tuple[int, str] | None:
 
 
 def _check_limits(routes: Sequence[ServiceRoute]) -> None:
-    for what, count, limit in (
+    for label, count, limit in (
         ("hosts in routes", len({route.host for route, _ in routes}), HOSTS_MAX),
         ("bytes of routes in the proxy's files", sum(route_bytes(route) for route, _ in routes), ROUTE_BYTES_MAX),
     ):
         if count > limit:
             raise ResourceExhausted(
-                f"the cluster would have {count:,} {what}, and the limit is {limit:,}",
+                f"the cluster would have {count:,} {label}, and the limit is {limit:,}",
                 remedy="Remove routes that are no longer needed, or combine hosts in a wildcard such as *.example.com.",
             )
 
 
 def _check_owners(routes: Sequence[ServiceRoute], written_ids: Collection[str]) -> None:
-    """Services outside any stack count as one stack. A route without a host claims only the unclaimed requests."""
+    """Reject a host that two stacks claim. Services without a stack count as one; an empty host is a fallback only."""
     owners: defaultdict[str, dict[str, Service]] = defaultdict(dict)
     owners_below: defaultdict[str, dict[str, Service]] = defaultdict(dict)
     for route, service in routes:
@@ -119,13 +119,13 @@ def _check_owners(routes: Sequence[ServiceRoute], written_ids: Collection[str]) 
         if service.id not in written_ids:
             continue
         host, wildcard = route.host, _wildcard_of(route.host)
-        rivals = [("is already routed", owners[host])]
+        conflicts = [("is already routed", owners[host])]
         if is_wildcard(host):
-            rivals.append(("covers a host that is routed", owners_below[host]))
+            conflicts.append(("covers a host that is routed", owners_below[host]))
         else:
-            rivals.append((f"is covered by {wildcard}, which is routed", owners[wildcard]))
-        for relation, by_stack in rivals:
-            if other := next((each for each in by_stack.values() if each.stack != service.stack), None):
+            conflicts.append((f"is covered by {wildcard}, which is routed", owners[wildcard]))
+        for relation, by_stack in conflicts:
+            if other := next((s for s in by_stack.values() if s.stack != service.stack), None):
                 name, owner = shown(other.spec.name), f"stack {shown(other.stack)}" if other.stack else "no stack"
                 raise AlreadyExists(
                     f"service {service.spec.name}: host {host or '*'} {relation} by service {name}, "
@@ -142,10 +142,10 @@ def _check_duplicates(routes: Sequence[ServiceRoute], written_ids: Collection[st
     services: dict[object, Service] = {}
     certificates: dict[str, ServiceRoute] = {}
     # The written services come last, so that the error is about one of them.
-    for each in sorted(routes, key=lambda each: each.service.id in written_ids):
-        route, service = each
+    for entry in sorted(routes, key=lambda entry: entry.service.id in written_ids):
+        route, service = entry
         other = services.setdefault(route_key(route), service)
-        first = certificates.setdefault(route.host, each) if route.certificate else each
+        first = certificates.setdefault(route.host, entry) if route.certificate else entry
         if service.id not in written_ids:
             continue
         if other.id != service.id:

@@ -41,7 +41,7 @@ class _ReadyTasks(NamedTuple):
 def pending_handovers(snapshot: Snapshot, routes: Sequence[ServiceRoute] | None = None) -> dict[Route, Handover]:
     """Return the routes that wait for their service. `routes` is the result of `all_routes`, if already known."""
     maps = parse_route_maps(_proxy_files(snapshot))
-    by_address = {address: each for each in attached_services(snapshot) if (address := backend_address(each))}
+    by_address = {address: svc for svc in attached_services(snapshot) if (address := backend_address(svc))}
     ready_tasks = cache(partial(_ready_tasks, snapshot))
     serves_port = cache(partial(_serves_port, snapshot))
     handovers = {}
@@ -75,11 +75,11 @@ def plain_http_backends(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> l
 def check_rollback_keeps_routes(snapshot: Snapshot, service: Service) -> None:
     """Raise FailedPrecondition if rolling back only this service would remove a route that another one is serving."""
     assert service.previous_spec is not None
-    kept = set(map(format_address, service.previous_spec.endpoint_spec.routes))
+    retained = set(map(format_address, service.previous_spec.endpoint_spec.routes))
     for route, handover in pending_handovers(snapshot).items():
         address, previous = format_address(route), handover.previous
         had_routes = () if previous.previous_spec is None else previous.previous_spec.endpoint_spec.routes
-        if handover.successor.id == service.id and address in set(map(format_address, had_routes)) - kept:
+        if handover.successor.id == service.id and address in set(map(format_address, had_routes)) - retained:
             raise FailedPrecondition(
                 f"that would remove the route {address}, which {previous.spec.name} still serves; "
                 "`pyswarm stack rollback` returns it there"
@@ -90,14 +90,14 @@ def served_certificates(snapshot: Snapshot) -> dict[str, str]:
     """Return the id of the secret with which the proxy serves each host now."""
     proxy = proxy_service(snapshot)
     containers = () if proxy is None else containers_of(proxy.spec.task_template)
-    ids = {each.path: each.secret_id for container in containers for each in container.secrets}
+    ids = {ref.path: ref.secret_id for container in containers for ref in container.secrets}
     return {host: ids[path] for host, path in parse_certificate_list(_proxy_files(snapshot)).items() if path in ids}
 
 
 def _proxy_files(snapshot: Snapshot) -> dict[str, bytes]:
     proxy = proxy_service(snapshot)
     configs = () if proxy is None else map(snapshot.config, payload_ids_of(proxy.spec.task_template))
-    return {each.spec.labels[PROXY_LABEL]: each.spec.data for each in configs if each is not None}
+    return {config.spec.labels[PROXY_LABEL]: config.spec.data for config in configs if config is not None}
 
 
 def _serves_port(snapshot: Snapshot, service_id: str, port: int) -> bool:
@@ -110,7 +110,7 @@ def _serves_port(snapshot: Snapshot, service_id: str, port: int) -> bool:
 def _ready_tasks(snapshot: Snapshot, service_id: str) -> _ReadyTasks:
     """Count a service's ready tasks on and off the proxy's network."""
     revisions = snapshot.revisions_of_service(service_id)
-    versions = {each.spec_version for each in revisions if PROXY_NETWORK in each.task_template.networks}
+    versions = {r.spec_version for r in revisions if PROXY_NETWORK in r.task_template.networks}
     running = (
         task for task in snapshot.tasks_of_service(service_id) if task.is_live and task.state is TaskState.RUNNING
     )

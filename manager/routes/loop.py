@@ -24,8 +24,7 @@ from pyswarm.proto.model.routes import PROXY_NAME, Proxy
 log = get_logger(__name__)
 
 RELOAD_SECONDS: Final = 2.0
-"""Minimum time between proxy updates. Each starts an HAProxy process, and old ones stay for their connections.
-"""
+"""Minimum time between proxy updates. Each starts an HAProxy process, and old ones stay for their connections."""
 
 PAUSE_SECONDS: Final = 0.25
 """The minimum interval between two decisions: nodes may change thousands of times a second."""
@@ -94,9 +93,7 @@ def _selectors(snapshot: Snapshot) -> tuple[Selector, ...]:
     """Select the services on the proxy's network, and their tasks only while a route waits for them."""
     from pyswarm.manager.routes.handover import pending_handovers
 
-    awaited = {
-        service.id for each in pending_handovers(snapshot).values() for service in (each.previous, each.successor)
-    }
+    awaited = {service.id for h in pending_handovers(snapshot).values() for service in (h.previous, h.successor)}
     unrouted = (service for service in attached_services(snapshot) if not service.spec.endpoint_spec.routes)
     return (
         Selector("service", "routed", YES),

@@ -31,8 +31,8 @@ def ensure_proxy_network(snapshot: Snapshot, *, is_encrypted: bool) -> tuple[Cha
     A switch keeps all addresses, tasks and connections. Raises AlreadyExists if a user's network has the name,
     ResourceExhausted if no subnet is left, and FailedPrecondition if a node on the network cannot encrypt.
     """
-    namesake = snapshot.named(Network, PROXY_NAME)
-    if namesake is not None and namesake.id != PROXY_NETWORK_ID:
+    existing = snapshot.named(Network, PROXY_NAME)
+    if existing is not None and existing.id != PROXY_NETWORK_ID:
         raise AlreadyExists(
             f"routes need the network name {PROXY_NAME}, which another network has",
             remedy=f"Move its services to another network, then remove it: `pyswarm network rm {PROXY_NAME}`.",
@@ -44,8 +44,8 @@ def ensure_proxy_network(snapshot: Snapshot, *, is_encrypted: bool) -> tuple[Cha
         return (Create(Network(PROXY_NETWORK_ID, spec=spec, subnets=allocation.subnets, vni=allocation.vni)),)
     if is_encrypted and not network.spec.is_encrypted:
         _check_nodes_can_encrypt(snapshot)
-    wanted = replace(network, spec=spec, is_going=False)
-    return () if wanted == network else (Update(wanted),)
+    desired = replace(network, spec=spec, is_going=False)
+    return () if desired == network else (Update(desired),)
 
 
 def with_proxy_network(spec: ServiceSpec) -> ServiceSpec:
@@ -63,18 +63,18 @@ def with_proxy_network(spec: ServiceSpec) -> ServiceSpec:
 def without_proxy_network(spec: ServiceSpec) -> ServiceSpec:
     """Return the spec with only the user's networks. Docker's clients send a network's id in place of its name."""
     template = spec.task_template
-    own = tuple(each for each in template.networks if PROXY_NETWORK_ID not in (each.network_id, each.network_name))
+    own = tuple(ref for ref in template.networks if PROXY_NETWORK_ID not in (ref.network_id, ref.network_name))
     return spec if own == template.networks else replace(spec, task_template=replace(template, networks=own))
 
 
 def attached_services(snapshot: Snapshot) -> list[Service]:
     """Return the users' services on the network, including those that no longer have a route."""
-    return [each for each in snapshot.found_by(Service, "network", PROXY_NETWORK_ID) if each.spec.name != PROXY_NAME]
+    return [s for s in snapshot.found_by(Service, "network", PROXY_NETWORK_ID) if s.spec.name != PROXY_NAME]
 
 
 def backend_address(service: Service) -> str:
     """Return the virtual IP at which the proxy reaches a service, or "" if it has none."""
-    return next((each.address for each in service.virtual_addresses if each.network_id == PROXY_NETWORK_ID), "")
+    return next((vip.address for vip in service.virtual_addresses if vip.network_id == PROXY_NETWORK_ID), "")
 
 
 def _check_nodes_can_encrypt(snapshot: Snapshot) -> None:

@@ -57,8 +57,8 @@ def plan_proxy(snapshot: Snapshot, *, new_id: NewId) -> ProxyPlan:
         return ProxyPlan()
     payloads, settings = _Payloads(snapshot, new_id), with_defaults(proxy.spec)
     certificates = dict(_certificates(snapshot, with_shared_certificates(snapshot, routes), payloads))
-    held = {route: handover.backend for route, handover in pending_handovers(snapshot, routes).items()}
-    backends = [held.get(route) or Backend(route, backend_address(service)) for route, service in routes]
+    previous = {route: handover.backend for route, handover in pending_handovers(snapshot, routes).items()}
+    backends = [previous.get(route) or Backend(route, backend_address(service)) for route, service in routes]
     files = render(
         [*backends, *plain_http_backends(snapshot, routes)],
         {host: secret.id for host, secret in certificates.items()},
@@ -80,9 +80,9 @@ class _Payloads:
 
     def __init__(self, snapshot: Snapshot, new_id: NewId) -> None:
         self._new_id = new_id
-        stored = {(each.spec.labels[PROXY_LABEL], each.spec.data): each for each in _stored_payloads(snapshot)}
-        self._secrets = {key: each for key, each in stored.items() if isinstance(each, Secret)}
-        self._configs = {key: each for key, each in stored.items() if isinstance(each, Config)}
+        stored = {(p.spec.labels[PROXY_LABEL], p.spec.data): p for p in _stored_payloads(snapshot)}
+        self._secrets = {key: p for key, p in stored.items() if isinstance(p, Secret)}
+        self._configs = {key: p for key, p in stored.items() if isinstance(p, Config)}
         self.created: list[Change] = []
 
     def secret(self, purpose: str, data: bytes) -> Secret:
@@ -159,10 +159,10 @@ def _removal(snapshot: Snapshot) -> ProxyPlan:
 
 
 def _cleanup(snapshot: Snapshot, needed_ids: Collection[str]) -> tuple[Change, ...]:
-    unused = (each for each in _stored_payloads(snapshot) if each.id not in needed_ids)
-    return tuple(Delete(KIND_OF[type(each)].name, each.id) for each in unused)
+    unused = (p for p in _stored_payloads(snapshot) if p.id not in needed_ids)
+    return tuple(Delete(KIND_OF[type(p)].name, p.id) for p in unused)
 
 
 def _stored_payloads(snapshot: Snapshot) -> list[Payload]:
     payloads: list[Payload] = [*snapshot.secrets(), *snapshot.configs()]
-    return [each for each in payloads if PROXY_LABEL in each.spec.labels]
+    return [payload for payload in payloads if PROXY_LABEL in payload.spec.labels]

@@ -34,7 +34,7 @@ from pyswarm.proto.model.states import Availability, TaskState
 
 
 def proxy_service_spec(snapshot: Snapshot, settings: ProxySpec, container: ContainerSpec) -> ServiceSpec:
-    """`settings` have their defaults. If no node can run the proxy, one task waits, and `why` explains it."""
+    """`settings` must include the defaults. If no node can run the proxy, one task stays pending for `why`."""
     current = proxy_service(snapshot)
     return ServiceSpec(
         name=PROXY_NAME,

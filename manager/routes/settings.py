@@ -60,7 +60,7 @@ def update_proxy(snapshot: Snapshot, requested: ProxySpec, fields: Collection[st
 def certificate_notices(snapshot: Snapshot, plan: Plan, stack: str) -> tuple[str, ...]:
     """Return what the user who deploys a stack with this plan must know about the CAs of its routes."""
     after = snapshot.with_changes(plan.changes, version=snapshot.version + 1)
-    hosts = _automatic_hosts(after, [each for each in all_routes(after) if each.service.stack == stack])
+    hosts = _automatic_hosts(after, [item for item in all_routes(after) if item.service.stack == stack])
     local_hosts = {host for host in hosts if is_signed_locally(snapshot, host)}
     is_first_order = bool(hosts - local_hosts) and not _uses_acme(snapshot)
     return (*([_terms_notice(snapshot)] if is_first_order else ()), *_local_ca_notices(snapshot, local_hosts))

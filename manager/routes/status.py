@@ -49,22 +49,22 @@ def proxy_problem(snapshot: Snapshot) -> str:
 def with_route_facts(snapshot: Snapshot, explanation: Explanation, *, now: float) -> Explanation:
     """Add a service's routes to its explanation, those with a problem first."""
     service = snapshot.service(explanation.id)
-    of_stack = [each for each in all_routes(snapshot) if service is not None and each.service.stack == service.stack]
-    routes = [each.route for each in with_shared_certificates(snapshot, of_stack) if each.service.id == explanation.id]
+    in_stack = [item for item in all_routes(snapshot) if service is not None and item.service.stack == service.stack]
+    routes = [item.route for item in with_shared_certificates(snapshot, in_stack) if item.service.id == explanation.id]
     statuses = [(route, certificate_status(snapshot, route, now=now)) for route in routes]
-    shown = sorted(statuses, key=lambda each: not (each[1] and each[1].error))[:EXPLAINED_ROUTES_MAX]
-    facts = [f"route {format_route(route)}: {_certificate_text(status, now)}" for route, status in shown]
-    if len(routes) > len(shown):
+    listed = sorted(statuses, key=lambda item: not (item[1] and item[1].error))[:EXPLAINED_ROUTES_MAX]
+    facts = [f"route {format_route(route)}: {_certificate_text(status, now)}" for route, status in listed]
+    if len(routes) > len(listed):
         facts.append(f"`pyswarm route ls` lists all {len(routes)} routes")
     facts += [
-        f"requests for {format_address(route)} still go to service {each.previous.spec.name}, until this one is ready"
-        for route, each in pending_handovers(snapshot).items()
-        if each.successor.id == explanation.id
+        f"requests for {format_address(route)} still go to service {item.previous.spec.name}, until this one is ready"
+        for route, item in pending_handovers(snapshot).items()
+        if item.successor.id == explanation.id
     ][:EXPLAINED_ROUTES_MAX]
     problem, _, proxy_remedy = proxy_problem(snapshot).partition("\n")
     if problem:
         facts.append(problem)
-    remedies = dict.fromkeys(filter(None, [proxy_remedy, *(status.remedy for _, status in shown if status)]))
+    remedies = dict.fromkeys(filter(None, [proxy_remedy, *(status.remedy for _, status in listed if status)]))
     return replace(explanation, facts=(*explanation.facts, *facts), remedies=(*explanation.remedies, *remedies))
 
 

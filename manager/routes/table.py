@@ -44,7 +44,7 @@ def all_routes(snapshot: Snapshot) -> list[ServiceRoute]:
     for index, (route, service) in enumerate(routes):
         if route.host in certificates and route.protocol == "https" and not route.certificate:
             routes[index] = ServiceRoute(replace(route, certificate=certificates[route.host]), service)
-    return sorted(routes, key=lambda each: (each.route.host, each.route.path))
+    return sorted(routes, key=lambda item: (item.route.host, item.route.path))
 
 
 def proxy_settings(snapshot: Snapshot) -> ProxySpec:

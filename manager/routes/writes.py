@@ -1,4 +1,4 @@
-"""What routes add to a write of services or secrets (pure).
+"""Hooks that add route handling to the writes of services and secrets (pure).
 
 A planner calls `prepare_proxy_network` before it allocates addresses, and `finish_routes` on its complete changes, so
 that routes and ports can move between the services of one deploy. The rules are in checks.py, which a cluster without

@@ -59,7 +59,7 @@ class RevisionAffinityFilter:
         return min(candidates, key=len, default=None)
 
     def record_placement(self, info: NodeInfo) -> None:
-        """A task of the revision was placed there."""
+        """Record that a task of the revision was placed on the node."""
         for rule in self._rules:
             rule.record_placement(info, self._service_id)
 
@@ -70,7 +70,7 @@ class _Rule:
         self._services = services
         self._node_sets = [nodes for service in services if (nodes := table.nodes_of_service.get(service))]
         self._has_any_task = bool(self._node_sets)
-        self._taken: set[str] = set()
+        self._placed_node_ids: set[str] = set()
         self._values = (
             {label_value(table.infos[id].node, affinity.domain) for nodes in self._node_sets for id in nodes}
             if affinity.domain
@@ -85,12 +85,12 @@ class _Rule:
     def candidate_nodes(self) -> Collection[str] | None:
         if not self._affinity.is_near or self._affinity.domain or not self._has_any_task:
             return None
-        return self._taken.union(*self._node_sets)
+        return self._placed_node_ids.union(*self._node_sets)
 
     def record_placement(self, info: NodeInfo, service_id: str) -> None:
         if service_id in self._services:
             self._has_any_task = True
-            self._taken.add(info.node.id)
+            self._placed_node_ids.add(info.node.id)
             if self._affinity.domain:
                 self._values.add(label_value(info.node, self._affinity.domain))
 

@@ -1,7 +1,7 @@
-"""Index of the anti-affinities of placed tasks, by the service name or label they select (mutable, owned by
-node_table.py).
+"""Index the anti-affinities of placed tasks by the service name or label that they select.
 
-`service!=web` on a node concerns only `web`, so no other service should have to check it.
+`service!=web` on a node concerns only `web`, so no other service should have to check it. The index is mutable, and is
+owned by node_table.py.
 """
 
 from collections import Counter, defaultdict
@@ -36,9 +36,7 @@ class AntiAffinityIndex:
         self._count(node, affinity, -1)
 
     def refused_to(self, service: Service) -> Mapping[str, Mapping[str, int]]:
-        """Return the topology values that other tasks' anti-affinities forbid to a service, by label (""
-        for the node).
-        """
+        """Return the topology values that anti-affinities forbid to a service, by label ("" for the node itself)."""
         refused: dict[str, Mapping[str, int]] = {}
         for label, value in (("", service.spec.name), *service.spec.labels.items()):
             for domain, values in self._counts.get((label, value.casefold()), {}).items():

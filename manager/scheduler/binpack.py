@@ -27,10 +27,10 @@ def place_packed(
     refusals: Refusals,
     affinity_filter: RevisionAffinityFilter | None,
 ) -> list[Placed]:
-    """Return what becomes of each task, and book each decision."""
-    placement, wanted = revision.task_template.placement, reservations_of(revision.task_template)
+    """Return the placement of each task, and book each decision in the table."""
+    placement, reserved = revision.task_template.placement, reservations_of(revision.task_template)
     heap = table.packed(
-        (placement.constraints, placement.platforms, table.need_of(revision), wanted),
+        (placement.constraints, placement.platforms, table.need_of(revision), reserved),
         lambda info: passes_fixed_filters(info, revision),
     )
     failing = set(table.failing_nodes(revision.id, now))
@@ -39,8 +39,8 @@ def place_packed(
     for number, task in enumerate(tasks):
         info = _fullest(heap, failing, skipped, revision, table, affinity_filter)
         if info is None:
-            why_not = refusals.note(revision, affinity_filter)
-            placed += [(left, "", why_not) for left in tasks[number:]]
+            reason = refusals.note(revision, affinity_filter)
+            placed += [(rest, "", reason) for rest in tasks[number:]]
             break
         table.book(task, info, revision)
         if affinity_filter is not None:
@@ -63,17 +63,17 @@ def _fullest(
 
     Entries that lack the resources are dropped instead: the heap is for these reservations, and nodes only fill up.
     """
-    wanted = reservations_of(revision.task_template)
+    reserved = reservations_of(revision.task_template)
     while heap:
         entry = heap[0]
         if table.is_current(entry):
             info = table.infos[entry[2]]
             if info.node.id not in failing and has_capacity(info, revision, affinity_filter):
                 return info
-            if wanted == NO_RESOURCES or not lacking(info, wanted):
+            if reserved == NO_RESOURCES or not lacking(info, reserved):
                 skipped.append(entry)
         heapq.heappop(heap)
     # Only nodes where this version fails are left, if any.
-    left = [table.infos[id] for id in failing if passes_fixed_filters(table.infos[id], revision)]
-    fit = [info for info in left if has_capacity(info, revision, affinity_filter)]
-    return min(fit, key=lambda info: (-info.fullness, info.node.id)) if fit else None
+    remaining = [table.infos[id] for id in failing if passes_fixed_filters(table.infos[id], revision)]
+    fitting = [info for info in remaining if has_capacity(info, revision, affinity_filter)]
+    return min(fitting, key=lambda info: (-info.fullness, info.node.id)) if fitting else None

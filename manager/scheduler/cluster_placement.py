@@ -1,4 +1,4 @@
-"""Place tasks with cluster volumes on their volumes' node, or say why they wait (pure but for the `NodeTable`).
+"""Place tasks with cluster volumes on their volumes' node, or say why they wait (mutates only the `NodeTable`).
 
 The scheduler never chooses that node: manager/volumes/provisioning.py and automatic_moves.py do.
 """
@@ -37,7 +37,7 @@ from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOper
 
 
 class VolumeWait(NamedTuple):
-    """`reason` becomes the task's status, and `why` adds `remedy`, or else the ways to recover `unusable`."""
+    """`reason` becomes the task's status. `pyswarm why` adds `remedy`, or the recovery steps for `unusable`."""
 
     reason: Why
     remedy: str = ""
@@ -75,7 +75,7 @@ def local_data_nodes(locations: VolumeLocations, revision: Revision, slot: int) 
     last = ran_last(snapshot, revision.service_id, volumes_of(template)).get(slot)
     destination = destination_of(locations, snapshot.service(revision.service_id), revision, slot, last)
     if destination.split:
-        return tuple(each._replace(node_id="") for each in destination.volume_nodes)  # no one node will do
+        return tuple(node._replace(node_id="") for node in destination.volume_nodes)  # no single node has them all
     return destination.volume_nodes if destination.is_required else ()
 
 
@@ -132,10 +132,10 @@ class ClusterPlacement:
         info = self._table.infos.get(volume.node_id)
         if info is None:
             return VolumeWait(ReasonCode.DATA_NODE.of(node=volume.node_name, data=f"cluster volume {volume.name}"))
-        why_not = refusal(info, self._revision, self._affinity_filter, is_tied=True)
-        if not why_not:
+        rejection = refusal(info, self._revision, self._affinity_filter, is_tied=True)
+        if not rejection:
             return None
-        state = unready_state(info.node) if why_not == READY[0] else f"does not take it ({why_not})"
+        state = unready_state(info.node) if rejection == READY[0] else f"does not take it ({rejection})"
         remedy = f"Move the volume, or see why a node cannot take it: `pyswarm volume move {volume.name} --to NODE`."
         return VolumeWait(
             ReasonCode.DATA_NODE.of(node=node_name(info.node), data=f"cluster volume {volume.name} and {state}"),
@@ -149,10 +149,10 @@ class ClusterPlacement:
         for hold in start_holds(snapshot, self._revision, task.slot):
             if first.node_id in hold.node_ids:
                 return VolumeWait(hold.wait_reason)
-        others = [(each.name, each.node_name) for each in volumes if each.node_id not in ("", first.node_id)]
+        others = [(v.name, v.node_name) for v in volumes if v.node_id not in ("", first.node_id)]
         local = local_data_nodes(self._table.writers.locations(snapshot), self._revision, task.slot)
-        if all(each.node_id != first.node_id for each in local):
-            others += sorted(((each.volume, each.name) for each in local), key=lambda each: each[1] == first.node_name)
+        if all(v.node_id != first.node_id for v in local):
+            others += sorted(((v.volume, v.name) for v in local), key=lambda v: v[1] == first.node_name)
         if not others:
             return None
         name, node = others[0]
@@ -160,11 +160,11 @@ class ClusterPlacement:
         return VolumeWait(reason, apart=(name, first.node_name))
 
     def _creation_wait(self, volume: ManagedVolume) -> VolumeWait:
-        begin = f"waits for cluster volume {volume.name}"
+        prefix = f"waits for cluster volume {volume.name}"
         cluster, failures = cluster_of(volume), self._failed_creations.get(volume.id)
         if (node := self._snapshot.node(cluster.awaited_node_id)) is not None and (is_lost(node) or not failures):
             return VolumeWait(
-                f"{begin}: node {node_name(node)} may have an earlier volume of that name",
+                f"{prefix}: node {node_name(node)} may have an earlier volume of that name",
                 "The node's next reports decide that. If it is down, bring it back, or give its data up with "
                 f"`pyswarm node rm {node_name(node)}`.",
             )
@@ -175,12 +175,12 @@ class ClusterPlacement:
             )
         if failures:
             remedy = f"{failures[-1].remedy} It is retried automatically.".lstrip()
-            return VolumeWait(f"{begin}, which could not be created: {failures[-1].error}", remedy)
+            return VolumeWait(f"{prefix}, which could not be created: {failures[-1].error}", remedy)
         if not volume.node_id and self._why_no_node:
             return VolumeWait(self._why_no_node)
         remedy = "If this lasts, no node has room for it and can run all services that mount it."
         if required_bytes := cluster_options(cluster_of(volume).options).required_bytes:
-            return VolumeWait(f"{begin}, which needs a node with {format_bytes(required_bytes)} free", remedy)
+            return VolumeWait(f"{prefix}, which needs a node with {format_bytes(required_bytes)} free", remedy)
         return VolumeWait(ReasonCode.VOLUME_OPERATION.of(volume=volume.name, activity="has yet to be created"), remedy)
 
     @cached_property
@@ -191,29 +191,29 @@ class ClusterPlacement:
     def _why_no_node(self) -> Why:
         reasons: Counter[str] = Counter()
         for info in self._table.infos.values():
-            if not (why_not := refusal(info, self._revision, self._affinity_filter, is_tied=True)):
+            if not (rejection := refusal(info, self._revision, self._affinity_filter, is_tied=True)):
                 return ""
-            reasons[why_not] += 1
+            reasons[rejection] += 1
         return explain(reasons)
 
 
 def _state_wait(snapshot: Snapshot, volume: ManagedVolume) -> VolumeWait | None:
     """Return why no task at all may start with the volume."""
     name, cluster = volume.name, cluster_of(volume)
-    begin, node = f"waits for cluster volume {name}", snapshot.node(volume.node_id)
+    prefix, node = f"waits for cluster volume {name}", snapshot.node(volume.node_id)
     if wait := _operation_wait(snapshot, volume, only_holding=is_healthy(snapshot, volume)):
         return wait
     if cluster.is_removing:
-        return VolumeWait(f"{begin}, which is being removed", "Remove the mount, or create the volume again.")
+        return VolumeWait(f"{prefix}, which is being removed", "Remove the mount, or create the volume again.")
     if cluster.conflict:
         return VolumeWait(
-            f"{begin}, whose copies are in conflict: {cluster.conflict}",
+            f"{prefix}, whose copies are in conflict: {cluster.conflict}",
             f"List them with `pyswarm volume history {name}`, and choose one: `pyswarm volume restore {name} ID`. "
             "`pyswarm volume ls --cluster` shows any other choices.",
         )
     if (availability := cluster_options(cluster.options).availability) != "active":
         return VolumeWait(
-            f"{begin}, whose availability is {availability}",
+            f"{prefix}, whose availability is {availability}",
             f"Run `pyswarm volume update --availability active {name}`.",
         )
     if volume.node_id and is_lost(node):
@@ -222,10 +222,10 @@ def _state_wait(snapshot: Snapshot, volume: ManagedVolume) -> VolumeWait | None:
         return VolumeWait(reason, unusable=volume)
     if cluster.is_missing or cluster.pool_error:
         fault = "data is missing" if cluster.is_missing else "pool has failed"
-        return VolumeWait(f"{begin}, whose {fault} on node {volume.node_name}", unusable=volume)
+        return VolumeWait(f"{prefix}, whose {fault} on node {volume.node_name}", unusable=volume)
     if volume.sealed_by:
         return VolumeWait(
-            f"{begin}, which node {volume.node_name} has yet to make writable after a failed operation",
+            f"{prefix}, which node {volume.node_name} has yet to make writable after a failed operation",
             f"That is retried automatically. `pyswarm volume inspect {name}` shows any error.",
         )
     return None

@@ -87,7 +87,7 @@ class _NewOrder(messages.NewOrder):
 
 
 class _Network(client.ClientNetwork):
-    """Remembers the last response's status, problem and Retry-After, which the library's errors lack in part."""
+    """Records the last response's status, problem and Retry-After, which the library's errors partly lack."""
 
     def __init__(self, account: AcmeAccount) -> None:
         key = JWKEC(key=key_from_pem(account.key_pem))
@@ -96,10 +96,10 @@ class _Network(client.ClientNetwork):
         self.problem: problems.AcmeProblem | None = None
         self.retry_after_seconds = 0.0
         self.session.mount("https://", TlsAdapter())
-        self.session.hooks["response"].append(self._remember)
+        self.session.hooks["response"].append(self._record_response)
 
     def post(self, *args: Any, **kwargs: Any) -> requests.Response:
-        """The library retries a rejected nonce only once."""
+        """Retry a rejected nonce several times, because the library retries only once."""
         for _ in range(_NONCE_RETRIES):
             try:
                 return super().post(*args, **kwargs)
@@ -111,7 +111,7 @@ class _Network(client.ClientNetwork):
     def failure(self) -> AcmeFailed:
         return problems.request_failure(self.status, self.problem, self.retry_after_seconds)
 
-    def _remember(self, response: requests.Response, **_options: object) -> None:
+    def _record_response(self, response: requests.Response, **_options: object) -> None:
         self.status = response.status_code
         self.retry_after_seconds = _retry_after_seconds(response.headers.get("Retry-After", ""))
         try:
@@ -121,7 +121,7 @@ class _Network(client.ClientNetwork):
 
 
 def _read_directory(url: str, network: _Network) -> messages.Directory | None:
-    """Return None if the server answers with anything else."""
+    """Fetch the ACME directory. Return None if the response is not a directory."""
     try:
         directory = client.ClientV2.get_directory(url, network)
     except _MALFORMED_RESPONSE:
@@ -152,7 +152,7 @@ class _Session:
                 return self._check_renewal(job.certificate_pem)
 
     def _register(self, *, updates_contact: bool) -> None:
-        """Create the key's account or find it."""
+        """Find the account of the key, or create it."""
         contact = self._account.contact
         request = messages.NewRegistration(contact=contact, terms_of_service_agreed=True)
         response = self._post(self._client.directory["newAccount"], request)
@@ -175,7 +175,7 @@ class _Session:
         return OrderPlaced(AcmeOrder(directory=self._account.directory, url=url, key_pem=key_to_pem(new_key())))
 
     def _new_order(self, job: PlaceOrder) -> tuple[str, messages.Order]:
-        """The library's `new_order` cannot name the certificate to replace (RFC 9773, section 5)."""
+        """Create an order. The library's `new_order` cannot name the certificate to replace (RFC 9773, section 5)."""
         url = self._client.directory["newOrder"]
         has_ari = "renewalInfo" in self._client.directory.to_partial_json()
         replaces = _ari_certificate_id(job.replaced_pem) if has_ari and job.replaced_pem else None
@@ -186,12 +186,12 @@ class _Session:
             failure = self._network.failure()
             if replaces is None or failure.kind == "rate-limited" or failure.retry_after_seconds:
                 raise
-            # For example, an order whose URL was lost replaces it already. CAs differ in the error that they send.
+            # Retry without `replaces`: a lost order may already have claimed it, and CAs report that differently.
             response = self._post(url, _NewOrder(identifiers=identifiers))
         return response.headers["Location"], messages.Order.from_json(response.json())
 
     def _post_challenges(self, order: messages.Order) -> AcmeFailed | None:
-        """Ask for validation. At Let's Encrypt a challenge stays pending meanwhile, so it may have begun already."""
+        """Request validation. It may already be running: Let's Encrypt shows a challenge as pending until it ends."""
         for url in order.authorizations:
             if (challenge := _pending_challenge(self._get_authorization(url))) is None:
                 continue
@@ -280,7 +280,7 @@ def _order_failure(order: messages.Order, authorizations: list[messages.Authoriz
 
 
 def _http_challenge(authorization: messages.Authorization) -> messages.ChallengeBody | None:
-    return next((each for each in authorization.challenges or () if isinstance(each.chall, challenges.HTTP01)), None)
+    return next((body for body in authorization.challenges or () if isinstance(body.chall, challenges.HTTP01)), None)
 
 
 def _pending_challenge(authorization: messages.Authorization) -> messages.ChallengeBody | None:
@@ -299,7 +299,7 @@ def _problem_of(error: messages.Error | None) -> problems.AcmeProblem | None:
 
 
 def _ari_certificate_id(certificate_pem: str) -> str | None:
-    """RFC 9773, section 4.1. The library's function for this is private."""
+    """Return the ARI certificate id (RFC 9773, section 4.1). The library's function for this is private."""
     certificate = x509.load_pem_x509_certificate(certificate_pem.encode())
     try:
         key_id = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier

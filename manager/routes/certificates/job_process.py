@@ -23,7 +23,7 @@ _EXIT_SECONDS: Final = 2.0
 
 
 async def run_in_process(job: AcmeJob) -> AcmeOutcome:
-    """A failure of the process is an outcome too."""
+    """Run the job and return its outcome. If the process itself fails, the outcome is an `AcmeFailed`."""
     try:
         process = await asyncio.create_subprocess_exec(*COMMAND, stdin=PIPE, stdout=PIPE, stderr=PIPE)
     except OSError as error:

@@ -62,7 +62,7 @@ def with_local_names(proxy: Proxy, hosts: Collection[str], *, now: float) -> Pro
 
 
 def names_outside_local_ca(proxy: Proxy, hosts: Collection[str]) -> list[str]:
-    """Return those of the private names `hosts` that the local CA's name constraints do not permit."""
+    """Return the private names among `hosts` that the local CA's name constraints do not permit."""
     certificate = x509.load_pem_x509_certificate(proxy.local_ca_pem.encode())
     constraints = certificate.extensions.get_extension_for_class(x509.NameConstraints).value
     permitted = {name.value for name in constraints.permitted_subtrees or ()}
@@ -89,9 +89,9 @@ def sign_locally(proxy: Proxy, host: str, *, now: float) -> str:
 def _local_ca(key: ec.EllipticCurvePrivateKey, hosts: Collection[str], now: float) -> str:
     # The suffix keeps the CAs of several clusters apart in one trust store.
     name = _name(f"pyswarm local CA {_thumbprint(key)[:8]}")
-    # No constraint means "any name without a dot". Permitting one also permits what is below it, as with `com`.
+    # Name constraints cannot express "any name without a dot", and permitting a label also permits its subdomains.
     labels = sorted({host for host in hosts if "." not in host}.difference(_DOMAINS))
-    addresses = [x509.IPAddress(ip_network(everything)) for everything in ("0.0.0.0/0", "::/0")]
+    addresses = [x509.IPAddress(ip_network(cidr)) for cidr in ("0.0.0.0/0", "::/0")]
     constraints = x509.NameConstraints(
         permitted_subtrees=[x509.DNSName(domain) for domain in (*_DOMAINS, *labels)],
         excluded_subtrees=[*addresses, *(x509.DNSName(f".{label}") for label in labels)],

@@ -45,7 +45,7 @@ _PROXY_POLL_SECONDS: Final = 0.5
 """Polling while the proxy starts is cheaper than watching all tasks all the time."""
 
 _SLEEP_SECONDS_MAX: Final = 60.0
-"""Timers do not notice when the clock is set."""
+"""Sleeps are capped, because timers do not notice when the clock is set."""
 
 _TRANSIENT: Final = (NotLeader, Unavailable, Conflict)
 
@@ -108,7 +108,7 @@ class _CertificateLoop:
         if plan.changes:
             await self._writer.write_batch(plan.changes)
             return now
-        idle = [each for each in snapshot.all(HostCertificate) if not each.unrouted_at and each.id not in busy_hosts]
+        idle = [r for r in snapshot.all(HostCertificate) if not r.unrouted_at and r.id not in busy_hosts]
         due = [record for record in idle if record.next_attempt_at <= now]
         local_hosts = {record.id for record in idle if is_signed_locally(snapshot, record.id)}
         if local := [record for record in due if record.id in local_hosts]:
@@ -121,7 +121,7 @@ class _CertificateLoop:
         return min([plan.recheck_at or math.inf, *later])
 
     async def _sign(self, proxy: Proxy, records: Sequence[HostCertificate], hosts: Collection[str], now: float) -> None:
-        """`hosts` are all that the local CA serves."""
+        """Sign certificates for `records` with the local CA. `hosts` lists every host that the local CA serves."""
         extended = with_local_names(proxy, hosts, now=now)
         changes: list[Change] = [] if extended == proxy else [Update(extended)]
         for record in records:
@@ -131,7 +131,7 @@ class _CertificateLoop:
 
     def _start_jobs(self, proxy: Proxy, due: Sequence[HostCertificate], now: float) -> None:
         # Open orders come first, and hosts that keep failing do not delay the others.
-        queue = sorted(due, key=lambda each: (each.order is None, each.failed_attempts > 0, each.next_attempt_at))
+        queue = sorted(due, key=lambda r: (r.order is None, r.failed_attempts > 0, r.next_attempt_at))
         for record in queue[: JOBS_MAX - len(self._busy_hosts)]:
             secret = self._store.view.secret(record.secret_id)
             job = next_job(record, account_of(proxy), pem=secret.spec.data if secret else b"", now=now)
@@ -144,8 +144,8 @@ class _CertificateLoop:
             log.warning("certificate job failed", host=job.host, job=type(job).__name__, reason=outcome.error)
         elif isinstance(outcome, CertificateIssued):
             log.info("certificate issued", host=job.host, directory=job.account.directory)
-        now, draw = self._clock.now(), self._entropy.uniform(0, 1)
-        decide = partial(record_outcome, job=job, outcome=outcome, now=now, draw=draw, new_id=self._entropy.new_id)
+        now, jitter = self._clock.now(), self._entropy.uniform(0, 1)
+        decide = partial(record_outcome, job=job, outcome=outcome, now=now, draw=jitter, new_id=self._entropy.new_id)
         await retry(partial(self._writer.update, decide), on=_TRANSIENT, delay=_RETRY_SECONDS, report=_log_failed_write)
         self._busy_hosts.remove(job.host)
         self._changed.set()

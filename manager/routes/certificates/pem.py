@@ -82,7 +82,7 @@ def _inspect(data: bytes) -> CertificateBundle:
 def _chain_of(leaf: x509.Certificate, certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]:
     """Order the chain from the leaf up, without roots and unrelated certificates, which clients do not need."""
     by_expiry = sorted(certificates, key=lambda certificate: certificate.not_valid_after_utc)
-    intermediates = {each.subject: each for each in by_expiry if each.subject != each.issuer and each != leaf}
+    intermediates = {cert.subject: cert for cert in by_expiry if cert.subject != cert.issuer and cert != leaf}
     chain = [leaf]
     while (issuer := intermediates.pop(chain[-1].issuer, None)) is not None:
         chain.append(issuer)
@@ -120,7 +120,7 @@ def _is_consistent(key: rsa.RSAPrivateNumbers) -> bool:
 
 
 def _check_with_openssl(chain_pem: str) -> None:
-    """`cryptography` has a parser of its own, which accepts more string types in names."""
+    """Check that OpenSSL can read the chain. The parser of `cryptography` accepts more string types in names."""
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_verify_locations(cadata=chain_pem)
     except ssl.SSLError as error:

@@ -60,7 +60,7 @@ class AcmeProblem(Struct, frozen=True):
 
 
 def parse_problem(document: object) -> AcmeProblem | None:
-    """Return None for anything else, so that a response from a server other than a CA is never shown."""
+    """Return None unless this is an ACME problem document, so that other servers' responses are never shown."""
     try:
         problem = msgspec.convert(document, AcmeProblem)
     except msgspec.ValidationError:
@@ -73,9 +73,9 @@ def request_failure(status: int, problem: AcmeProblem | None, retry_after_second
     if status == 429 or code == "rateLimited":
         # Let's Encrypt reports a paused name as a rate limit. Only the missing Retry-After tells them apart.
         remedy = _PAUSE_REMEDY if problem is not None and not retry_after_seconds else _WAIT_REMEDY
-        return AcmeFailed("rate-limited", _explained(_RATE_LIMIT, problem), remedy, retry_after_seconds)
+        return AcmeFailed("rate-limited", _with_details(_RATE_LIMIT, problem), remedy, retry_after_seconds)
     if status >= 500 or code in _TRANSIENT_CODES:
-        error = _explained(f"the ACME server failed with HTTP status {status}", problem)
+        error = _with_details(f"the ACME server failed with HTTP status {status}", problem)
         return AcmeFailed("unavailable", error, RETRY_REMEDY, retry_after_seconds)
     if problem is not None:
         return refusal(problem, retry_after_seconds)
@@ -84,30 +84,30 @@ def request_failure(status: int, problem: AcmeProblem | None, retry_after_second
 
 
 def directory_failure(status: int, problem: AcmeProblem | None, retry_after_seconds: float) -> AcmeFailed:
-    """The CA has seen no order yet, so this never counts as a refused one."""
+    """Describe a failure to read the directory. No order was placed yet, so it never counts as a refused order."""
     if status == 429 or status >= 500:
         return request_failure(status, problem, retry_after_seconds)
-    error = _explained(f"the URL is not an ACME directory (HTTP status {status})", problem)
+    error = _with_details(f"the URL is not an ACME directory (HTTP status {status})", problem)
     return AcmeFailed("unavailable", error, DIRECTORY_REMEDY, retry_after_seconds)
 
 
 def refusal(problem: AcmeProblem, retry_after_seconds: float = 0.0) -> AcmeFailed:
     cause, remedy = _CAUSES.get(problem.code, ("the CA refused the request", OWN_REMEDY))
-    return AcmeFailed("refused", _explained(cause, problem), remedy, retry_after_seconds)
+    return AcmeFailed("refused", _with_details(cause, problem), remedy, retry_after_seconds)
 
 
 def validation_failure(problem: AcmeProblem) -> AcmeFailed:
     cause, remedy = _CAUSES.get(problem.code, ("the CA did not get the proxy's answer to its challenge", _DNS_REMEDY))
-    return AcmeFailed("refused", _explained(cause, problem), remedy)
+    return AcmeFailed("refused", _with_details(cause, problem), remedy)
 
 
 def unfinished_order(problem: AcmeProblem | None, retry_after_seconds: float) -> AcmeFailed:
     """`problem` is the last error of a validation that the CA is still retrying."""
-    error = _explained("the CA has not completed the order yet", problem)
+    error = _with_details("the CA has not completed the order yet", problem)
     return AcmeFailed("unavailable", error, RETRY_REMEDY, retry_after_seconds)
 
 
-def _explained(cause: str, problem: AcmeProblem | None) -> str:
+def _with_details(cause: str, problem: AcmeProblem | None) -> str:
     if problem is None:
         return cause
     text = "; ".join(map(_describe, (problem, *(problem.subproblems or ()))))

@@ -46,7 +46,7 @@ def account_of(proxy: Proxy) -> AcmeAccount:
 
 
 def can_obtain(host: str) -> bool:
-    """HTTP-01 validates only a single name."""
+    """Whether a certificate can be obtained for the host. HTTP-01 cannot validate a wildcard or an empty host."""
     return is_private_host(host) or (bool(host) and not host.startswith("*"))
 
 
@@ -56,7 +56,7 @@ def is_proxy_running(snapshot: Snapshot) -> bool:
 
 
 def reconcile_records(snapshot: Snapshot, account: AcmeAccount, *, now: float) -> Plan:
-    """Follow the routes and the ACME settings, and collect garbage. The changes are independent of each other."""
+    """Match the records to the routes and ACME settings, and delete unused ones. The changes are independent."""
     hosts = {
         route.host
         for route, _ in with_shared_certificates(snapshot, all_routes(snapshot))
@@ -115,7 +115,7 @@ def store_certificate(
 
 def _after_new_settings(record: HostCertificate, account: AcmeAccount) -> HostCertificate:
     if record.settings_digest == LOCAL_ISSUER:
-        # Clients may trust only the CA of the certificate that the host holds, so that one serves until its renewal.
+        # Clients may trust only the CA of the current certificate, so it stays in use until its renewal.
         return replace(without_failures(record), order=None, next_attempt_at=record.renew_at)
     # The CA still counts the failed validations, so the backoff continues after one immediate attempt.
     record = replace(without_failures(record), failed_orders=record.failed_orders, next_attempt_at=0.0)

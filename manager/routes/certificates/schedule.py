@@ -92,7 +92,7 @@ def after_attempt(
     """Return the record after a job that brought no certificate. `draw` is uniform in [0, 1)."""
     match outcome:
         case SelfTestFailed():
-            return _failed(record, outcome, now + _ATTEMPT_BACKOFF.delay_seconds(record.failed_attempts, draw))
+            return _with_failure(record, outcome, now + _ATTEMPT_BACKOFF.delay_seconds(record.failed_attempts, draw))
         case OrderPlaced(order, self_test):
             error, remedy = (self_test.error, self_test.remedy) if self_test else ("", "")
             order = replace(order, is_untested=self_test is not None)
@@ -105,9 +105,9 @@ def after_attempt(
             if not isinstance(job, CheckRenewal):
                 return _after_failed_order(record, job, outcome, now=now, draw=draw)
             check_at = min(record.renew_at, now + max(outcome.retry_after_seconds, _HOUR))
-            # The certificate is not due, so only a refusal, as of the email address, needs the user's attention.
+            # The certificate is not due, so only a refusal (e.g. of the email address) needs the user's attention.
             if outcome.kind == "refused":
-                return _failed(record, outcome, check_at)
+                return _with_failure(record, outcome, check_at)
             return replace(record, next_attempt_at=check_at)
 
 
@@ -134,13 +134,13 @@ def _after_failed_order(
         delay = delay if self_test else _order_delay_seconds(record.failed_orders, draw)
         record = replace(record, order=None, failed_orders=record.failed_orders + 1)
     delay = max(delay, min(failure.retry_after_seconds, _RETRY_AFTER_SECONDS_MAX))
-    return _failed(replace(record, order_error=order_error), self_test or failure, now + delay)
+    return _with_failure(replace(record, order_error=order_error), self_test or failure, now + delay)
 
 
 def _order_delay_seconds(failed_orders: int, draw: float) -> float:
     return _ORDER_BACKOFF.delay_seconds(failed_orders, draw) if failed_orders < _ORDERS_BEFORE_DAILY else _DAY
 
 
-def _failed(record: HostCertificate, cause: SelfTestFailed | AcmeFailed, retry_at: float) -> HostCertificate:
+def _with_failure(record: HostCertificate, cause: SelfTestFailed | AcmeFailed, retry_at: float) -> HostCertificate:
     attempts = record.failed_attempts + 1
     return replace(record, error=cause.error, remedy=cause.remedy, failed_attempts=attempts, next_attempt_at=retry_at)

@@ -1,7 +1,7 @@
 """Request a host's HTTP-01 challenge URL as the CA will, because failed validations count against rate limits.
 
 A user chooses the host, and the leader may reach servers that the user cannot. Redirects are therefore not followed,
-and nothing of a response but its status code is reported. Blocks.
+and only the status code of a response is reported. Blocking.
 """
 
 import secrets
@@ -51,7 +51,7 @@ def _check_address(address: str, port: int, *, host: str, thumbprint: str) -> Se
             with connection.getresponse() as response:
                 if response.status == 200 and response.read(2 * len(expected)).rstrip() == expected:
                     return None
-                answer = f"HTTP status {response.status}"
+                result = f"HTTP status {response.status}"
     except OSError as error:
         problem = "is closed" if isinstance(error, ConnectionRefusedError) else "does not answer"
         return SelfTestFailed(
@@ -59,8 +59,8 @@ def _check_address(address: str, port: int, *, host: str, thumbprint: str) -> Se
             f"Point an A record for {host} at a node, and open port {port} in the firewall: the CA validates there.",
         )
     except (HTTPException, ValueError):
-        answer = "not HTTP"
+        result = "not HTTP"
     return SelfTestFailed(
-        f"another server answers on port {port} of {address} ({answer})",
+        f"another server answers on port {port} of {address} ({result})",
         f"Point {host} at a node, or have that server forward /.well-known/acme-challenge/ to one.",
     )

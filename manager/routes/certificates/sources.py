@@ -27,7 +27,10 @@ _Offer = tuple[str, str, str]
 
 
 def is_signed_locally(snapshot: Snapshot, host: str) -> bool:
-    """A private name is left to an ACME server that is private too: one with its own root, or that issued for it."""
+    """Whether the local CA signs a host: any private name, unless a private ACME server covers it.
+
+    An ACME server counts as private if it has its own root certificate, or has already issued for the host.
+    """
     if not is_private_host(host):
         return False
     settings = proxy_settings(snapshot)
@@ -43,9 +46,9 @@ def with_shared_certificates(snapshot: Snapshot, routes: Sequence[ServiceRoute])
 
     Nothing is shared between stacks, so `routes` may be those of one. It parses those stacks' keys, which is slow.
     """
-    waiting = [each for each in routes if _lacks_certificate(snapshot, each.route)]
+    waiting = [item for item in routes if _lacks_certificate(snapshot, item.route)]
     stacks = {service.stack for _, service in waiting}
-    offers = dict(_offers(snapshot, [each for each in routes if each.service.stack in stacks]))
+    offers = dict(_offers(snapshot, [item for item in routes if item.service.stack in stacks]))
     shared = {
         route.host: secret
         for route, service in waiting
@@ -74,9 +77,11 @@ def _offers(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> Iterator[tupl
     A user who is limited to a stack can change only those services whose own specs name no secret from outside it.
     """
     for service in {service.spec.name: service for _, service in routes}.values():
-        named = {route.host: route.certificate for route in service.spec.endpoint_spec.routes if route.certificate}
+        secret_names = {
+            route.host: route.certificate for route in service.spec.endpoint_spec.routes if route.certificate
+        }
         owners = {}
-        for secret_name in sorted(set(named.values())):
+        for secret_name in sorted(set(secret_names.values())):
             if (secret := newest_secret(snapshot, secret_name)) is None:
                 continue
             try:
@@ -87,6 +92,6 @@ def _offers(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> Iterator[tupl
             user = "" if owners[secret_name] == service.stack else service.spec.name
             yield from (((service.stack, user, name), secret_name) for name in names)
         # A wildcard route's certificate already answers the handshakes for all names below it, which are its stack's.
-        for host, secret_name in named.items():
+        for host, secret_name in secret_names.items():
             if host.startswith("*") and owners.get(secret_name) == "":
                 yield (service.stack, "", host), secret_name

@@ -23,7 +23,7 @@ READINESS_PORT: Final = 8404
 KEEP_ALIVE_SECONDS: Final = 30
 
 REUSE_MILLISECONDS: Final = 500
-"""For how long after it was opened a connection to a task gets new requests. Routed tasks drain for longer."""
+"""How long after opening a connection to a task is reused for new requests. Routed tasks drain for longer."""
 
 ROUTE_BYTES_MAX: Final = 500_000
 """The limit on the sum of `route_bytes`. Each file then fits into a config, and all of them into one Raft entry."""
@@ -124,7 +124,7 @@ def _key(route: Route) -> str:
 
 
 def _host_text(host: str) -> str:
-    """A valid host is unchanged. Any other becomes one word that no request matches."""
+    """Quote a host for a map. A valid host is unchanged; an invalid one becomes a word that no request matches."""
     return quote(host, safe="*")
 
 

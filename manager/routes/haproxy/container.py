@@ -71,9 +71,9 @@ wait $master
 def container_spec(
     image: str, *, configs: Mapping[str, Config], certificates: Mapping[str, Secret], placeholder: Secret
 ) -> ContainerSpec:
-    """`configs` hold the files of `render` by name, and `certificates` are those that it was given, by host.
+    """`configs` holds the files from `render` by name, and `certificates` the secrets passed to it, by host.
 
-    Only another image replaces the tasks. Everything else is updated in place.
+    Only a new image replaces the tasks. Everything else is updated in place.
     """
     names = certificate_files({host: secret.id for host, secret in certificates.items()})
     secrets = {names[secret.id]: secret for secret in certificates.values()} | {PLACEHOLDER_FILE: placeholder}
@@ -86,8 +86,8 @@ def container_spec(
         read_only=True,
         capability_drop=("ALL",),
         mounts=(Mount(type=MountType.TMPFS, target=RUN_DIRECTORY, tmpfs_options=("mode=1777",)),),
-        configs=tuple(ConfigReference(each.id, each.spec.name, _file(name)) for name, each in sorted(configs.items())),
-        secrets=tuple(SecretReference(each.id, each.spec.name, _file(name)) for name, each in sorted(secrets.items())),
+        configs=tuple(ConfigReference(obj.id, obj.spec.name, _file(name)) for name, obj in sorted(configs.items())),
+        secrets=tuple(SecretReference(obj.id, obj.spec.name, _file(name)) for name, obj in sorted(secrets.items())),
         readiness=HealthConfig(
             test=("HTTP", f"{READINESS_PORT}/ready"),
             interval_seconds=2.0,
