@@ -52,11 +52,8 @@ def version_of(changelog: str, commit: Commit | None) -> str:
     if commit is not None:
         timestamp = datetime.fromtimestamp(commit.made_at, UTC).strftime("%Y%m%d%H%M%S")
         revision = f"g{commit.id[:8]}" + (".changed" if commit.is_changed else "")
-    return (
-        f"{heading[1]}.dev{timestamp}+{revision}"
-        if _NOT_RELEASED in heading[2]
-        else f"{heading[1]}+{timestamp}.{revision}"
-    )
+    suffix = f".dev{timestamp}+{revision}" if _NOT_RELEASED in heading[2] else f"+{timestamp}.{revision}"
+    return heading[1] + suffix
 
 
 def _clone_commit(root: Path) -> Commit | None:

@@ -20,7 +20,7 @@ from pyswarm.deploy.package.python_guard import write_guard, write_launcher
 from pyswarm.deploy.package.shell_scripts import HOME, script
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 
-_INSTALL_DIRECTORY = Path("/usr/local/lib/pyswarm")
+_LIB_DIR = Path("/usr/local/lib/pyswarm")
 """Outside the venv, so that rebuilding the venv leaves no dangling command. Also set in `scripts/steps.sh`."""
 _UNITS = Path(__file__).parents[1] / "systemd"
 _PLAIN_PATH = re.compile(r"[\w./+@-]+")
@@ -31,17 +31,13 @@ def link(venv: Path) -> int:
     """Return the exit status of the installation script."""
     _check(venv)
     _pin_interpreter(venv)
-    if _INSTALL_DIRECTORY.exists():
-        shutil.rmtree(_INSTALL_DIRECTORY)
-    (_INSTALL_DIRECTORY / "bin").mkdir(parents=True)
+    if _LIB_DIR.exists():
+        shutil.rmtree(_LIB_DIR)
+    (_LIB_DIR / "bin").mkdir(parents=True)
     for program in (venv / "bin").glob("pyswarm*"):
-        write_launcher(
-            _INSTALL_DIRECTORY / "bin" / program.name, program=program, home=venv, guard_directory=_INSTALL_DIRECTORY
-        )
-    write_guard(
-        _INSTALL_DIRECTORY, installed_as=_INSTALL_DIRECTORY, home=venv, python_version=sysconfig.get_python_version()
-    )
-    shutil.copytree(_UNITS, _INSTALL_DIRECTORY / "systemd")
+        write_launcher(_LIB_DIR / "bin" / program.name, program=program, home=venv, guard_directory=_LIB_DIR)
+    write_guard(_LIB_DIR, installed_as=_LIB_DIR, home=venv, python_version=sysconfig.get_python_version())
+    shutil.copytree(_UNITS, _LIB_DIR / "systemd")
     return subprocess.run(["sh", "-c", script("link", home=venv)], check=False, timeout=_TIMEOUT_SECONDS).returncode
 
 

@@ -52,13 +52,10 @@ class FileFilter(NamedTuple):
 
     def headers(self) -> list[tuple[str, str]]:
         excludes = [_exclude_pattern(pattern) for pattern in self.without] if self.is_applied_by_client else []
-        follow_paths = ["/".join(takewhile(_is_followed, clean_path(pattern).split("/")[1:])) for pattern in self.only]
+        paths = ["/".join(takewhile(_is_followed, clean_path(pattern).split("/")[1:])) for pattern in self.only]
         return [
             *(("exclude-patterns", pattern) for pattern in excludes if pattern not in ("", "!")),
-            *(
-                ("followpaths", pattern)
-                for pattern in (follow_paths if all(follow_paths) and _fit_in_headers(follow_paths) else ())
-            ),
+            *(("followpaths", pattern) for pattern in (paths if all(paths) and _fit_in_headers(paths) else ())),
         ]
 
     def included_indexes(self, files: Sequence[buildkit.Stat]) -> list[int]:

@@ -113,9 +113,7 @@ def parse_solve_request(
             context.archive = True
         else:
             context.address = (
-                _input_image(name, address, frontend_request.FrontendInputs)
-                if address.startswith("input:")
-                else address
+                _image_of(name, address, frontend_request.FrontendInputs) if address.startswith("input:") else address
             )
     has_separate_dockerfile = "dockerfilekey" in options or not main
     return SolveOptions(
@@ -222,7 +220,7 @@ def _single_source(definition: buildkit.Definition, max_ops: int = 2) -> str:
         return ""
 
 
-def _input_image(name: str, address: str, inputs: Mapping[str, buildkit.Definition]) -> str:
+def _image_of(name: str, address: str, inputs: Mapping[str, buildkit.Definition]) -> str:
     identifier = _single_source(inputs.get(address.removeprefix("input:"), buildkit.Definition()))
     if identifier == _NO_IMAGE:
         raise InvalidArgument(

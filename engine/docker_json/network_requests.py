@@ -46,7 +46,5 @@ def new_network(body: JsonObject) -> NewNetwork:
     return NewNetwork(spec, driver == OVERLAY or scope == "swarm" or spec.config_only)
 
 
-def _subnet(entry: JsonObject) -> Subnet:
-    return Subnet(
-        entry.text("Subnet"), entry.text("IPRange"), entry.text("Gateway"), entry.text_map("AuxiliaryAddresses")
-    )
+def _subnet(body: JsonObject) -> Subnet:
+    return Subnet(body.text("Subnet"), body.text("IPRange"), body.text("Gateway"), body.text_map("AuxiliaryAddresses"))

@@ -141,13 +141,11 @@ def _networks(body: RecordingObject) -> tuple[NetworkReference, ...]:
 
 def _mode(body: RecordingObject) -> ServiceMode:
     replicated, job = body.inner("Replicated"), body.inner("ReplicatedJob")
-    concurrent = job.integer_or("MaxConcurrent", 1)
+    limit = job.integer_or("MaxConcurrent", 1)
     mode = ServiceMode(
         replicated=ReplicatedMode(replicated.integer_or("Replicas", 1)) if replicated.is_given else None,
         global_mode=GlobalMode() if body.inner("Global").is_given else None,
-        replicated_job=ReplicatedJob(concurrent, job.integer_or("TotalCompletions", concurrent))
-        if job.is_given
-        else None,
+        replicated_job=ReplicatedJob(limit, job.integer_or("TotalCompletions", limit)) if job.is_given else None,
         global_job=GlobalJob() if body.inner("GlobalJob").is_given else None,
     )
     return mode if mode.count else ServiceMode(replicated=ReplicatedMode())

@@ -87,14 +87,14 @@ def read_cluster(body: RecordingObject, stored: ClusterSpec | None = None) -> Cl
     that protects logs is refused, unless an earlier release has stored it: clients send back what they have read. The
     CA is read by ca_config.py and ca_update.py; only the `ForceRotate` counter is kept in the spec.
     """
-    previous, ca_config = stored or ClusterSpec(), body.inner("CAConfig")
+    old, ca_config = stored or ClusterSpec(), body.inner("CAConfig")
     if body.text("Name") not in ("", _NAME):
         raise InvalidArgument(f'swarm spec must be named "{_NAME}"', remedy="Leave the name out.")
     # The counter survives a client that omits it. Otherwise the next client that sends it would cause a rotation.
-    no_effect = {path: text for path, text in previous.without_effect.items() if path == FORCE_ROTATE}
+    no_effect = {path: text for path, text in old.without_effect.items() if path == FORCE_ROTATE}
     for path, value in _without_effect(body):
-        if _pruned(value) == _pruned(msgspec.json.decode(previous.without_effect.get(path, "null"))):
-            no_effect[path] = previous.without_effect[path]
+        if _pruned(value) == _pruned(msgspec.json.decode(old.without_effect.get(path, "null"))):
+            no_effect[path] = old.without_effect[path]
         elif path == _LOG_DRIVER and value.get("Name", "") not in _ON_NODE_LOG_DRIVERS:
             raise InvalidArgument(
                 f'{body.path_of(path)} "{value["Name"]}" is not supported: tasks would still log to their node\'s disk',
@@ -102,16 +102,15 @@ def read_cluster(body: RecordingObject, stored: ClusterSpec | None = None) -> Cl
             )
         elif path not in EXTERNAL_CA_PATHS:
             no_effect[path] = msgspec.json.encode(value, order="sorted").decode()
-    history = body.inner("Orchestration").integer_or("TaskHistoryRetentionLimit", previous.task_history_retention_limit)
+    history = body.inner("Orchestration").integer_or("TaskHistoryRetentionLimit", old.task_history_retention_limit)
     encryption = body.inner("EncryptionConfig")
     return replace(
-        previous,
+        old,
         labels=body.text_map("Labels"),
         task_history_retention_limit=history,
-        heartbeat_period_seconds=body.inner("Dispatcher").seconds("HeartbeatPeriod")
-        or previous.heartbeat_period_seconds,
-        node_cert_expiry_seconds=ca_config.seconds("NodeCertExpiry") or previous.node_cert_expiry_seconds,
-        autolock=encryption.flag("AutoLockManagers") if "AutoLockManagers" in encryption else previous.autolock,
+        heartbeat_period_seconds=body.inner("Dispatcher").seconds("HeartbeatPeriod") or old.heartbeat_period_seconds,
+        node_cert_expiry_seconds=ca_config.seconds("NodeCertExpiry") or old.node_cert_expiry_seconds,
+        autolock=encryption.flag("AutoLockManagers") if "AutoLockManagers" in encryption else old.autolock,
         without_effect=no_effect,
     )
 

@@ -113,9 +113,8 @@ class ResponseWriter:
         close_header = {} if self.keeps_alive else {"Connection": "close"}
         # Python 3.13 renamed 413; dockerd uses the earlier name.
         phrase = "Request Entity Too Large" if status == 413 else HTTPStatus(status).phrase
-        return interim + _head(
-            f"{status} {phrase}", {**self._default_headers, **type_header, **headers, **close_header}
-        )
+        all_headers = {**self._default_headers, **type_header, **headers, **close_header}
+        return interim + _head(f"{status} {phrase}", all_headers)
 
 
 def _head(status: str, headers: Mapping[str, str]) -> bytes:

@@ -111,9 +111,5 @@ def log_response(chunks: AsyncGenerator[bytes, None], version: tuple[int, int], 
         return line if tty else frame(FAILURE, line)
 
     content_type = stream_type(version, tty=tty) if version >= (1, 42) else ""
-    return Streamed(
-        chunks,
-        content_type,
-        on_disconnect=OnDisconnect.CANCEL if follow else OnDisconnect.NOTICE,
-        format_error=error_line,
-    )
+    on_disconnect = OnDisconnect.CANCEL if follow else OnDisconnect.NOTICE
+    return Streamed(chunks, content_type, on_disconnect=on_disconnect, format_error=error_line)

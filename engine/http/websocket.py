@@ -52,10 +52,8 @@ class Reader:
                 chunk, rest = rest[: self._remaining], rest[self._remaining :]
                 payloads.append(_unmasked(chunk, self._mask))
                 rotation = len(chunk) % 4
-                self._remaining, self._mask = (
-                    self._remaining - len(chunk),
-                    self._mask[rotation:] + self._mask[:rotation],
-                )
+                self._remaining -= len(chunk)
+                self._mask = self._mask[rotation:] + self._mask[:rotation]
                 continue
             if len(rest) < 2:
                 break

@@ -47,11 +47,9 @@ async def create(request: Request) -> Response:
         return import_image(request)
     if not request.text("fromImage"):
         raise InvalidArgument("no image specified", remedy="Set fromImage to pull one, or fromSrc to import one.")
-    reference, all_tags = reference_in(request.text("fromImage"), request.text("tag"))
+    ref, all_tags = reference_in(request.text("fromImage"), request.text("tag"))
     rpc_request = pb.PullImageRequest(login=_login(request), platform=platform_in(request.text("platform")))
-    return progress(
-        _pull_progress(request.node, reference, rpc_request, is_all=all_tags), on_disconnect=OnDisconnect.FINISH
-    )
+    return progress(_pull_progress(request.node, ref, rpc_request, is_all=all_tags), on_disconnect=OnDisconnect.FINISH)
 
 
 async def _pull_progress(

@@ -52,7 +52,7 @@ async def local_networks(node: Node, *names: str) -> tuple[list[Network], set[st
         built_in = [name for name in names or BUILT_IN if name in BUILT_IN]
         return [replace(PREDEFINED[name], id=built_in_id(name)) for name in built_in], set()
     response = await node.local_networks.ListLocalNetworks(local_pb2.ListLocalNetworksRequest(networks=names))
-    return [from_message(message, Network) for message in response.networks], set(response.used_ids)
+    return [from_message(net, Network) for net in response.networks], set(response.used_ids)
 
 
 async def cluster_networks(node: Node, *, required: bool = False) -> tuple[list[Network], set[str]]:
@@ -60,9 +60,7 @@ async def cluster_networks(node: Node, *, required: bool = False) -> tuple[list[
     response = await _list_from_managers(node, pb.ListNetworksRequest(), required=required)
     if response is None:
         return [], set()
-    return [PREDEFINED[INGRESS], *(from_message(message, Network) for message in response.networks)], set(
-        response.used_ids
-    )
+    return [PREDEFINED[INGRESS], *(from_message(net, Network) for net in response.networks)], set(response.used_ids)
 
 
 async def find_network(

@@ -108,9 +108,8 @@ def check_scope(snapshot: Snapshot, spec: UserSpec) -> None:
             )
     for other in _scoped_users(snapshot):
         other_scope = Scope.of(other.spec)
-        if other.spec.name.casefold() != spec.name.casefold() and (
-            _collide(scope, other_scope) or _collide(other_scope, scope)
-        ):
+        is_same_user = other.spec.name.casefold() == spec.name.casefold()
+        if not is_same_user and (_collide(scope, other_scope) or _collide(other_scope, scope)):
             raise FailedPrecondition(
                 f"the scope {', '.join(spec.stacks)} and the scope {', '.join(other_scope.stacks)} of user "
                 f"{other.spec.name} would cover each other's names and volumes",

@@ -38,9 +38,7 @@ def without_substituted_values(container: ContainerSpec, placeholder: str) -> Co
     is_searchable = len(values) * characters <= SEARCH_STEPS_MAX
 
     def hide(*words: str) -> tuple[str, ...]:
-        return tuple(
-            _hide_values(word, values, placeholder) if is_searchable else word and placeholder for word in words
-        )
+        return tuple(_redact(word, values, placeholder) if is_searchable else word and placeholder for word in words)
 
     def hide_probe(probe: HealthConfig) -> HealthConfig:
         is_command = probe.test[:1] in (("CMD",), ("CMD-SHELL",))
@@ -57,7 +55,7 @@ def without_substituted_values(container: ContainerSpec, placeholder: str) -> Co
     )
 
 
-def _hide_values(word: str, values: Collection[str], placeholder: str) -> str:
+def _redact(word: str, values: Collection[str], placeholder: str) -> str:
     """Replace the whole word around each value, except a leading `NAME=`: `--(hidden)-port` would be a hint."""
     spans = [span for value in values if value in word for span in _occurrences(word, value)]
     if not spans:

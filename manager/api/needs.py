@@ -149,9 +149,8 @@ def _passed_over(specs: Sequence[ServiceSpec], snapshot: Snapshot) -> list[pb.Pa
         deployed = snapshot.service_by_name(spec.name)
         tasks = () if deployed is None else snapshot.tasks_of_service(deployed.id)
         current_nodes = {task.node_id for task in tasks if task.desired_state <= TaskState.RUNNING}
-        fit = policies.fit(
-            spec, None if deployed is None else deployed.spec.task_template.container_spec, current_nodes
-        )
+        deployed_container = None if deployed is None else deployed.spec.task_template.container_spec
+        fit = policies.fit(spec, deployed_container, current_nodes)
         if fit.keys:
             results.append(pb.PassedOver(service=spec.name, keys=fit.keys, warning=fit.warning))
     return results

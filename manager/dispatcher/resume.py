@@ -34,9 +34,7 @@ def without_held(complete: AssignmentDiff, held: Mapping[str, int]) -> Assignmen
     return AssignmentDiff(
         update=tuple([assigned for assigned in complete.update if item_key("task", assigned.task.id) not in unchanged]),
         remove=tuple([id for kind, id in removed if kind == "task"]),
-        needs=tuple(
-            [dependency for dependency in complete.needs if item_key(dependency.kind, dependency.id) not in unchanged]
-        ),
+        needs=tuple([dep for dep in complete.needs if item_key(dep.kind, dep.id) not in unchanged]),
         remove_needs=tuple([(kind, id) for kind, id in removed if kind != "task" and kind not in NETWORK_KINDS]),
     )
 

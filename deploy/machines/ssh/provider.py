@@ -40,7 +40,7 @@ class SshProvider:
         self._file = context.directory / "machines.json"
         self._claimed = records.read_file(self._file, ClaimedHosts) or ClaimedHosts()
         self._checked: dict[Host, MachineInfo] = {}
-        self._release_failures: list[str] = []
+        self._failures: list[str] = []
 
     def check(self, desired: DesiredCluster) -> Sequence[str]:
         claimed = {host.destination: host for host in self._claimed.hosts}
@@ -124,14 +124,11 @@ class SshProvider:
     def destroy(self) -> None:
         names = [host.destination for host in self._claimed.hosts]
         failures = run_parallel(names, self._release)
-        self._release_failures = list(filter(None, failures))
+        self._failures = list(filter(None, failures))
         self._forget_hosts([name for name, failure in zip(names, failures, strict=True) if not failure])
 
     def leftovers(self) -> Sequence[str]:
-        return [
-            f"pyswarm on {name}"
-            for name in self._release_failures or (host.destination for host in self._claimed.hosts)
-        ]
+        return [f"pyswarm on {name}" for name in self._failures or (host.destination for host in self._claimed.hosts)]
 
     def _release(self, name: str) -> str:
         """Release a machine. Return the reason for a failure, or "" on success."""

@@ -131,15 +131,13 @@ class TargetBackupsServicer:
         from pyswarm.manager.volumes import target_contents as contents
 
         reader = await self._reader(request)
-        target, requested = reader.target.id, await reader.backup_of(await reader.one_volume(), request.id)
-        others = contents.made_together(self._store.view, target, requested.snapshot.operation_id)
-        others.pop(requested.volume, None)
-        volumes = [requested.volume, *others]
+        target, main = reader.target.id, await reader.backup_of(await reader.one_volume(), request.id)
+        others = contents.made_together(self._store.view, target, main.snapshot.operation_id)
+        others.pop(main.volume, None)
+        volumes = [main.volume, *others]
         contents.check_protectable(self._store.view, target, volumes)
-        backups = [requested, *[await reader.backup_of(volume, id) for volume, id in others.items()]]
-        async with (
-            cluster_repository_lock(reader.target) if requested.volume == contents.CLUSTER_STATE else nullcontext()
-        ):
+        backups = [main, *[await reader.backup_of(volume, id) for volume, id in others.items()]]
+        async with cluster_repository_lock(reader.target) if main.volume == contents.CLUSTER_STATE else nullcontext():
             for backup in backups:
                 await self._recorder.record(action, shorten(_audited_name(reader, backup)))
                 await reader.set_protection(backup, is_protected=is_protected)

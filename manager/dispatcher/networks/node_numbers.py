@@ -38,9 +38,7 @@ class NodeNumbers:
 
     def _first_free(self, snapshot: Snapshot) -> int:
         """Begin the next round, in which the numbers of nodes that were removed are free."""
-        self._by_node = {
-            node_id: number for node_id, number in self._by_node.items() if snapshot.node(node_id) is not None
-        }
+        self._by_node = {id: number for id, number in self._by_node.items() if snapshot.node(id) is not None}
         self._taken = set(self._by_node.values())
         self._last = 0
         return self._next_free()

@@ -65,11 +65,7 @@ class Assigner:
             while True:
                 async with dispatcher.assigner_slots:
                     message = self.next_message()
-                    parts = (
-                        assignments_messages(message, dispatcher.specs, self._kinds)
-                        if message is not None
-                        else iter(())
-                    )
+                    parts = assignments_messages(message, dispatcher.specs, self._kinds) if message else iter(())
                     part = next(parts, None)
                     await asyncio.sleep(0)
                 while part is not None and part.assignments.is_continued:
@@ -138,11 +134,9 @@ class Assigner:
                 stored_statuses=stored_statuses(self.sent.tasks.values()),
             )
             self._held = {}
-        return (
-            replace(message, digests=digests_of(message.changed))
-            if self._held is not None and message.changed
-            else message
-        )
+        if self._held is not None and message.changed:
+            message = replace(message, digests=digests_of(message.changed))
+        return message
 
     def received(self, sequence: int) -> None:
         """Record the agent's receipt for all messages up to `sequence`."""
